@@ -7,7 +7,8 @@ use std::io::IsTerminal;
 use std::str::FromStr;
 
 use gridkv::ConfigError;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,20 +40,24 @@ impl FromStr for Format {
 pub(crate) fn check_level(text: &str) -> Result<String, ConfigError> {
     const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
     let plain = text.split(',').all(|part| part.contains('=') || LEVELS.contains(&part.trim()));
-    if plain && EnvFilter::try_new(text).is_ok() {
+    if plain && filter(text).is_some() {
         return Ok(text.to_owned());
     }
     Err(ConfigError::new("log_level", format!("{text:?} is not a log level"))
         .with_hint(format!("write one of {}, or a level per part such as `info,gridkv=debug`", LEVELS.join(", "))))
 }
 
+fn filter(text: &str) -> Option<Targets> {
+    text.replace(' ', "").parse().ok()
+}
+
 /// Starts logging. Call it once, before any other thread exists.
 pub(crate) fn start(level: &str, format: Format) {
-    let filter = EnvFilter::new(level);
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let log = tracing_subscriber::registry().with(filter(level).expect("`check_level` has accepted it"));
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     match format {
-        Format::Text => log.with_target(false).with_ansi(std::io::stderr().is_terminal()).init(),
-        Format::Json => log.json().flatten_event(true).init(),
+        Format::Text => log.with(lines.with_target(false).with_ansi(std::io::stderr().is_terminal())).init(),
+        Format::Json => log.with(lines.json().flatten_event(true)).init(),
     }
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

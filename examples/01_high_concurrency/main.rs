@@ -8,6 +8,9 @@
 //! cache, as most services take. Clients connect over HTTP, and check every answer. Both services run in turn, several
 //! rounds each, on the same CPUs. Without redis-server the reference is a mutex around a `HashMap`.
 
+#[path = "../shared/client.rs"]
+mod client;
+
 use std::collections::HashMap;
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -211,7 +214,7 @@ async fn compare(name: &'static str, reference: impl Cache) -> Outcome<()> {
 async fn main() -> Outcome<()> {
     allow_many_files();
     match RedisServer::start() {
-        Some(server) => compare("redis-server", server.connect().await?).await,
+        Some(server) => compare("redis-server", client::connect(server.url()).await?).await,
         None => compare("a locked map", LockedMap::default()).await,
     }
 }

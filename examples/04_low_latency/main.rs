@@ -8,6 +8,9 @@
 //! write without a pause meanwhile. A read on the core is a function call, timed once the code runs there; reading the
 //! clock is part of the figure. Without redis-server the reference is missing, and the verdict says so.
 
+#[path = "../shared/client.rs"]
+mod client;
+
 use std::error::Error;
 use std::time::{Duration, Instant};
 
@@ -101,7 +104,7 @@ async fn main() -> Outcome<()> {
     let server = RedisServer::start();
     // The first connection is for the reads that are timed, the other one for the load.
     let mut redis = match &server {
-        Some(server) => Some([server.connect().await?, server.connect().await?]),
+        Some(server) => Some([client::connect(server.url()).await?, client::connect(server.url()).await?]),
         None => None,
     };
     for number in 0..KEYS {

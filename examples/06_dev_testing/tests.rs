@@ -7,6 +7,9 @@
 //!
 //! One test does the same with a redis-server of its own, and tells how long each took.
 
+#[path = "../shared/client.rs"]
+mod client;
+
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -109,7 +112,7 @@ async fn a_node_costs_a_test_less_than_a_server() -> Result<(), Box<dyn std::err
 
         let began = Instant::now();
         let Some(server) = RedisServer::start() else { break };
-        let mut redis = server.connect().await?;
+        let mut redis = client::connect(server.url()).await?;
         let _: () = redis.set("k", "v").await?;
         assert_eq!(redis.get::<_, String>("k").await?, "v");
         drop(server);

@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use redis::AsyncConnectionConfig;
-use redis::aio::MultiplexedConnection;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Lets this process open as many files as it may: a client takes two, its own and that of its server, and many shells
@@ -136,15 +134,6 @@ impl RedisServer {
     /// The port it listens on.
     pub fn port(&self) -> u16 {
         self.port
-    }
-
-    /// A connection that waits for its answers however busy this machine is; by itself it would give up after 500 ms.
-    ///
-    /// # Errors
-    /// The server is gone.
-    pub async fn connect(&self) -> redis::RedisResult<MultiplexedConnection> {
-        let patient = AsyncConnectionConfig::new().set_response_timeout(None);
-        redis::Client::open(self.url())?.get_multiplexed_async_connection_with_config(&patient).await
     }
 
     /// Where clients connect.
