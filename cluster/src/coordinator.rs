@@ -1046,7 +1046,7 @@ impl Coordinator {
     /// Ends a write of which nobody can tell whether it will last.
     fn end_unknown(&mut self, cx: &mut Context<'_>, number: u64) {
         let Some(op) = self.place(number) else { return };
-        let (have, need) = (op.tally.answered().len(), op.tally.need());
+        let (have, need) = op.tally.progress();
         self.end(cx, number, Outcome::Unknown { have, need });
     }
 
@@ -1182,7 +1182,7 @@ impl Coordinator {
                 for node in placement.written().filter(missing) {
                     cx.hints.keep(cx.now, node, shard, &stored);
                 }
-                let (have, need) = (op.tally.answered().len(), op.tally.need());
+                let (have, need) = op.tally.progress();
                 match then {
                     // The write-back of a read: nothing of the client's own was begun.
                     Some(Then::Answer | Then::Delete) => Outcome::Failed(Failure::TimedOut { shard: shard.0 }),

@@ -87,9 +87,13 @@ pub struct FillStats {
 }
 
 impl FillStats {
-    /// Seconds until all is complete at the present speed; `None` while nothing comes.
+    /// Seconds until all is complete at the present speed; `None` while nothing comes, or a shard lacks sources.
     pub fn seconds_left(&self) -> Option<u64> {
-        if self.left == 0 { Some(0) } else { self.left.checked_div(self.speed).map(|seconds| seconds + 1) }
+        match self.left {
+            0 => Some(0),
+            _ if self.blocked > 0 => None,
+            left => left.checked_div(self.speed).map(|seconds| seconds + 1),
+        }
     }
 }
 
@@ -404,6 +408,8 @@ mod tests {
             pace.look(60_000 + second * 1000, left);
             assert_eq!(seconds(&pace, left), Some(left / 1024 + 1));
         }
+        let blocked = FillStats { left, speed: pace.speed, blocked: 1, ..FillStats::default() };
+        assert_eq!(blocked.seconds_left(), None, "nothing looks at the pace while all shards wait for sources");
         (5..40).for_each(|second| pace.look(60_000 + second * 1000, left));
         assert_eq!(seconds(&pace, left), None, "it has come to a stop");
         assert_eq!(seconds(&pace, 0), Some(0));

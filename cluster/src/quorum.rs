@@ -182,6 +182,12 @@ impl Tally {
         self.groups.iter().flatten().map(|g| g.need).max().unwrap_or(0)
     }
 
+    /// The answers that count and those that are needed, in the group that lacks most.
+    pub fn progress(&self) -> (usize, usize) {
+        let of = |group: &Group| (group.counted.iter().filter(|node| self.has(**node)).count(), group.need);
+        self.groups.iter().flatten().map(of).max_by_key(|(have, need)| need.saturating_sub(*have)).unwrap_or_default()
+    }
+
     /// How it stands.
     pub fn standing(&self) -> QuorumStanding {
         let mut standing = QuorumStanding::Reached;
@@ -214,6 +220,7 @@ mod tests {
         tally.answer(NodeNo(4));
         tally.answer(NodeNo(1));
         assert_eq!(tally.standing(), QuorumStanding::Open);
+        assert_eq!(tally.progress(), (1, 2), "an error once said that 2 of 2 had confirmed");
         tally.fail(NodeNo(2));
         assert_eq!(tally.standing(), QuorumStanding::Impossible);
         tally.answer(NodeNo(2));
@@ -228,6 +235,7 @@ mod tests {
         tally.answer(NodeNo(1));
         tally.answer(NodeNo(2));
         assert_eq!(tally.standing(), QuorumStanding::Open, "old has two, new has one");
+        assert_eq!(tally.progress(), (1, 2));
         tally.answer(NodeNo(4));
         assert_eq!(tally.standing(), QuorumStanding::Reached);
         let read = Tally::of_read(&map.placements[0], Q, Level::Quorum);

@@ -398,7 +398,10 @@ impl ClusterPart {
 
     /// Hangs up on nodes that have left and got their last answers.
     fn leave_departed(&mut self, links: &mut Links) {
-        let now = self.now().mono;
+        let now = self.mono();
+        if self.departed.values().all(|until| now < *until) {
+            return;
+        }
         let ClusterPart { departed, peers, links: known, .. } = self;
         departed.retain(|no, until| {
             let stays = now < *until;
