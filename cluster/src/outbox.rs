@@ -264,5 +264,6 @@ impl Outbox {
     }
 }
 
-/// Bytes that an emptied outbox keeps.
-const KEPT: usize = 1 << 20;
+/// Bytes that an emptied outbox keeps: room for the pages of all streams of a fill, which would be copied again and
+/// again while a new buffer grows.
+const KEPT: usize = 2 << 20;

@@ -181,6 +181,7 @@ impl<'a> Packed<'a> {
     }
 }
 
+#[inline]
 fn unpack(bytes: &[u8]) -> Option<(Stored<'_>, &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<PACKED>()?;
     let word = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));

@@ -36,7 +36,7 @@ const SLABS: usize = if cfg!(miri) { 64 } else { 512 };
 const REGION: usize = SLAB * SLABS;
 /// Bytes of a page of the system.
 const PAGE: usize = 4096;
-/// Regions use huge pages from this slab on, if the system has them. So a small store stays small.
+/// The first region uses huge pages from this slab on, if the system has them. So a small store stays small.
 const HUGE_FROM: usize = (2 << 20) / SLAB;
 /// The largest block.
 const BLOCK: usize = SLAB / 8;
@@ -496,10 +496,16 @@ impl ArenaState {
             // This matters on systems that use huge pages by default.
             advise_huge(region.as_ptr().cast(), len, false);
         }
+        // A store that has filled a region with blocks is not small.
+        let is_huge = !is_run && self.regions.iter().any(|place| !place.has_runs);
+        if is_huge {
+            advise_huge(region.as_ptr().cast(), len, true);
+        }
         // SAFETY: `map` gives zeroed memory of that length, aligned to its number, that nobody else has.
         unsafe {
             let head = region.as_ptr();
             ((*head).arena, (*head).len, (*head).place) = (arena.as_ptr(), len, self.regions.len());
+            (*head).is_huge = is_huge;
             // The slab of the head and the slabs that are taken now are not vacant.
             (slabs + 1..SLABS).for_each(|at| (*head).vacant[at / 64] |= 1 << (at % 64));
             self.regions.push(ListedRegion { region, room: SLABS.saturating_sub(slabs + 1), has_runs: is_run });
@@ -532,7 +538,7 @@ impl ArenaState {
             }
             give_back(memory_of(slab), held);
             if (*region).is_huge && !(*region).shrunk {
-                advise_huge(memory_of(&raw mut (*region).slabs[HUGE_FROM]), (SLABS - HUGE_FROM) * SLAB, false);
+                advise_huge(region.cast(), REGION, false);
             }
             (*region).shrunk = true;
             slab.write(Slab { next: null_mut(), before: null_mut(), free: 0, made: 0, pages: 0, used: 0, class: 0 });

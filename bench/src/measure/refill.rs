@@ -35,8 +35,8 @@ use crate::servers::replies::ServerProtocol;
 pub(crate) const SINK: &str = "refill-sink";
 /// Time limit for filling a node.
 const FILLED: Duration = Duration::from_secs(170);
-/// Interval between checks of the progress.
-const GLANCE: Duration = Duration::from_millis(5);
+/// Interval between checks of the progress. Each takes time from the node that is filled.
+const GLANCE: Duration = Duration::from_millis(10);
 /// Bytes of one write: about as much as a node sends at a time.
 const PAGE: usize = 64 << 10;
 
@@ -142,14 +142,13 @@ fn refill(nodes: &mut NodeProcesses) -> Result<MovedBytes, RunFailure> {
     Ok(MovedBytes { bytes, took, sending: end.1 - begun.1, receiving: end.2 - begun.2 })
 }
 
-/// Sends that many bytes to another process, which `keeps` them or not.
-fn over_tcp(bytes: u64, keeps: bool) -> Result<MovedBytes, RunFailure> {
-    let cores = pin::allowed()?;
+/// Sends that many bytes to another process on the cores `there`, which `keeps` them or not.
+fn over_tcp(bytes: u64, there: &[usize], keeps: bool) -> Result<MovedBytes, RunFailure> {
     let program = std::env::current_exe().map_err(RunFailure::io("finding this program"))?;
     let kept = if keeps { bytes } else { 0 };
     let start =
         || Command::new(program).args([SINK, &kept.to_string()]).stdout(Stdio::piped()).stdin(Stdio::null()).spawn();
-    let mut child = pin::while_on(&pin::turn(&cores, 1, 1), start)?.map_err(RunFailure::io("starting a process"))?;
+    let mut child = pin::while_on(there, start)?.map_err(RunFailure::io("starting a process"))?;
     let mut port = String::new();
     let said = child.stdout.take().expect("it was piped");
     let moved = BufReader::new(said).read_line(&mut port).and_then(|_| {
@@ -200,10 +199,11 @@ pub(crate) fn run_sink(args: &SinkArgs) -> Result<(), RunFailure> {
 /// Measures and prints.
 pub(crate) fn run(args: RefillArgs) -> Result<(), RunFailure> {
     let mut nodes = found(&args)?;
-    let (cores, mut rounds) = (pin::turn(&pin::allowed()?, 0, 1), Vec::new());
+    let (allowed, mut rounds) = (pin::allowed()?, Vec::new());
+    let [here, there] = [0, 1].map(|nth| pin::turn(&allowed, nth, 1));
     while rounds.len() < args.rounds && !interrupt::requested() {
         let refill = refill(&mut nodes).inspect_err(|_| nodes.keep_logs())?;
-        let [tcp, kept] = [false, true].map(|keeps| pin::while_on(&cores, || over_tcp(refill.bytes, keeps)));
+        let [tcp, kept] = [false, true].map(|keeps| pin::while_on(&here, || over_tcp(refill.bytes, &there, keeps)));
         rounds.push(RefillRound { refill, tcp: tcp??, kept: kept?? });
     }
     if rounds.is_empty() {

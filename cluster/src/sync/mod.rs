@@ -478,11 +478,16 @@ impl Session {
         if packed.bytes() > 0 {
             cx.store.expect(self.shard, std::mem::take(&mut self.announced));
         }
+        // A loop of its own, so that the cache misses of the entries overlap.
+        let fits = |Stored { hash, entry }: Stored<'_>| {
+            cx.store.prefetch_place(hash);
+            keyspace.locate(entry.key) == hash && keyspace.shard(hash) == self.shard
+        };
+        if !packed.iter().all(fits) {
+            shared.stats.failed += 1;
+            return Err(Progress::Failed);
+        }
         for Stored { hash, entry } in packed.iter() {
-            if keyspace.locate(entry.key) != hash || keyspace.shard(hash) != self.shard {
-                shared.stats.failed += 1;
-                return Err(Progress::Failed);
-            }
             let expires_at = match cx.planted.has(Bug::FillNeverExpires) && self.kind == Kind::Fill {
                 true => 0,
                 false => entry.expires_at,
