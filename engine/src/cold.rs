@@ -24,7 +24,7 @@ pub const LEAST_COLD: usize = 64;
 /// ```
 ///
 /// The eighths are the part of the value's length that it takes on disk, rounded up: below 8 it is compressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ColdPlace(u64);
 
 /// Offsets are multiples of this many bytes.

@@ -21,6 +21,9 @@
 //!
 //! Not here: which core or node owns a shard.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::database::{Database, is_marked};
@@ -144,9 +147,21 @@ pub struct Keyspace {
 impl Keyspace {
     /// The hash of `key`: of all its bytes, but with the shard bits of its hash tag, if it has one, or of its
     /// slot.
-    #[inline]
+    ///
+    /// Only the hash itself is inlined, which is a dozen instructions where the caller knows the key's length.
+    #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> KeyHash {
         if is_marked(key) { self.locate_in_database(key) } else { self.locate_key(key) }
+    }
+
+    /// As [`Keyspace::locate`], for a key that is known to be in the shard of `other`.
+    #[inline]
+    pub(crate) fn locate_beside(&self, other: KeyHash, key: &[u8]) -> KeyHash {
+        if is_marked(key) {
+            self.locate_in_database(key)
+        } else {
+            self.steer(other.0, xxh3_64_with_seed(key, self.seed))
+        }
     }
 
     #[inline(never)]
@@ -157,21 +172,27 @@ impl Keyspace {
         KeyHash(self.locate_key(key).0 ^ (spread & (u64::MAX >> self.shards.bits())))
     }
 
-    #[inline]
+    #[inline(always)]
     fn locate_key(&self, key: &[u8]) -> KeyHash {
         let hash = xxh3_64_with_seed(key, self.seed);
-        match (self.by_slots, has_brace(key)) {
+        match (has_brace(key), self.by_slots) {
             (false, false) => KeyHash(hash),
-            (true, false) => self.steer(u64::from(crc16(key) % SLOTS) << (u64::BITS - SLOTS.trailing_zeros()), hash),
-            (_, true) => self.locate_tagged(key, hash),
+            (false, true) => self.locate_in_slot(key, hash),
+            (true, _) => self.locate_tagged(key, hash),
         }
+    }
+
+    /// `hash` with the shard bits of the slot of `name`, which is a key without a tag, or a tag.
+    #[inline(never)]
+    fn locate_in_slot(&self, name: &[u8], hash: u64) -> KeyHash {
+        self.steer(u64::from(crc16(name) % SLOTS) << (u64::BITS - SLOTS.trailing_zeros()), hash)
     }
 
     #[cold]
     #[inline(never)]
     fn locate_tagged(&self, key: &[u8], hash: u64) -> KeyHash {
         match hash_tag(key) {
-            _ if self.by_slots => self.steer(u64::from(slot_of(key)) << (u64::BITS - SLOTS.trailing_zeros()), hash),
+            tag if self.by_slots => self.locate_in_slot(tag.unwrap_or(key), hash),
             Some(tag) => self.steer(xxh3_64_with_seed(tag, self.seed), hash),
             None => KeyHash(hash),
         }
@@ -210,6 +231,35 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     match memchr::memchr(b'}', rest) {
         None | Some(0) => None,
         Some(close) => Some(&rest[..close]),
+    }
+}
+
+/// A map whose keys are numbers that no client chooses: hashes of keys, counters, places.
+pub type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
+
+/// Spreads such a number with one multiplication.
+#[derive(Debug, Default)]
+pub struct NumberHasher(u64);
+
+impl Hasher for NumberHasher {
+    #[inline]
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|&byte| self.write_u64(self.0 ^ u64::from(byte)));
+    }
+
+    #[inline]
+    fn write_u32(&mut self, number: u32) {
+        self.write_u64(number.into());
+    }
+
+    #[inline]
+    fn write_u64(&mut self, number: u64) {
+        self.0 = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
     }
 }
 

@@ -215,6 +215,7 @@ impl Record {
     }
 
     /// Metadata of the entry.
+    #[inline]
     pub(crate) fn meta(&self) -> Meta {
         Meta { version: self.version(), expires_at: self.expires_at(), tombstone: self.is_tombstone() }
     }
@@ -287,17 +288,14 @@ impl Record {
     #[inline]
     pub(crate) fn live_value(&self, now: Millis) -> Option<&[u8]> {
         let len = self.len_word();
-        if len & (HAS_EXPIRY | TOMBSTONE | PLACED) != 0 {
-            if len & PLACED != 0 {
-                return self.live_placed(now);
-            }
-            if len & TOMBSTONE != 0 || self.expires_at() <= now {
-                return None;
-            }
-        }
-        let from = self.key_at() + self.key_len();
+        let (header, len) = match len {
+            ..PLACED => (HEADER, len),
+            _ if len & PLACED != 0 => return self.live_placed(now),
+            _ if len & TOMBSTONE != 0 || self.expires_at() <= now => return None,
+            _ => (HEADER + 8, len & LEN),
+        };
         // SAFETY: `new` wrote that many bytes there, and `self` is borrowed.
-        Some(unsafe { std::slice::from_raw_parts(self.block().add(from).as_ptr(), (len & LEN) as usize) })
+        Some(unsafe { std::slice::from_raw_parts(self.block().add(header + self.key_len()).as_ptr(), len as usize) })
     }
 
     /// [`Record::live_value`] for a value that is on disk, too, or is very long.
@@ -476,6 +474,7 @@ impl Record {
     pub(crate) fn prefetch_value(&self) {
         prefetch(self.block().as_ptr());
         prefetch(self.block().as_ptr().wrapping_add(64));
+        prefetch(self.block().as_ptr().wrapping_add(128));
     }
 
     /// The same for a record that was looked at before, with its value. The CPU fetches the rest of a long one itself.
@@ -510,6 +509,19 @@ pub(crate) fn words_have(first: u64, second: u64, byte: u8) -> bool {
     [first, second].into_iter().any(|word| word.to_ne_bytes().contains(&byte))
 }
 
+/// One bit for each byte of `word` that is `byte`, from the lowest byte on.
+#[inline]
+pub(crate) fn equal_bytes(word: u64, byte: u8) -> u32 {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every CPU of this architecture has SSE2.
+    unsafe {
+        use std::arch::x86_64::{_mm_cmpeq_epi8, _mm_cvtsi64_si128, _mm_movemask_epi8, _mm_set1_epi8};
+        _mm_movemask_epi8(_mm_cmpeq_epi8(_mm_cvtsi64_si128(word as i64), _mm_set1_epi8(byte as i8))) as u32 & 0xff
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    word.to_be_bytes().into_iter().fold(0, |bits, other| bits << 1 | u32::from(other == byte))
+}
+
 /// Asks the CPU to load a cache line. Does nothing on CPUs without such an instruction.
 #[inline]
 pub(crate) fn prefetch<T>(at: *const T) {
@@ -521,6 +533,21 @@ pub(crate) fn prefetch<T>(at: *const T) {
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
     let _ = at;
+}
+
+/// Asks the CPU to take `len` bytes out of the caches of other CPUs, so that this one can write them. All lines then
+/// travel at once, instead of one after the other.
+#[inline]
+pub fn prefetch_to_write(start: *const u8, len: usize) {
+    #[cfg(all(target_arch = "x86_64", not(miri)))]
+    for at in (0..len).step_by(64) {
+        // SAFETY: a prefetch reads nothing; any address is allowed. CPUs without this one skip it.
+        unsafe {
+            std::arch::asm!("prefetchw [{}]", in(reg) start.wrapping_add(at), options(nostack, readonly, preserves_flags))
+        };
+    }
+    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
+    let _ = (start, len);
 }
 
 impl Drop for Record {

@@ -43,7 +43,7 @@ use std::rc::Rc;
 use crate::arena::{self, Arena};
 use crate::hash::{KeyHash, Keyspace};
 use crate::hlc::Version;
-use crate::record::{Record, prefetch};
+use crate::record::{Record, equal_bytes, prefetch};
 
 /// Slots of a bucket.
 const SLOTS: usize = 7;
@@ -59,7 +59,7 @@ const PROBES: usize = 3;
 /// How many buckets ahead a walk prefetches.
 const SOON: usize = 8;
 /// How many records ahead a walk prefetches values.
-const VALUES_AHEAD: usize = 4;
+const VALUES_AHEAD: usize = 6;
 /// Records per bucket for which room is reserved: as many as a segment has on average between two splits.
 const RESERVED_LOAD: usize = 5;
 /// Most records for which room is reserved: a mebibyte of buckets, which is written in a fraction of a millisecond.
@@ -74,14 +74,9 @@ const DIRECTORY_PER_SEGMENT: usize = 64;
 /// chooses the keys can cause.
 const SHARED_BITS: u32 = 6;
 
-const ONES: u64 = 0x0101_0101_0101_0101;
-const HIGHS: u64 = 0x8080_8080_8080_8080;
-/// The high bits of the seven tags.
-const TAG_HIGHS: u64 = HIGHS >> 8;
-
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
-struct TableBucket {
+pub(crate) struct TableBucket {
     /// Bytes 0 to 6: tags; byte 7: `spilled`.
     meta: u64,
     slots: [Option<Record>; SLOTS],
@@ -90,18 +85,23 @@ struct TableBucket {
 const _: () = assert!(size_of::<TableBucket>() == 64);
 
 impl TableBucket {
-    /// High bits of the tags that may equal `tag`: may include wrong ones, but misses none.
+    /// One bit for each slot with this tag.
     #[inline]
-    fn matches(&self, tag: u8) -> u64 {
-        let x = self.meta ^ (ONES * u64::from(tag));
-        x.wrapping_sub(ONES) & !x & TAG_HIGHS
+    fn matches(&self, tag: u8) -> u32 {
+        equal_bytes(self.meta, tag) & ((1 << SLOTS) - 1)
+    }
+
+    #[inline]
+    fn first_match(&self, tag: u8) -> Option<usize> {
+        let slots = self.matches(tag);
+        (slots != 0).then(|| slots.trailing_zeros() as usize)
     }
 
     #[inline(always)]
     fn find(&self, tag: u8, key: &[u8]) -> Option<(usize, &Record)> {
         let mut candidates = self.matches(tag);
         while candidates != 0 {
-            let slot = (candidates.trailing_zeros() / 8) as usize;
+            let slot = candidates.trailing_zeros() as usize;
             if let Some(record) = &self.slots[slot]
                 && record.is_under(key)
             {
@@ -110,6 +110,12 @@ impl TableBucket {
             candidates &= candidates - 1;
         }
         None
+    }
+
+    /// The record that probably belongs to a hash, which is not read yet.
+    #[inline(always)]
+    pub(crate) fn candidate(&self, hash: KeyHash) -> Option<&Record> {
+        self.slots[self.first_match(tag(hash))?].as_ref()
     }
 
     /// Any record in a run of buckets, which is a block of `size` bytes.
@@ -124,7 +130,7 @@ impl TableBucket {
 
     #[inline]
     fn free_slot(&self) -> Option<usize> {
-        self.slots.iter().position(Option::is_none)
+        self.first_match(0)
     }
 
     #[inline]
@@ -331,6 +337,15 @@ impl RecordTable {
             + self.crowd.capacity() * size_of::<Record>()
     }
 
+    /// The hash of one of its records. A table of one shard knows the shard's bits, which may take a CRC to find.
+    #[inline]
+    fn hash_of(&self, record: &Record) -> KeyHash {
+        match self.skip {
+            0 => self.keyspace.locate(record.key()),
+            _ => self.keyspace.locate_beside(self.base, record.key()),
+        }
+    }
+
     #[inline]
     fn directory_index(&self, hash: KeyHash) -> usize {
         (hash.0 >> self.shift) as usize & self.directory.len().wrapping_sub(1)
@@ -360,34 +375,17 @@ impl RecordTable {
         self.crowd.iter().position(|record| record.key() == key).map(RecordPlace::Crowd)
     }
 
-    /// Prefetches the bucket of a hash, for a read or write soon.
-    #[inline]
-    pub(crate) fn prefetch_bucket(&self, hash: KeyHash) {
-        if let Some(pointer) = self.directory.get(self.directory_index(hash)) {
-            prefetch(pointer.home(hash).as_ptr());
-        }
-    }
-
-    /// Prefetches the record that probably belongs to a hash. It reads the bucket, which should be in the cache
-    /// already.
-    #[inline]
-    pub(crate) fn prefetch_record(&self, hash: KeyHash) {
-        let Some(pointer) = self.directory.get(self.directory_index(hash)) else { return };
+    /// The home bucket of a hash, which is not read yet. An empty table has none.
+    #[inline(always)]
+    pub(crate) fn bucket(&self, hash: KeyHash) -> Option<&TableBucket> {
+        let pointer = self.directory.get(self.directory_index(hash))?;
         // SAFETY: as in `locate`.
-        let bucket = unsafe { pointer.home(hash).as_ref() };
-        let candidates = bucket.matches(tag(hash));
-        if candidates != 0
-            && let Some(record) = &bucket.slots[(candidates.trailing_zeros() / 8) as usize]
-        {
-            record.prefetch_value();
-        }
+        Some(unsafe { pointer.home(hash).as_ref() })
     }
 
     #[inline]
     pub(crate) fn get(&self, hash: KeyHash, key: &[u8]) -> Option<&Record> {
-        let pointer = self.directory.get(self.directory_index(hash))?;
-        // SAFETY: as in `locate`.
-        let home = unsafe { pointer.home(hash).as_ref() };
+        let home = self.bucket(hash)?;
         match home.find(tag(hash), key) {
             Some((_, record)) => Some(record),
             None if home.spilled() == 0 && self.crowd.is_empty() => None,
@@ -395,49 +393,34 @@ impl RecordTable {
         }
     }
 
-    /// Passes the record of a key to `then`, and counts a use if `counts` is set. The usual outcomes are inlined
-    /// with `then`, each separately, so that the CPU overlaps the cache misses of several reads in a row.
+    /// The record of a key; counts a use if `counts` is set. The usual outcomes are inlined and short, so that the CPU
+    /// overlaps the cache misses of several reads in a row.
     #[inline(always)]
-    pub(crate) fn read<'a, T>(
-        &'a mut self,
-        hash: KeyHash,
-        key: &[u8],
-        counts: bool,
-        then: impl FnOnce(Option<&'a Record>) -> T,
-    ) -> T {
-        let Some(pointer) = self.directory.get(self.directory_index(hash)) else { return then(None) };
-        let mut home = pointer.home(hash);
+    pub(crate) fn read(&mut self, hash: KeyHash, key: &[u8], counts: bool) -> Option<&Record> {
+        let mut home = self.directory.get(self.directory_index(hash))?.home(hash);
         // SAFETY: as in `locate`.
         let found = unsafe { home.as_ref() };
         match found.find(tag(hash), key) {
             Some((slot, _)) if counts => {
                 // SAFETY: as in `locate`, and `self` is borrowed mutably; `found` is not used again.
-                let record = unsafe { &mut home.as_mut().slots[slot] };
-                record.iter_mut().for_each(Record::count_use);
-                then(record.as_ref())
+                let record = unsafe { home.as_mut().slots[slot].as_mut() }?;
+                record.count_use();
+                Some(record)
             }
-            Some((_, record)) => then(Some(record)),
-            None if found.spilled() == 0 && self.crowd.is_empty() => then(None),
-            None => self.read_behind(hash, key, counts, then),
+            Some((_, record)) => Some(record),
+            None if found.spilled() == 0 && self.crowd.is_empty() => None,
+            None => self.read_behind(hash, key, counts),
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn read_behind<'a, T>(
-        &'a mut self,
-        hash: KeyHash,
-        key: &[u8],
-        counts: bool,
-        then: impl FnOnce(Option<&'a Record>) -> T,
-    ) -> T {
-        let record = self.get_mut(hash, key).map(|record| {
-            if counts {
-                record.count_use();
-            }
-            &*record
-        });
-        then(record)
+    fn read_behind(&mut self, hash: KeyHash, key: &[u8], counts: bool) -> Option<&Record> {
+        let record = self.get_mut(hash, key)?;
+        if counts {
+            record.count_use();
+        }
+        Some(record)
     }
 
     /// Calls `look` with the records of the bucket at `place`. Returns the next place, or `None` after the last
@@ -519,7 +502,7 @@ impl RecordTable {
             let bucket = &buckets[(home + probe) & mask];
             (0..SLOTS).filter(move |&slot| tagged(bucket, slot)).filter_map(|slot| bucket.slots[slot].as_ref())
         });
-        probed.chain(&self.crowd).filter(|record| self.keyspace.locate(record.key()) == hash).for_each(look);
+        probed.chain(&self.crowd).filter(|record| self.hash_of(record) == hash).for_each(look);
     }
 
     pub(crate) fn remove(&mut self, hash: KeyHash, key: &[u8]) -> Option<Record> {
@@ -747,7 +730,7 @@ impl RecordTable {
     /// Inserts the records from [`Segment::drain`] again. They are already counted.
     fn replant(&mut self, records: Vec<Record>) {
         for record in records {
-            let hash = self.keyspace.locate(record.key());
+            let hash = self.hash_of(&record);
             let index = self.directory[self.directory_index(hash)].segment;
             if let Err(record) = self.segments[index as usize].insert(hash, record) {
                 // In another order, a probe run is full that was not full before. This is rare, and the next
@@ -770,20 +753,20 @@ impl RecordTable {
     ) -> Option<KeyHash> {
         let mut more = true;
         let mut from = from.max(self.base);
-        let mut found = Vec::new();
+        let mut found = Vec::with_capacity(self.len.min(BUCKETS * SLOTS));
         while let Some(pointer) = self.directory.get(self.directory_index(from)) {
             let segment = &self.segments[pointer.segment as usize];
             // The segment's range of hash space: the table's own bits and `depth` more are fixed.
             let span = u64::MAX.checked_shr(self.skip + segment.depth).unwrap_or(0);
             let last = KeyHash(from.0 | span);
             found.clear();
-            segment.records().for_each(Record::prefetch);
-            for record in segment.records().chain(&self.crowd) {
-                let hash = self.keyspace.locate(record.key());
-                if (from..=last).contains(&hash) {
-                    found.push((hash, record));
-                }
-            }
+            segment.buckets().iter().for_each(|bucket| prefetch(bucket));
+            segment.records().chain(&self.crowd).for_each(|record| {
+                record.prefetch();
+                found.push((from, record));
+            });
+            found.iter_mut().for_each(|(hash, record)| *hash = self.hash_of(record));
+            found.retain(|(hash, _)| (from..=last).contains(hash));
             found.sort_unstable_by_key(|&(hash, _)| hash);
             let mut previous = None;
             for (at, &(hash, record)) in found.iter().enumerate() {
@@ -930,7 +913,7 @@ mod tests {
                             continue;
                         };
                         seen += 1;
-                        let hash = self.keyspace.locate(record.key());
+                        let hash = self.hash_of(record);
                         assert_eq!(found, tag(hash));
                         assert!(range.contains(&self.directory_index(hash)));
                         let home = hash.0 as usize & segment.mask();

@@ -32,6 +32,7 @@
 
 use std::ops::Range;
 
+use gridkv_engine::record::prefetch_to_write;
 use rkyv::rancor::{Failure, Fallible};
 use rkyv::ser::{Positional, Writer};
 use rkyv::util::AlignedVec;
@@ -72,8 +73,16 @@ pub const OF_PRIMARY: u32 = u32::MAX;
 
 /// The `flag` of a group whose keys each have their own slot: the index of a key is then the number of its slot.
 pub const OWN_SLOTS: u8 = 1;
+/// The `slot` of such a group and of its values. No other group has it, so the two kinds never share a frame.
+pub const NO_SLOT: u32 = u32::MAX;
 
 impl FrameHead {
+    /// The head of a single GET as a key of a group with [`OWN_SLOTS`], so that consecutive GETs share a frame.
+    #[inline]
+    pub fn in_group(&self) -> FrameHead {
+        FrameHead { slot: NO_SLOT, index: self.slot, flag: OWN_SLOTS, ..*self }
+    }
+
     /// The head for the reply to one key of a group.
     #[inline]
     pub fn of_key(&self, index: u32) -> FrameHead {
@@ -128,7 +137,8 @@ impl FrameKind {
 
 /// How to read a [`FrameKind::Reply`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
+// A whole word: a reply with a byte and padding is copied in overlapping parts, which stalls the CPU.
+#[repr(u64)]
 pub enum ReplyStatus {
     /// The key has no value.
     Nil = 0,
@@ -229,6 +239,8 @@ const LEN_AT: usize = std::mem::offset_of!(ArchivedFrameHead, len);
 const A_AT: usize = std::mem::offset_of!(ArchivedFrameHead, a);
 const AUX_AT: usize = std::mem::offset_of!(ArchivedFrameHead, aux);
 
+/// Most bytes of a batch that are prefetched. The CPU finds the rest of a long one by itself.
+const PREFETCHED: usize = 16 << 10;
 /// The length that marks a key without a value.
 const NOTHING: u32 = u32::MAX;
 /// Above this size, a group or its values continue in another frame, so that lengths fit in 32 bits.
@@ -292,6 +304,12 @@ impl Batch {
         &self.bytes
     }
 
+    /// Has the CPU fetch the first `len` bytes of its memory, which another core had last.
+    #[inline]
+    pub(crate) fn prefetch(&self, len: usize) {
+        prefetch_to_write(self.bytes.as_ptr(), len.min(self.capacity()).min(PREFETCHED));
+    }
+
     /// Removes the frames. Keeps the memory, unless it is larger than `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         (self.count, self.open, self.groups) = (0, None, false);
@@ -319,7 +337,7 @@ impl Batch {
         let len: usize = parts.iter().map(|p| p.len()).sum();
         head.kind = kind as u8;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        self.bytes.reserve(HEAD_LEN + len + 7);
+        self.bytes.reserve(HEAD_LEN + len + 8);
         self.write_head(&head);
         for part in parts {
             self.bytes.extend_from_slice(part);
@@ -334,7 +352,7 @@ impl Batch {
         head.kind = FrameKind::Command as u8;
         head.a = args.len() as u32;
         head.len = u32::try_from(len).expect("payloads are bounded by the limits on keys, values and arguments");
-        self.bytes.reserve(HEAD_LEN + len + 7);
+        self.bytes.reserve(HEAD_LEN + len + 8);
         self.write_head(&head);
         for arg in args {
             self.bytes.extend_from_slice(&(arg.len() as u32).to_le_bytes());
@@ -360,54 +378,70 @@ impl Batch {
 
     /// Appends a GET of a key, with position `head.index` in the request of `head.conn` and `head.slot`. Uses the
     /// group at the end if it belongs to the same request, else begins a new one.
-    #[inline]
+    #[inline(always)]
     pub fn push_key(&mut self, head: &FrameHead, key: &[u8]) {
-        self.bytes.reserve(HEAD_LEN + KEY_HEAD + key.len() + 7);
+        self.push_keys(head, [GroupKey { hash: head.hash, index: head.index, bytes: key }].into_iter());
+    }
+
+    /// As [`Batch::push_key`], for several keys, which must be less than a gibibyte together.
+    #[inline(always)]
+    pub fn push_keys<'k>(&mut self, head: &FrameHead, keys: impl ExactSizeIterator<Item = GroupKey<'k>>) {
         let at = self.grow(head, || FrameHead { kind: FrameKind::Group as u8, len: 0, a: 0, ..*head });
-        self.bytes.extend_from_slice(&head.hash.to_le_bytes());
-        self.bytes.extend_from_slice(&(u64::from(head.index) | (key.len() as u64) << 32).to_le_bytes());
-        self.bytes.extend_from_slice(key);
+        let count = keys.len() as u32;
+        for GroupKey { hash, index, bytes } in keys {
+            self.bytes.extend_from_slice(&hash.to_le_bytes());
+            self.put_part(index, bytes.len() as u32, bytes);
+        }
         self.groups = true;
-        self.grown(at, A_AT, key.len());
+        self.grown(at, A_AT, count);
+    }
+
+    #[inline(always)]
+    fn put_part(&mut self, index: u32, len: u32, bytes: &[u8]) {
+        self.bytes.extend_from_slice(&(u64::from(index) | u64::from(len) << 32).to_le_bytes());
+        self.bytes.extend_from_slice(bytes);
+        self.pad(bytes.len());
     }
 
     /// Appends the reply for one key of the group of `to`.
-    #[inline]
+    #[inline(always)]
     pub fn push_value(&mut self, to: &FrameHead, index: u32, value: Option<&[u8]>) {
         let bytes = value.unwrap_or_default();
-        self.bytes.reserve(HEAD_LEN + VALUE_HEAD + bytes.len() + 7);
         let (kind, a) = (FrameKind::Reply as u8, ReplyStatus::Values as u32);
         let at = self.grow(to, || FrameHead { conn: to.conn, slot: to.slot, kind, a, ..FrameHead::default() });
         let len = value.map_or(NOTHING, |value| value.len() as u32);
-        self.bytes.extend_from_slice(&(u64::from(index) | u64::from(len) << 32).to_le_bytes());
-        self.bytes.extend_from_slice(bytes);
-        self.grown(at, AUX_AT, bytes.len());
+        self.put_part(index, len, bytes);
+        self.grown(at, AUX_AT, 1);
     }
 
     /// Returns the offset of the last frame if it is for the same slot and not too long. Otherwise begins a new
     /// frame and returns its offset.
-    #[inline]
+    #[inline(always)]
     fn grow(&mut self, of: &FrameHead, head: impl FnOnce() -> FrameHead) -> usize {
         let at = self.bytes.len();
         match self.open {
             Some(open) if (open.conn, open.slot) == (of.conn, of.slot) && at - open.at < FULL_GROUP => open.at,
-            _ => {
-                self.write_head(&head());
-                self.open = Some(GrowingFrame { at, conn: of.conn, slot: of.slot });
-                at
-            }
+            _ => self.begin_growing(&head()),
         }
     }
 
-    /// Completes an addition to the frame at `at`, whose last part is `len` bytes long: padding, length, count.
-    #[inline]
-    fn grown(&mut self, at: usize, count_at: usize, len: usize) {
-        self.pad(len);
-        self.count += 1;
+    #[inline(never)]
+    fn begin_growing(&mut self, head: &FrameHead) -> usize {
+        let at = self.bytes.len();
+        self.write_head(head);
+        self.open = Some(GrowingFrame { at, conn: head.conn, slot: head.slot });
+        at
+    }
+
+    /// Writes length and count of the frame at `at`, to which `parts` were added.
+    #[inline(always)]
+    fn grown(&mut self, at: usize, count_at: usize, parts: u32) {
+        self.count += parts;
         let bytes = (self.bytes.len() - at - HEAD_LEN) as u32;
-        self.bytes[at + LEN_AT..][..4].copy_from_slice(&bytes.to_le_bytes());
-        let count = &mut self.bytes[at + count_at..][..4];
-        let next = u32::from_le_bytes(count.try_into().expect("four bytes")) + 1;
+        let head = &mut self.bytes[at..at + HEAD_LEN];
+        head[LEN_AT..][..4].copy_from_slice(&bytes.to_le_bytes());
+        let count = &mut head[count_at..][..4];
+        let next = u32::from_le_bytes(count.try_into().expect("four bytes")) + parts;
         count.copy_from_slice(&next.to_le_bytes());
     }
 
@@ -465,10 +499,14 @@ impl Batch {
         self.open = None;
     }
 
-    #[inline]
+    #[inline(always)]
     fn pad(&mut self, len: usize) {
-        const ZEROS: [u8; 8] = [0; 8];
-        self.bytes.extend_from_slice(&ZEROS[..len.wrapping_neg() & 7]);
+        // A whole word is one store. A part of one would be a call.
+        let end = self.bytes.len() + (len.wrapping_neg() & 7);
+        if end > self.bytes.len() {
+            self.bytes.extend_from_slice(&[0; 8]);
+            self.bytes.resize(end, 0);
+        }
     }
 }
 

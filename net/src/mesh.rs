@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use crate::frame::{Batch, FrameHead, FrameKind, ReplyStatus};
+use crate::frame::{Batch, FrameHead, FrameKind, GroupKey, ReplyStatus};
 use crate::request::Request;
 use crate::signal::Signal;
 
@@ -77,15 +77,20 @@ struct Lane {
 }
 
 impl Lane {
+    #[inline]
     fn flush(&mut self, pool: &mut Vec<Batch>) -> bool {
         if self.open.is_empty() || self.ring.is_full() {
             return false;
         }
         let batch = std::mem::replace(&mut self.open, pool.pop().unwrap_or_default());
+        let len = batch.bytes().len();
         self.ring.push(batch).expect("room was seen, and there is one producer");
+        // The next batch is probably as long.
+        self.open.prefetch(len);
         true
     }
 
+    #[inline]
     fn is_full(&self) -> bool {
         self.open.bytes().len() >= MAX_OPEN_BYTES
     }
@@ -274,6 +279,7 @@ impl Mesh {
     }
 
     /// The core that owns this end.
+    #[inline]
     pub fn here(&self) -> CoreId {
         self.here
     }
@@ -283,6 +289,7 @@ impl Mesh {
         self.peers.len()
     }
 
+    #[inline]
     fn peer(&mut self, core: CoreId) -> &mut SiblingLanes {
         self.peers[core.index()].as_mut().expect("a core sends nothing to itself through the mesh")
     }
@@ -315,10 +322,18 @@ impl Mesh {
     ///
     /// # Errors
     /// As [`Mesh::request`].
-    #[inline]
+    #[inline(always)]
     pub fn key(&mut self, to: CoreId, head: &FrameHead, key: &[u8]) -> Result<(), LaneFull> {
         self.open(to)?.push_key(head, key);
         Ok(())
+    }
+
+    /// As [`Mesh::key`], for several keys, after [`Mesh::has_room`] said yes. The caller limits their number.
+    #[inline]
+    pub fn keys<'k>(&mut self, to: CoreId, head: &FrameHead, keys: impl ExactSizeIterator<Item = GroupKey<'k>>) {
+        let peer = self.peer(to);
+        peer.in_flight += keys.len() as u32;
+        peer.requests.open.push_keys(head, keys);
     }
 
     /// As `request`, for further small requests of a group after the first one had room. The caller limits
@@ -331,10 +346,10 @@ impl Mesh {
 
     #[inline]
     fn open(&mut self, to: CoreId) -> Result<&mut Batch, LaneFull> {
-        if !self.has_room(to) {
+        let peer = self.peer(to);
+        if !peer.has_room() {
             return Err(LaneFull);
         }
-        let peer = self.peer(to);
         peer.in_flight += 1;
         Ok(&mut peer.requests.open)
     }
@@ -364,6 +379,7 @@ impl Mesh {
         for (i, peer) in self.peers.iter_mut().enumerate() {
             let Some(peer) = peer else { continue };
             if let Ok(batch) = peer.incoming_replies.pop() {
+                batch.prefetch(batch.bytes().len());
                 peer.learn(&batch);
                 return Some((CoreId(i as u16), batch));
             }
@@ -378,7 +394,7 @@ impl Mesh {
         if peer.replies.waiting() >= MAX_OPEN_BYTES {
             return None;
         }
-        peer.incoming_requests.pop().ok()
+        peer.incoming_requests.pop().ok().inspect(|batch| batch.prefetch(batch.bytes().len()))
     }
 
     /// An empty batch, with reused memory if there is some.

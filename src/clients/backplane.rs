@@ -7,7 +7,7 @@ use std::sync::Arc;
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
-use gridkv_net::frame::{FrameHead, OWN_SLOTS};
+use gridkv_net::frame::FrameHead;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -19,7 +19,7 @@ use crate::clients::{About, Caller, CoreParts, Question};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
-use crate::data::replies::RespReply;
+use crate::data::replies::{ReplySink, RespReply};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
 use crate::metrics::Watch;
 
@@ -109,6 +109,30 @@ impl Backplane for CoreBackplane<'_> {
         self.state.short().get(hash, key, asker(self.client), &mut RespReply::new(protocol, out));
     }
 
+    #[inline(never)]
+    fn get_many<'k, K>(
+        &mut self,
+        keys: &[K],
+        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let high_water = self.limits.output_high_water;
+        self.state.runner().get_many(
+            keys,
+            located,
+            asker(self.client),
+            #[inline(always)]
+            |_, value| {
+                match value {
+                    Ok(value) => RespReply::new(protocol, out).put_value(value),
+                    Err(text) => RespReply::new(protocol, out).put_error(text),
+                }
+                out.len() <= high_water
+            },
+        )
+    }
+
     #[inline]
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         let reply = &mut RespReply::new(Protocol::Resp2, out);
@@ -176,8 +200,8 @@ impl Backplane for CoreBackplane<'_> {
             return self.send(to, hash, slot, 0, Request::Get(key));
         }
         let (conn, level) = (self.conn.to_bits(), self.level);
-        let head = FrameHead { conn, hash: hash.0, index: slot, flag: OWN_SLOTS, level, ..FrameHead::default() };
-        self.state.mesh.key(to, &head, key).expect("the session asked whether there is room");
+        let head = FrameHead { conn, hash: hash.0, slot, level, ..FrameHead::default() };
+        self.state.mesh.key(to, &head.in_group(), key).expect("the session asked whether there is room");
     }
 
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {

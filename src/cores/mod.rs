@@ -30,6 +30,7 @@ use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
+use crate::data::owners::KeysByOwner;
 use crate::metrics::CoreMetrics;
 use crate::{Error, executor};
 
@@ -43,6 +44,8 @@ pub(crate) struct Core {
     pub(crate) cluster_part: RefCell<Option<ClusterPart>>,
     /// The control plane of the node, on core 0 only.
     pub(crate) control: RefCell<Option<ControlDriver>>,
+    /// For the group that a task of the application begins.
+    pub(crate) keys_by_owner: RefCell<KeysByOwner>,
     /// Whether the node takes part in a cluster.
     pub(crate) clustered: bool,
     /// Set by a timer: the next turn reads the clock.

@@ -151,7 +151,9 @@ impl<T> GatedQueue<T> {
     /// Makes the items added since the last call wait for `position`.
     #[inline]
     pub(crate) fn seal(&mut self, position: u64) {
-        self.sealed.extend(self.fresh.drain(..).map(|item| (position, item)));
+        if !self.fresh.is_empty() {
+            self.sealed.extend(self.fresh.drain(..).map(|item| (position, item)));
+        }
     }
 
     /// Takes the next item if it may leave.

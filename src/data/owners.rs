@@ -61,6 +61,44 @@ impl Owners {
     }
 }
 
+/// The keys of a group by their owners, each as its hash and its position in the group. Keeps its memory.
+#[derive(Debug, Default)]
+pub(crate) struct KeysByOwner(Vec<Vec<(KeyHash, u32)>>);
+
+impl KeysByOwner {
+    /// Replaces its content by a part of `keys`. No branch depends on an owner, which the CPU could not predict.
+    #[inline]
+    pub(crate) fn sort<K: AsRef<[u8]>>(&mut self, owners: &Owners, keys: &[K], part: Range<usize>) {
+        self.0.resize_with(owners.cores, Vec::new);
+        self.0.iter_mut().for_each(Vec::clear);
+        let (keyspace, table, lists) = (owners.keyspace(), &*owners.owners, &mut *self.0);
+        // Hashing has a loop of its own, in which no key waits for the one before it.
+        let (mut located, mut index) = ([(KeyHash::MIN, CoreId(0)); 32], part.start as u32);
+        for window in keys[part].chunks(located.len()) {
+            for (place, key) in located.iter_mut().zip(window) {
+                let hash = keyspace.locate(key.as_ref());
+                *place = (hash, table[keyspace.shard(hash).index()]);
+            }
+            for &(hash, owner) in &located[..window.len()] {
+                lists[owner.index()].push((hash, index));
+                index += 1;
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of(&mut self, owner: CoreId) -> &mut Vec<(KeyHash, u32)> {
+        &mut self.0[owner.index()]
+    }
+
+    /// The other cores that own keys.
+    #[inline]
+    pub(crate) fn others(&self, here: CoreId) -> impl Iterator<Item = (CoreId, &[(KeyHash, u32)])> {
+        let all = (0..).map(CoreId).zip(self.0.iter().map(Vec::as_slice));
+        all.filter(move |(owner, keys)| *owner != here && !keys.is_empty())
+    }
+}
+
 /// The contiguous range of shards that `core` of `cores` owns. Sizes differ by at most one.
 pub(crate) fn shards_of(core: usize, cores: usize, shards: u32) -> Range<u32> {
     let cut = |i: usize| (i as u64 * u64::from(shards) / cores as u64) as u32;

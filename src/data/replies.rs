@@ -175,6 +175,7 @@ pub(crate) struct OwnedReply {
 }
 
 impl Default for OwnedReply {
+    #[inline]
     fn default() -> OwnedReply {
         OwnedReply { status: ReplyStatus::Nil, aux: 0, bytes: Bytes::new() }
     }
@@ -185,6 +186,7 @@ impl OwnedReply {
         OwnedReply { status: frame.status(), aux: frame.head.aux, bytes: Bytes::copy_from_slice(frame.payload) }
     }
 
+    #[inline]
     pub(crate) fn value(self) -> Result<Option<Bytes>, Error> {
         match self.status {
             ReplyStatus::Value => Ok(Some(self.bytes)),
@@ -212,7 +214,7 @@ impl ReplySink for OwnedReply {
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
         if let Some(value) = value {
-            (self.status, self.bytes) = (ReplyStatus::Value, Bytes::copy_from_slice(value));
+            (self.status, self.bytes) = (ReplyStatus::Value, Box::<[u8]>::from(value).into());
         }
     }
     #[inline]

@@ -18,7 +18,7 @@ use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Route, Spec
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
-use gridkv_net::frame::{GroupKey, OF_PRIMARY};
+use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -149,42 +149,47 @@ impl Runner<'_> {
         ShortRunner { store: self.store, metrics: self.metrics, now: self.now }
     }
 
-    /// Reads the first of `keys` as long as there `is_room`, and passes each value or error text to `put`. Returns
-    /// how many keys were read. Each counts as a GET.
-    pub(crate) fn get_many<'k, T>(
+    /// Reads `keys` in order, and passes each value or error text to `put`, until that returns false. Returns how many
+    /// keys were read. Each counts as a GET.
+    #[inline]
+    pub(crate) fn get_many<'k, K>(
         &mut self,
-        keys: &[GroupKey<'k>],
+        keys: &[K],
+        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
         asker: Asker<'_>,
-        to: &mut T,
-        is_room: impl Fn(&T) -> bool,
-        put: impl Fn(&mut T, &GroupKey<'k>, Result<Option<&[u8]>, &str>),
+        mut put: impl FnMut(&K, Result<Option<&[u8]>, &str>) -> bool,
     ) -> usize {
         let get = self.metrics.get_id();
         let watch = self.metrics.is_next_due(get).then(Watch::sample);
-        let mut rest = keys;
-        while !rest.is_empty() && is_room(to) {
-            let read = catch_unwind(AssertUnwindSafe(|| {
-                while let [key, behind @ ..] = rest
-                    && is_room(to)
-                {
-                    inject_fault(&[key.bytes]);
-                    match read(self.store, KeyHash(key.hash), key.bytes, self.now) {
-                        Ok(value) => put(to, key, Ok(value)),
-                        Err(error) => put(to, key, Err(&error.to_string())),
-                    }
-                    rest = behind;
-                }
+        let mut read = 0;
+        while read < keys.len() {
+            let ended = catch_unwind(AssertUnwindSafe(|| {
+                self.store.values(
+                    &keys[read..],
+                    &located,
+                    self.now,
+                    #[inline(always)]
+                    |key, value| {
+                        inject_fault(&[located(key).1]);
+                        let more = match value {
+                            Ok(value) => put(key, Ok(value)),
+                            Err(error) => put(key, Err(&error.to_string())),
+                        };
+                        read += 1;
+                        more
+                    },
+                );
             }));
-            if read.is_err()
-                && let [key, behind @ ..] = rest
-            {
-                self.metrics.panics += 1;
-                put(to, key, Err(PANIC_REPLY));
-                rest = behind;
-                count_error(self.metrics, get, PANIC_REPLY.as_bytes(), asker);
+            if ended.is_ok() {
+                break;
+            }
+            self.metrics.panics += 1;
+            count_error(self.metrics, get, PANIC_REPLY.as_bytes(), asker);
+            read += 1;
+            if !put(&keys[read - 1], Err(PANIC_REPLY)) {
+                break;
             }
         }
-        let read = keys.len() - rest.len();
         self.metrics.record_gets(read as u64);
         if let Some(watch) = watch {
             self.metrics.record_time(get, &watch, read as u64);
@@ -294,7 +299,7 @@ impl<'a> ShortRunner<'a> {
         let due = metrics.record_gets(1);
         short(metrics, due, CoreMetrics::get_id, asker, answer, |answer| {
             inject_fault(&[key]);
-            answer.put_value(read(store, hash, key, now)?);
+            answer.put_value(store.value(hash, key, now)?);
             Ok(())
         });
     }
@@ -331,7 +336,7 @@ impl<'a> ShortRunner<'a> {
     #[inline(always)]
     pub(crate) fn get_in_place(self, hash: KeyHash, key: &[u8]) -> Result<Option<&'a [u8]>, StoreError> {
         self.metrics.gets_in_place += 1;
-        read(self.store, hash, key, self.now)
+        self.store.value(hash, key, self.now)
     }
 
     /// Writes a key as a plain function call. Counts as a SET.
@@ -347,15 +352,6 @@ impl<'a> ShortRunner<'a> {
     }
 }
 
-/// Reads a value. If it is only on disk, the core waits for it: those who can wait otherwise have asked before.
-#[inline(always)]
-fn read<'a>(store: &'a mut Store, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&'a [u8]>, StoreError> {
-    if store.is_tiered() {
-        store.bring(hash, key)?;
-    }
-    Ok(store.value(hash, key, now))
-}
-
 /// Runs a request that is so short that it is timed only when a sample is due.
 #[inline(always)]
 fn short<A: ReplySink>(
@@ -366,26 +362,13 @@ fn short<A: ReplySink>(
     answer: &mut A,
     work: impl FnOnce(&mut A) -> Result<(), StoreError>,
 ) {
-    if due {
-        return sampled(metrics, of, asker, answer, work);
-    }
-    let ((), panicked) = guarded(answer, work);
-    end(metrics, of, panicked, asker, answer);
-}
-
-#[cold]
-#[inline(never)]
-fn sampled<A: ReplySink>(
-    metrics: &mut CoreMetrics,
-    of: impl Fn(&CoreMetrics) -> CommandId,
-    asker: Asker<'_>,
-    answer: &mut A,
-    work: impl FnOnce(&mut A) -> Result<(), StoreError>,
-) {
-    let watch = Watch::sample();
+    // `work` is called in one place only, or the compiler would not inline it.
+    let watch = due.then(Watch::sample);
     let ((), panicked) = guarded(answer, work);
     end(metrics, &of, panicked, asker, answer);
-    metrics.record_time(of(metrics), &watch, 1);
+    if let Some(watch) = &watch {
+        metrics.record_time(of(metrics), watch, 1);
+    }
 }
 
 /// Runs `work`, which answers a request unless it fails or panics. Returns its result, and whether it panicked.

@@ -4,6 +4,7 @@
 //! timing a request ([`crate::data::run`]).
 
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::READ_WINDOW;
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, Mark, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
@@ -52,7 +53,7 @@ pub(crate) fn batch(
     let mut args = Vec::new();
     let mut frames = Frames::from(requests.bytes(), mark.at).peekable();
     let mut keys_done = mark.keys;
-    let mut window = Vec::with_capacity(requests.len().min(AHEAD));
+    let mut window = Vec::new();
     let whole = "batches inside a node are written by Batch, which writes whole frames";
     while let Some(first) = frames.next() {
         let first = first.expect(whole);
@@ -66,6 +67,7 @@ pub(crate) fn batch(
         // Prefetch first all buckets of a window, then all entries, so that the cache misses overlap. Then serve
         // the requests.
         window.clear();
+        window.reserve(requests.len().min(AHEAD));
         let mut next = Some(first);
         while let Some(frame) = next {
             serving.runner.store.prefetch_place(KeyHash(frame.head.hash));
@@ -86,10 +88,11 @@ pub(crate) fn batch(
     None
 }
 
-/// Frames, or keys of a group, that are prefetched before the first is served.
+/// Frames that are prefetched before the first is served.
 const AHEAD: usize = 32;
 
 /// Reads the keys of a group after the first `done`. If the replies reach `stop_at` bytes, returns how many are done.
+#[inline(never)]
 fn group(
     serving: &mut Serving<'_>,
     frame: &Frame<'_>,
@@ -99,38 +102,43 @@ fn group(
 ) -> Option<usize> {
     let mut keys = frame.keys(done).map(|key| key.expect("groups are made inside a node"));
     let asker = asker_of(&frame.head, serving.from);
-    let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; AHEAD];
+    let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; READ_WINDOW];
     loop {
         let mut known = 0;
         for (place, key) in window.iter_mut().zip(&mut keys) {
-            serving.runner.store.prefetch_place(KeyHash(key.hash));
             *place = key;
             known += 1;
         }
         if known == 0 {
             return None;
         }
-        window[..known].iter().for_each(|key| serving.runner.store.prefetch_entry(KeyHash(key.hash)));
+        if serving.cold.is_some() {
+            window[..known].iter().for_each(|key| serving.runner.store.prefetch_place(KeyHash(key.hash)));
+            window[..known].iter().for_each(|key| serving.runner.store.prefetch_entry(KeyHash(key.hash)));
+        }
         // Where values may be on disk, a key is read or kept before the next one is looked at: so `done` counts both.
         let at_once = if serving.cold.is_some() { 1 } else { known };
         for keys in window[..known].chunks(at_once) {
-            if serving.cold.is_some()
-                && replies.bytes().len() < stop_at
-                && serving.sets_key_aside(&frame.head, &keys[0])
-            {
+            if replies.bytes().len() >= stop_at {
+                return Some(done);
+            }
+            if serving.sets_key_aside(&frame.head, &keys[0]) {
                 done += 1;
                 continue;
             }
             let read = serving.runner.get_many(
                 keys,
+                |key| (KeyHash(key.hash), key.bytes),
                 asker,
-                replies,
-                |replies| replies.bytes().len() < stop_at,
-                |replies, key, value| match value {
-                    Ok(value) => replies.push_value(&frame.head, key.index, value),
-                    Err(text) => {
-                        replies.push_reply(&frame.head.of_key(key.index), ReplyStatus::Error, 0, text.as_bytes());
+                #[inline(always)]
+                |key, value| {
+                    match value {
+                        Ok(value) => replies.push_value(&frame.head, key.index, value),
+                        Err(text) => {
+                            replies.push_reply(&frame.head.of_key(key.index), ReplyStatus::Error, 0, text.as_bytes());
+                        }
                     }
+                    replies.bytes().len() < stop_at
                 },
             );
             done += read;

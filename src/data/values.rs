@@ -34,6 +34,7 @@ impl Values {
         self.parts.len() as u32 - 1
     }
 
+    #[inline]
     pub(crate) fn place(&mut self, key: usize, part: u32, at: usize, len: usize) {
         self.spans[key] = ValueSpan::At { part, at, len };
     }

@@ -10,17 +10,18 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_net::frame::Batch;
-use gridkv_net::frame::{Frame, ReplyStatus};
+use gridkv_net::frame::{Frame, NO_SLOT, ReplyStatus};
 
 use crate::Error;
-use crate::data::replies::OwnedReply;
+use crate::data::replies::{OwnedReply, ReplySink};
 use crate::data::values::Values;
 
 #[derive(Debug)]
 enum WaiterSlot {
     Free { next: u32 },
-    One { answer: Option<OwnedReply>, waker: Option<Waker> },
-    Many { group: GroupedRead, waker: Option<Waker> },
+    One(Waker),
+    Answered(OwnedReply),
+    Many { group: Box<GroupedRead>, waker: Option<Waker> },
     Abandoned { replies: u32 },
 }
 
@@ -96,37 +97,43 @@ impl Waiters {
         Waiters { slots: Vec::new(), free: NONE, typical: FIRST_VALUE }
     }
 
-    fn insert(&mut self, slot: WaiterSlot) -> u32 {
+    #[inline(always)]
+    fn insert(&mut self, slot: impl FnOnce() -> WaiterSlot) -> u32 {
         if self.free == NONE {
-            self.slots.push(slot);
-            return self.slots.len() as u32 - 1;
+            self.free = self.slots.len() as u32;
+            self.slots.push(WaiterSlot::Free { next: NONE });
         }
         let index = self.free;
         let WaiterSlot::Free { next } = self.slots[index as usize] else {
             unreachable!("the free list holds free slots")
         };
         self.free = next;
-        self.slots[index as usize] = slot;
+        // Made in its place, and without a drop: a free slot holds nothing.
+        std::mem::forget(std::mem::replace(&mut self.slots[index as usize], slot()));
         index
     }
 
+    #[inline]
     fn release(&mut self, index: u32) -> WaiterSlot {
         let slot = std::mem::replace(&mut self.slots[index as usize], WaiterSlot::Free { next: self.free });
         self.free = index;
         slot
     }
 
-    /// Adds a slot for one reply.
-    pub(crate) fn one(&mut self) -> u32 {
-        self.insert(WaiterSlot::One { answer: None, waker: None })
+    /// Adds a slot for one reply, which wakes `waker`.
+    #[inline]
+    pub(crate) fn one(&mut self, waker: &Waker) -> u32 {
+        self.insert(|| WaiterSlot::One(waker.clone()))
     }
 
     /// Adds a slot for a group of `keys` keys, none of them found yet.
     pub(crate) fn many(&mut self, keys: usize) -> u32 {
-        self.insert(WaiterSlot::Many { group: GroupedRead::new(keys, self.typical), waker: None })
+        let group = Box::new(GroupedRead::new(keys, self.typical));
+        self.insert(|| WaiterSlot::Many { group, waker: None })
     }
 
     /// The group of a slot from [`Waiters::many`].
+    #[inline]
     pub(crate) fn group(&mut self, index: u32) -> &mut GroupedRead {
         match &mut self.slots[index as usize] {
             WaiterSlot::Many { group, .. } => group,
@@ -134,17 +141,21 @@ impl Waiters {
         }
     }
 
-    /// Passes a reply to the slot `frame.head.slot`.
+    /// Passes a reply to the slot `frame.head.slot`, or each of its values to a slot of its own.
     pub(crate) fn answer(&mut self, frame: &Frame<'_>) {
         let index = frame.head.slot;
+        if index == NO_SLOT {
+            for value in frame.values() {
+                let (index, place) = value.expect("batches inside a node are whole");
+                let mut reply = OwnedReply::default();
+                reply.put_value(place.map(|place| &frame.payload[place]));
+                self.answer_one(index, reply);
+            }
+            return;
+        }
         let Some(slot) = self.slots.get_mut(index as usize) else { return };
         match slot {
-            WaiterSlot::One { answer, waker } => {
-                *answer = Some(OwnedReply::copied(frame));
-                if let Some(waker) = waker.take() {
-                    waker.wake();
-                }
-            }
+            WaiterSlot::One(_) => self.answer_one(index, OwnedReply::copied(frame)),
             WaiterSlot::Many { group, waker } => {
                 match frame.status() {
                     ReplyStatus::Values => group.add_all(frame),
@@ -165,22 +176,29 @@ impl Waiters {
                     self.release(index);
                 }
             }
-            WaiterSlot::Free { .. } => debug_assert!(false, "a reply for a free slot"),
+            WaiterSlot::Free { .. } | WaiterSlot::Answered(_) => debug_assert!(false, "a reply that nobody expects"),
+        }
+    }
+
+    #[inline(always)]
+    fn answer_one(&mut self, index: u32, reply: OwnedReply) {
+        match std::mem::replace(&mut self.slots[index as usize], WaiterSlot::Answered(reply)) {
+            WaiterSlot::One(waker) => waker.wake(),
+            WaiterSlot::Abandoned { .. } => _ = self.release(index),
+            _ => unreachable!("a single request gets one reply"),
         }
     }
 
     /// Polls a slot from [`Waiters::one`]; frees it when ready.
+    #[inline]
     pub(crate) fn poll_one(&mut self, index: u32, current: &Waker) -> Poll<OwnedReply> {
-        let WaiterSlot::One { answer, waker } = &mut self.slots[index as usize] else {
-            unreachable!("a future polls the slot it was given")
-        };
-        if answer.is_none() {
-            keep(waker, current);
+        if let WaiterSlot::One(waker) = &mut self.slots[index as usize] {
+            waker.clone_from(current);
             return Poll::Pending;
         }
         match self.release(index) {
-            WaiterSlot::One { answer: Some(answer), .. } => Poll::Ready(answer),
-            _ => unreachable!("the slot was looked at just now"),
+            WaiterSlot::Answered(reply) => Poll::Ready(reply),
+            _ => unreachable!("a future polls the slot it was given"),
         }
     }
 
@@ -196,7 +214,7 @@ impl Waiters {
         match self.release(index) {
             WaiterSlot::Many { group, .. } => {
                 self.typical = group.arena.len().div_ceil(group.values.len().max(1));
-                Poll::Ready(group)
+                Poll::Ready(*group)
             }
             _ => unreachable!("the slot was looked at just now"),
         }
@@ -205,7 +223,8 @@ impl Waiters {
     /// The future of this slot was dropped before it was ready.
     pub(crate) fn abandon(&mut self, index: u32) {
         let replies = match &self.slots[index as usize] {
-            WaiterSlot::One { answer, .. } => u32::from(answer.is_none()),
+            WaiterSlot::One(_) => 1,
+            WaiterSlot::Answered(_) => 0,
             WaiterSlot::Many { group, .. } => group.missing,
             WaiterSlot::Free { .. } | WaiterSlot::Abandoned { .. } => {
                 unreachable!("a future abandons the slot it was given, once")
@@ -273,14 +292,29 @@ mod tests {
     #[test]
     fn a_late_reply_never_reaches_the_next_owner_of_a_slot() {
         let mut waiters = Waiters::new();
-        let first = waiters.one();
+        let first = waiters.one(Waker::noop());
         waiters.abandon(first);
-        let second = waiters.one();
+        let second = waiters.one(Waker::noop());
         assert_ne!(first, second, "an abandoned slot is not reused while its reply is under way");
         reply(&mut waiters, first, 0, b"late");
         assert!(waiters.poll_one(second, Waker::noop()).is_pending());
         reply(&mut waiters, second, 0, b"mine");
         assert!(matches!(waiters.poll_one(second, Waker::noop()), Poll::Ready(a) if a.bytes == "mine"));
+        assert_eq!(waiters.in_use(), 0);
+    }
+
+    #[test]
+    fn single_reads_that_share_a_frame_get_their_own_values() {
+        let mut waiters = Waiters::new();
+        let [found, dropped, missing] = [(); 3].map(|()| waiters.one(Waker::noop()));
+        waiters.abandon(dropped);
+        let (mut batch, head) = (Batch::new(), FrameHead::default().in_group());
+        for (slot, value) in [(missing, None), (dropped, Some(&b"late"[..])), (found, Some(b"mine"))] {
+            batch.push_value(&head, slot, value);
+        }
+        waiters.answer(&batch.frames().next().unwrap().unwrap());
+        let mut value = |slot| waiters.poll_one(slot, Waker::noop()).map(|reply| reply.value().unwrap());
+        assert_eq!([value(found), value(missing)], [Poll::Ready(Some("mine".into())), Poll::Ready(None)]);
         assert_eq!(waiters.in_use(), 0);
     }
 

@@ -976,6 +976,7 @@ pub(crate) fn renamed<'a>(request: Request<'a>, key: &'a [u8], args: &'a [&'a [u
     }
 }
 
+#[inline]
 pub(crate) fn check_key(key: &[u8]) -> Result<(), Error> {
     let max = gridkv_engine::record::MAX_KEY_LEN;
     if key.len() > max { Err(Error::KeyTooLong { len: key.len(), max }) } else { Ok(()) }

@@ -1,14 +1,14 @@
 //! [`CoreHandle`]: for application code that runs beside the data.
 
-use std::future::Future;
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::future::{Future, poll_fn};
+use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use gridkv_engine::Millis;
 use gridkv_engine::database::{Database, is_marked};
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::store::READ_WINDOW;
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
@@ -17,11 +17,11 @@ use gridkv_net::resp::Protocol;
 use crate::cluster;
 use crate::cores::CoreRc;
 use crate::cores::gather;
-use crate::data::LOCAL;
 use crate::data::flush::NO_FLUSH;
 use crate::data::replies::OwnedReply;
 use crate::data::run::{Asker, Way};
-use crate::data::waiters::GroupedRead;
+use crate::data::waiters::Waiters;
+use crate::data::{CoreState, LOCAL};
 use crate::handle::{
     SetArgs, SetOptions, SetOutcome, check_key, check_value, counted, counting, has_other_names, inner,
     inner_arguments, milliseconds, renamed, spec_of,
@@ -29,10 +29,10 @@ use crate::handle::{
 use crate::metrics::CoreMetrics;
 use crate::{Error, Values};
 
-/// Keys prefetched before the first of them is read.
-const AHEAD: usize = 32;
+/// Most keys of a group that are begun before other work of the core gets its turn.
+const KEYS_AT_ONCE: usize = 512;
 /// From this many waiting requests on, a task or group sends them to siblings before the turn ends.
-const WORTH_A_BATCH: usize = 16;
+const WORTH_A_BATCH: usize = 32;
 
 /// A handle of one core, for code that [`crate::GridKv::on_core`] runs there.
 ///
@@ -74,7 +74,7 @@ impl CoreHandle {
         topology.owners.owner_of(topology.owners.keyspace().locate(&inner(key.as_ref()))) == self.core.id
     }
 
-    #[inline]
+    #[inline(always)]
     fn locate(&self, key: &[u8]) -> (KeyHash, CoreId) {
         let topology = &self.core.topology;
         let hash = topology.owners.keyspace().locate(key);
@@ -96,7 +96,14 @@ impl CoreHandle {
     /// When `look` uses a handle of the core, whose data is borrowed during the call.
     #[inline]
     pub fn read<T>(&self, key: impl AsRef<[u8]>, look: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
-        let key: &[u8] = &inner(key.as_ref());
+        match key.as_ref() {
+            key if is_marked(key) => with_inner(key, |key| self.read_inner(key, look)),
+            key => self.read_inner(key, look),
+        }
+    }
+
+    #[inline(always)]
+    fn read_inner<T>(&self, key: &[u8], look: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
         let state = &mut *self.core.state.borrow_mut();
         let hash = state.store.locate(key);
         if !state.store.owns(hash) {
@@ -118,29 +125,38 @@ impl CoreHandle {
         keys: &[K],
         mut look: impl FnMut(usize, Option<&[u8]>),
     ) -> Result<(), Error> {
-        let state = &mut *self.core.state.borrow_mut();
-        let mut hashes = [KeyHash::MIN; AHEAD];
-        for (at, window) in keys.chunks(AHEAD).enumerate() {
-            let (mut known, mut foreign) = (0, None);
-            for key in window {
-                let hash = state.store.locate(&inner(key.as_ref()));
-                if !state.store.owns(hash) {
-                    foreign = Some(self.not_owned(hash));
+        if keys.iter().any(|key| is_marked(key.as_ref())) {
+            return keys.iter().enumerate().try_for_each(|(at, key)| {
+                let found = self.read(key, |value| look(at, Some(value)))?;
+                found.unwrap_or_else(|| look(at, None));
+                Ok(())
+            });
+        }
+        let CoreState { store, metrics, now, .. } = &mut *self.core.state.borrow_mut();
+        let (keyspace, mut at, mut result) = (store.keyspace(), 0, Ok(()));
+        let mut located = [(KeyHash::MIN, 0); READ_WINDOW];
+        while at < keys.len() && result.is_ok() {
+            let first = at;
+            for (place, key) in located.iter_mut().zip(&keys[first..]) {
+                *place = (keyspace.locate(key.as_ref()), at);
+                if !store.owns(place.0) {
+                    result = Err(self.not_owned(place.0));
                     break;
                 }
-                state.store.prefetch_place(hash);
-                hashes[known] = hash;
-                known += 1;
+                at += 1;
             }
-            hashes[..known].iter().for_each(|hash| state.store.prefetch_entry(*hash));
-            for (i, (key, hash)) in window.iter().zip(&hashes[..known]).enumerate() {
-                look(at * AHEAD + i, state.short().get_in_place(*hash, &inner(key.as_ref()))?);
-            }
-            if let Some(error) = foreign {
-                return Err(error);
-            }
+            metrics.gets_in_place += (at - first) as u64;
+            store.values(
+                &located[..at - first],
+                |&(hash, at)| (hash, keys[at].as_ref()),
+                *now,
+                #[inline(always)]
+                |&(_, at), value| {
+                    value.map(|value| look(at, value)).map_err(|error| result = Err(error.into())).is_ok()
+                },
+            );
         }
-        Ok(())
+        result
     }
 
     /// Writes a key of this core without an expiry.
@@ -150,7 +166,14 @@ impl CoreHandle {
     /// changed.
     #[inline]
     pub fn write(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        let key: &[u8] = &inner(key.as_ref());
+        match (key.as_ref(), value.as_ref()) {
+            (key, value) if is_marked(key) => with_inner(key, |key| self.write_inner(key, value)),
+            (key, value) => self.write_inner(key, value),
+        }
+    }
+
+    #[inline(always)]
+    fn write_inner(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let state = &mut *self.core.state.borrow_mut();
         let hash = state.store.locate(key);
         if !state.store.owns(hash) {
@@ -160,16 +183,24 @@ impl CoreHandle {
             return Err(replicated());
         }
         self.core.kick();
-        state.short().set_in_place(hash, key, value.as_ref()).map_err(Error::from)
+        state.short().set_in_place(hash, key, value).map_err(Error::from)
     }
 
     /// Reads any key.
     ///
     /// # Errors
     /// [`Error::KeyTooLong`], [`Error::Reply`].
-    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        let key = key.as_ref();
-        self.ask(key, 0, Request::Get(key)).await?.value()
+    #[inline]
+    pub fn get(&self, key: impl AsRef<[u8]>) -> impl Future<Output = Result<Option<Bytes>, Error>> {
+        // Not through `ask`: here the compiler knows the kind of the request, and often the length of the key.
+        let mut held = HeldSlot { core: &self.core, slot: None };
+        poll_fn(
+            #[inline]
+            move |cx| {
+                let key = key.as_ref();
+                self.poll_request(&mut held, key, 0, Request::Get(key), cx.waker()).map(|reply| reply?.value())
+            },
+        )
     }
 
     /// Writes any key without an expiry.
@@ -262,85 +293,78 @@ impl CoreHandle {
             check_key(key.as_ref())?;
         }
         let slot = self.core.state.borrow_mut().waiters.many(keys.len());
-        // `many` frees the slot even if this future is dropped early.
-        let many = Many { core: &self.core, slot: Some(slot) };
+        let mut held = HeldSlot { core: &self.core, slot: Some(slot) };
         let mut next = 0;
         while next < keys.len() {
             next = self.begin_gets(keys, next, slot);
+            self.core.attend_siblings();
             self.core.kick();
             if next < keys.len() {
                 self.yield_now().await;
             }
         }
-        Ok(many.await.into_values())
+        Ok(poll_fn(|cx| held.poll(|waiters, slot| waiters.poll_many(slot, cx.waker()))).await.into_values())
     }
 
-    /// Requests keys of `keys[next..]` from siblings, until a lane is full or too many operations on other nodes
-    /// are pending. Reads this core's own keys meanwhile. Returns the position to continue from.
+    /// Requests a part of `keys[next..]` from siblings, and reads this core's own keys meanwhile. Returns the position
+    /// to continue from, which is the same if a lane is full or too many operations on other nodes are pending.
+    #[inline(never)]
     fn begin_gets<K: AsRef<[u8]>>(&self, keys: &[K], next: usize, slot: u32) -> usize {
         let state = &mut *self.core.state.borrow_mut();
-        let mut missing = 0;
-        let mut own: Vec<GroupKey<'_>> = Vec::with_capacity(keys.len() - next);
-        let mut shared: Vec<(u32, KeyHash)> = Vec::new();
-        let room = self.core.cluster_part.borrow().as_ref().map_or(0, cluster::ClusterPart::room_for_task);
-        let mut end = next;
-        for key in &keys[next..] {
-            let key = key.as_ref();
-            let (hash, owner) = self.locate(key);
-            match state.way_to(owner) {
-                Way::Here if state.waits(hash, &Request::Get(key)) => {
-                    let head = FrameHead { conn: LOCAL, hash: hash.0, slot, index: end as u32, ..FrameHead::default() };
-                    state.wait_here(head, Request::Get(key));
-                    missing += 1;
-                }
-                Way::Here => own.push(GroupKey { hash: hash.0, index: end as u32, bytes: key }),
-                Way::Replicas if shared.len() == room => break,
-                Way::Replicas => shared.push((end as u32, hash)),
-                Way::Lane => {
-                    let head = FrameHead { conn: LOCAL, hash: hash.0, slot, index: end as u32, ..FrameHead::default() };
-                    // If other nodes hold copies, each key is an operation of its own.
-                    let asked = match state.solo {
-                        true => state.mesh.key(owner, &head, key),
-                        false => state.mesh.request(owner, head, Request::Get(key)),
-                    };
-                    if asked.is_err() {
-                        break;
-                    }
-                    missing += 1;
-                }
-            }
-            end += 1;
+        let room = match &*self.core.cluster_part.borrow() {
+            Some(part) if !state.solo => part.room_for_task().min(KEYS_AT_ONCE),
+            _ => KEYS_AT_ONCE,
+        };
+        let (end, here) = (keys.len().min(next + room), self.core.id);
+        let by_owner = &mut *self.core.keys_by_owner.borrow_mut();
+        by_owner.sort(&self.core.topology.owners, keys, next..end);
+        if by_owner.others(here).any(|(owner, _)| !state.mesh.has_room(owner)) {
+            return next;
+        }
+        let bytes = |index: u32| keys[index as usize].as_ref();
+        let head = |hash: KeyHash, index| FrameHead { conn: LOCAL, hash: hash.0, slot, index, ..FrameHead::default() };
+        for (owner, theirs) in by_owner.others(here) {
+            let theirs = theirs.iter().map(|&(hash, index)| GroupKey { hash: hash.0, index, bytes: bytes(index) });
+            state.mesh.keys(owner, &head(KeyHash::MIN, 0), theirs);
         }
         if end - next >= WORTH_A_BATCH {
             // Send now, so that the siblings work while this core does.
             let (batches, wakes) = state.mesh.flush();
             state.metrics.record_turn(true, batches, wakes);
         }
+        let own = by_owner.of(here);
+        if !state.solo {
+            for (hash, index) in own.drain(..) {
+                cluster::begin_here(&self.core.cluster_part, state, head(hash, index), Request::Get(bytes(index)));
+            }
+        } else if state.store.is_tiered() {
+            own.retain(|&(hash, index)| {
+                let request = Request::Get(bytes(index));
+                let waits = state.waits(hash, &request);
+                if waits {
+                    state.wait_here(head(hash, index), request);
+                }
+                !waits
+            });
+        }
         // Taken out while it is written, so that the rest of the state can be borrowed.
         let mut group = std::mem::take(state.waiters.group(slot));
-        group.missing += missing + shared.len() as u32;
-        let mut runner = state.runner();
-        for window in own.chunks(AHEAD) {
-            // Prefetch first all buckets of a window, then all entries, so that the cache misses overlap.
-            window.iter().for_each(|key| runner.store.prefetch_place(KeyHash(key.hash)));
-            window.iter().for_each(|key| runner.store.prefetch_entry(KeyHash(key.hash)));
-            runner.get_many(
-                window,
-                Asker::APPLICATION,
-                &mut group,
-                |_| true,
-                |group, key, value| match value {
-                    Ok(Some(value)) => group.add(key.index, value),
+        group.missing += (end - next - own.len()) as u32;
+        state.runner().get_many(
+            own,
+            |&(hash, index)| (hash, bytes(index)),
+            Asker::APPLICATION,
+            #[inline(always)]
+            |&(_, index), value| {
+                match value {
+                    Ok(Some(value)) => group.add(index, value),
                     Ok(None) => {}
-                    Err(text) => group.fail(key.index, Error::from_reply(text.as_bytes())),
-                },
-            );
-        }
+                    Err(text) => group.fail(index, Error::from_reply(text.as_bytes())),
+                }
+                true
+            },
+        );
         *state.waiters.group(slot) = group;
-        for (at, hash) in shared {
-            let head = FrameHead { conn: LOCAL, hash: hash.0, slot, index: at, ..FrameHead::default() };
-            cluster::begin_here(&self.core.cluster_part, state, head, Request::Get(keys[at as usize].as_ref()));
-        }
         end
     }
 
@@ -410,61 +434,108 @@ impl CoreHandle {
         self.ask(key, level, Request::Command(spec_of(args), args, None)).await
     }
 
-    /// Runs a request where its key is: at once on this core, or with a hop to a sibling or to other nodes.
-    async fn ask(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
-        match has_other_names(key, &request) {
-            true => Box::pin(self.ask_renamed(key, level, request)).await,
-            false => self.ask_inner(key, level, request).await,
-        }
+    /// Runs a request where its key is: at once on this core, or with a hop to a sibling or to other nodes. Waits for
+    /// room if the lane is full.
+    #[inline]
+    fn ask(&self, key: &[u8], level: u32, request: Request<'_>) -> impl Future<Output = Result<OwnedReply, Error>> {
+        let mut held = HeldSlot { core: &self.core, slot: None };
+        poll_fn(move |cx| self.poll_request(&mut held, key, level, request, cx.waker()))
     }
 
-    /// As [`CoreHandle::ask`], for keys whose inner key differs.
-    async fn ask_renamed(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
+    #[inline(always)]
+    fn poll_request(
+        &self,
+        held: &mut HeldSlot<'_>,
+        key: &[u8],
+        level: u32,
+        request: Request<'_>,
+        waker: &Waker,
+    ) -> Poll<Result<OwnedReply, Error>> {
+        if held.slot.is_some() {
+            return held.poll(|waiters, slot| waiters.poll_one(slot, waker)).map(Ok);
+        }
+        let begun = match has_other_names(key, &request) {
+            true => self.begin_renamed(key, level, request, waker),
+            false => self.begin(key, level, request, waker),
+        };
+        match begun {
+            BegunRequest::Ended(result) => return Poll::Ready(result),
+            BegunRequest::Waits(slot) => held.slot = Some(slot),
+            BegunRequest::NoRoom => waker.wake_by_ref(),
+        }
+        Poll::Pending
+    }
+
+    /// As [`CoreHandle::begin`], for keys whose inner key differs.
+    #[cold]
+    #[inline(never)]
+    fn begin_renamed(&self, key: &[u8], level: u32, request: Request<'_>, waker: &Waker) -> BegunRequest {
         let (key, args) = (inner(key), inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-        self.ask_inner(&key, level, renamed(request, &key, &args)).await
+        self.begin(&key, level, renamed(request, &key, &args), waker)
     }
 
-    async fn ask_inner(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
-        check_key(key)?;
-        let (hash, owner) = self.locate(key);
-        {
-            let state = &mut *self.core.state.borrow_mut();
-            if state.way_to(owner) == Way::Here && !state.waits(hash, &request) {
-                let mut reply = OwnedReply::default();
-                state.runner().run(hash, request, Asker::APPLICATION, &mut reply);
-                self.core.kick();
-                return Ok(reply);
-            }
-        }
-        Ok(self.hop(owner, hash, level, request).await)
-    }
-
-    /// Sends one request to a sibling or to other nodes, and returns its reply. Waits for room if the lane is full.
-    async fn hop(&self, owner: CoreId, hash: KeyHash, level: u32, request: Request<'_>) -> OwnedReply {
-        while owner != self.core.id && !self.core.state.borrow().mesh.has_room(owner) {
-            self.core.kick();
-            self.yield_now().await;
-        }
-        let slot = {
-            let state = &mut *self.core.state.borrow_mut();
-            let slot = state.waiters.one();
-            let head = FrameHead { conn: LOCAL, hash: hash.0, slot, level, ..FrameHead::default() };
-            match state.way_to(owner) {
-                Way::Lane => {
-                    state.mesh.request(owner, head, request).expect("room was seen, and nobody ran in between");
-                }
-                Way::Here if state.store.is_tiered() => state.wait_here(head, request),
-                Way::Here | Way::Replicas => cluster::begin_here(&self.core.cluster_part, state, head, request),
-            }
-            slot
-        };
-        if owner != self.core.id && self.core.state.borrow().mesh.open_requests(owner) >= WORTH_A_BATCH {
-            self.core.attend_siblings();
+    /// Runs a request for an inner key, or sends it on its way. Its reply will wake `waker`.
+    #[inline(always)]
+    fn begin(&self, key: &[u8], level: u32, request: Request<'_>, waker: &Waker) -> BegunRequest {
+        if let Err(error) = check_key(key) {
+            return BegunRequest::Ended(Err(error));
         }
         self.core.kick();
-        One { core: &self.core, slot: Some(slot) }.await
+        let (hash, owner) = self.locate(key);
+        let mut borrowed = self.core.state.borrow_mut();
+        let state = &mut *borrowed;
+        let way = state.way_to(owner);
+        match way {
+            Way::Here if !state.waits(hash, &request) => {
+                // Else the value's lines would be asked for only when the key's has come.
+                state.store.prefetch_entry(hash);
+                let mut reply = OwnedReply::default();
+                match request {
+                    Request::Get(key) => state.short().get(hash, key, Asker::APPLICATION, &mut reply),
+                    _ => _ = state.runner().run(hash, request, Asker::APPLICATION, &mut reply),
+                }
+                return BegunRequest::Ended(Ok(reply));
+            }
+            Way::Lane if !state.mesh.has_room(owner) => return BegunRequest::NoRoom,
+            _ => {}
+        }
+        let slot = state.waiters.one(waker);
+        let head = FrameHead { conn: LOCAL, hash: hash.0, slot, level, ..FrameHead::default() };
+        match way {
+            Way::Here => state.wait_here(head, request),
+            Way::Replicas => cluster::begin_here(&self.core.cluster_part, state, head, request),
+            Way::Lane => {
+                let sent = match request {
+                    Request::Get(key) => state.mesh.key(owner, &head.in_group(), key),
+                    _ => state.mesh.request(owner, head, request),
+                };
+                sent.expect("room was seen, and nobody ran in between");
+                if state.mesh.open_requests(owner) >= WORTH_A_BATCH {
+                    drop(borrowed);
+                    self.core.attend_siblings();
+                }
+            }
+        }
+        BegunRequest::Waits(slot)
     }
+}
+
+/// How far a request has come without waiting.
+enum BegunRequest {
+    Ended(Result<OwnedReply, Error>),
+    /// Its reply will come to this slot.
+    Waits(u32),
+    /// The lane to its core is full.
+    NoRoom,
+}
+
+/// Calls `work` with the inner key. Few keys need that, and out of line it leaves the length of all others known to the
+/// compiler.
+#[cold]
+#[inline(never)]
+fn with_inner<T>(key: &[u8], work: impl FnOnce(&[u8]) -> T) -> T {
+    work(&inner(key))
 }
 
 /// Error for a write in place that would change only one of several copies.
@@ -472,42 +543,27 @@ fn replicated() -> Error {
     Error::Reply("ERR other nodes hold copies of this key: use `set`, which writes them all".into())
 }
 
-/// Waits for one reply. Frees its slot if dropped early.
-struct One<'a> {
+/// The slot of a future while replies are under way to it. Frees the slot if the future is dropped early.
+struct HeldSlot<'a> {
     core: &'a CoreRc,
     slot: Option<u32>,
 }
 
-/// Waits for all replies of a group. Frees its slot if dropped early.
-struct Many<'a> {
-    core: &'a CoreRc,
-    slot: Option<u32>,
+impl HeldSlot<'_> {
+    #[inline(always)]
+    fn poll<T>(&mut self, poll: impl FnOnce(&mut Waiters, u32) -> Poll<T>) -> Poll<T> {
+        let slot = self.slot.expect("not polled again after it was ready");
+        let replies = ready!(poll(&mut self.core.state.borrow_mut().waiters, slot));
+        self.slot = None;
+        Poll::Ready(replies)
+    }
 }
 
-macro_rules! waiting {
-    ($name:ident, $poll:ident, $out:ty) => {
-        impl Future for $name<'_> {
-            type Output = $out;
-
-            fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<$out> {
-                let slot = self.slot.expect("not polled again after it was ready");
-                let polled = self.core.state.borrow_mut().waiters.$poll(slot, cx.waker());
-                if polled.is_ready() {
-                    self.slot = None;
-                }
-                polled
-            }
+impl Drop for HeldSlot<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot {
+            self.core.state.borrow_mut().waiters.abandon(slot);
         }
-
-        impl Drop for $name<'_> {
-            fn drop(&mut self) {
-                if let Some(slot) = self.slot {
-                    self.core.state.borrow_mut().waiters.abandon(slot);
-                }
-            }
-        }
-    };
+    }
 }
-
-waiting!(One, poll_one, OwnedReply);
-waiting!(Many, poll_many, GroupedRead);

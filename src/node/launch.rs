@@ -191,6 +191,7 @@ fn build(mut start: CoreStart) -> Result<Rc<Core>, Error> {
         }),
         cluster_part: RefCell::new(cluster_part),
         control: RefCell::new(control),
+        keys_by_owner: RefCell::default(),
         clustered,
         ticked: Cell::new(false),
         connections: RefCell::new(connections),

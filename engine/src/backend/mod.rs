@@ -23,8 +23,8 @@ use crate::arena::Arena;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Journal, JournalChange};
-use crate::record::{Entry, Meta, Record};
-use crate::table::{BucketPlace, RecordTable};
+use crate::record::{Entry, Meta, Record, prefetch};
+use crate::table::{BucketPlace, RecordTable, TableBucket};
 use tiered::{Tier, TierSize, no_keeper};
 
 pub(crate) use tiered::{Warmed, can_leave};
@@ -264,6 +264,7 @@ pub trait Backend {
 
 /// A backend as the store holds it. The usual ones are called directly, so that the compiler can inline reads and
 /// writes.
+#[repr(u8)]
 pub(crate) enum Chosen {
     InMemory(InMemory),
     Other(Box<dyn Backend>),
@@ -281,7 +282,7 @@ impl Chosen {
     #[inline]
     pub(crate) fn describe_used(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Option<EntryFacts> {
         match self {
-            Chosen::InMemory(tables) => tables.read(hash, key, |found| found.map(EntryFacts::of_record)),
+            Chosen::InMemory(tables) => tables.read(hash, key).map(EntryFacts::of_record),
             Chosen::Other(backend) => backend.describe(shard, hash, key),
         }
     }
@@ -292,7 +293,7 @@ impl Chosen {
         match self {
             Chosen::InMemory(tables) => {
                 tables.bring(hash, key);
-                tables.read(hash, key, |found| found.map(Record::entry))
+                tables.read(hash, key).map(Record::entry)
             }
             Chosen::Other(backend) => backend.get(shard, hash, key),
         }
@@ -525,7 +526,8 @@ pub struct InMemory {
     /// Cleared tables that are being freed, segment by segment. They still count as memory in use.
     dropping: Vec<RecordTable>,
     tables_bytes: usize,
-    /// Whether uses of entries are counted, for eviction.
+    /// Whether uses of entries are counted, for eviction. They are wherever values may be on disk, so reads that
+    /// count nothing change nothing.
     pub(crate) counts_uses: bool,
     journal: Option<Box<Journal>>,
     /// For values that may leave memory.
@@ -582,14 +584,43 @@ impl InMemory {
 
     /// See [`RecordTable::read`].
     #[inline(always)]
-    pub(crate) fn read<'a, T>(
-        &'a mut self,
-        hash: KeyHash,
-        key: &[u8],
-        then: impl FnOnce(Option<&'a Record>) -> T,
-    ) -> T {
+    pub(crate) fn read(&mut self, hash: KeyHash, key: &[u8]) -> Option<&Record> {
         let counts = self.counts_uses;
-        self.table(hash).read(hash, key, counts, then)
+        self.table(hash).read(hash, key, counts)
+    }
+
+    #[inline(always)]
+    fn bucket(&self, hash: KeyHash) -> Option<&TableBucket> {
+        self.tables.get(self.index(hash))?.bucket(hash)
+    }
+
+    /// The record that probably belongs to a hash.
+    #[inline(always)]
+    pub(crate) fn candidate(&self, hash: KeyHash) -> Option<&Record> {
+        self.bucket(hash)?.candidate(hash)
+    }
+
+    /// Finds and prefetches the records that probably belong to the first `N` hashes: first all buckets, then all
+    /// records, so that the cache misses overlap.
+    #[inline(always)]
+    pub(crate) fn candidates<const N: usize>(
+        &self,
+        hashes: impl Iterator<Item = KeyHash> + Clone,
+    ) -> [Option<&Record>; N] {
+        let (mut buckets, mut records) = ([None; N], [None; N]);
+        for (bucket, hash) in buckets.iter_mut().zip(hashes.clone()) {
+            *bucket = self.bucket(hash).inspect(|bucket| prefetch(*bucket));
+        }
+        for ((record, bucket), hash) in records.iter_mut().zip(&buckets).zip(hashes) {
+            *record = bucket.and_then(|bucket| bucket.candidate(hash)).inspect(|record| record.prefetch_value());
+        }
+        records
+    }
+
+    /// The record of a key, without counting a use.
+    #[inline]
+    pub(crate) fn record(&self, hash: KeyHash, key: &[u8]) -> Option<&Record> {
+        self.tables[self.index(hash)].get(hash, key)
     }
 
     /// Sets how often an entry was used.
@@ -922,15 +953,15 @@ impl Backend for InMemory {
 
     #[inline]
     fn prefetch_place(&self, _: ShardId, hash: KeyHash) {
-        if let Some(table) = self.tables.get(self.index(hash)) {
-            table.prefetch_bucket(hash);
+        if let Some(bucket) = self.bucket(hash) {
+            prefetch(bucket);
         }
     }
 
     #[inline]
     fn prefetch_entry(&self, _: ShardId, hash: KeyHash) {
-        if let Some(table) = self.tables.get(self.index(hash)) {
-            table.prefetch_record(hash);
+        if let Some(record) = self.candidate(hash) {
+            record.prefetch_value();
         }
     }
 

@@ -50,8 +50,8 @@ const FRUITLESS: usize = 64;
 const SEARCH_OF_SLICE: usize = 8 * BUCKET;
 /// Bytes of values that one slice moves to disk. They are compressed, which takes half a millisecond.
 const MOVED_OF_SLICE: usize = 256 << 10;
-/// Buckets in a typical sample.
-const BUCKETS_AHEAD: usize = 4;
+/// Most buckets that are prefetched for the next sample. It takes four, or more where most values are on disk.
+const BUCKETS_AHEAD: usize = 64;
 /// After this search cost a sample is used as it is, unless it is empty.
 const SEARCH_OF_SAMPLE: usize = 64 * BUCKET;
 /// Evictions between two adjustments of the room for ghosts.
@@ -121,10 +121,11 @@ impl Leaving {
 }
 
 /// The data of a record that the choice needs; `None` if it may not be evicted.
+#[inline]
 fn evictable(record: &Record, policy: EvictionPolicy, leaving: Leaving) -> Option<EvictableEntry> {
-    let entry = record.entry();
+    let entry = leaving.takes(record).then(|| record.meta())?;
     let seen = EvictableEntry { reads: record.uses(), written: entry.version, expires_at: entry.expires_at };
-    (!entry.tombstone && leaving.takes(record) && policy.takes(&seen)).then_some(seen)
+    (!entry.tombstone && policy.takes(&seen)).then_some(seen)
 }
 
 impl Store {
@@ -155,7 +156,7 @@ impl Store {
         let (policy, shared) = (self.policy(), self.eviction.shared);
         let Chosen::InMemory(tables) = &mut self.backend else { return };
         self.eviction.is_on = policy != EvictionPolicy::NoEviction && shared < self.shards.len();
-        tables.counts_uses = self.eviction.is_on && policy.counts_reads();
+        tables.counts_uses = tables.is_tiered() || self.eviction.is_on && policy.counts_reads();
         self.eviction.is_owing = self.eviction.is_on;
         if !tables.counts_uses {
             self.eviction.ghosts = GhostPrints::default();
@@ -334,6 +335,9 @@ impl Store {
                 if let Some(which) = leaving.iter().position(|leaves| *leaves == at) {
                     keys[which].clear();
                     keys[which].extend_from_slice(record.key());
+                    if kind == Leaving::Values && record.place().is_none() {
+                        record.prefetch_whole();
+                    }
                 }
                 record.set_uses(record.uses().saturating_sub(aging));
                 at += 1;
@@ -342,7 +346,7 @@ impl Store {
         // Each record of the next sample costs a cache miss. Prefetched, the misses overlap, and nothing waits for
         // them.
         let mut ahead = *hand;
-        for _ in 0..BUCKETS_AHEAD {
+        for _ in 0..BUCKETS_AHEAD.min(steps) {
             tables.look_into(&mut ahead, is_open, &mut |record| record.prefetch());
         }
         let (keys, count) = (std::mem::take(keys), leaving.len());

@@ -46,6 +46,7 @@ impl Store {
     ///
     /// # Panics
     /// In debug builds, if `hash` is not that of the key.
+    #[inline]
     pub fn fill(&mut self, hash: KeyHash, entry: Entry<'_>, now: Millis) -> Result<Merged, StoreError> {
         debug_assert_eq!(hash, self.locate(entry.key), "the caller has located the key");
         self.apply(hash, entry, now, false)

@@ -20,6 +20,7 @@
 //! | `expiry.rs` | when an entry has expired, and who removes it |
 //! | `tombstones.rs` | how long a tombstone stays |
 //! | `merge.rs` | whether an entry from another replica replaces the local one |
+//! | `groups.rs` | how the cache misses of many reads overlap |
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `restore.rs` | how a store is restored from the changes on disk |
 //!
@@ -31,6 +32,7 @@ mod books;
 mod databases;
 mod eviction;
 mod expiry;
+mod groups;
 mod limit;
 mod merge;
 mod restore;
@@ -43,7 +45,7 @@ mod walk;
 use std::ops::Range;
 
 use crate::Millis;
-use crate::backend::{Backend, BackendConfig, BackendError, Chosen, EntryFacts, Old, ValuePart};
+use crate::backend::{Backend, BackendConfig, BackendError, Chosen, EntryFacts, InMemory, Old, ValuePart};
 use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
@@ -58,6 +60,7 @@ use expiry::{is_live, lives};
 pub use books::StoreStats;
 pub use databases::KeyCount;
 pub use expiry::Swept;
+pub use groups::READ_WINDOW;
 pub use merge::Merged;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;
@@ -153,6 +156,28 @@ impl ReadCounts {
         }
     }
 
+    /// The live value of a key whose record is probably `candidate`. Counts no use.
+    #[inline(always)]
+    fn value_at<'a>(
+        &mut self,
+        candidate: Option<&'a Record>,
+        tables: &'a InMemory,
+        hash: KeyHash,
+        key: &[u8],
+        now: Millis,
+    ) -> Option<&'a [u8]> {
+        match candidate {
+            Some(record) if record.is_under(key) => self.value(candidate, hash, key, now),
+            _ => self.searched_value(tables, hash, key, now),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn searched_value<'a>(&mut self, tables: &'a InMemory, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
+        self.value(tables.record(hash, key), hash, key, now)
+    }
+
     /// The value of a record, if it is live.
     #[inline(always)]
     fn value<'a>(&mut self, found: Option<&'a Record>, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
@@ -173,6 +198,8 @@ impl ReadCounts {
 /// The data of one core; see the file's head.
 pub struct Store {
     config: StoreConfig,
+    /// The lowest and the highest hash of its shards.
+    hashes: (KeyHash, KeyHash),
     backend: Chosen,
     clock: Clock,
     shards: Vec<Shard>,
@@ -215,7 +242,9 @@ impl Store {
         let shards = config.owned.clone().map(shard).collect();
         let clock = Clock::new(config.node, Clock::DEFAULT_MAX_DRIFT_MS);
         let (limit, eviction) = (config.max_memory, config.eviction);
+        let (keyspace, owned) = (config.keyspace, &config.owned);
         let mut store = Store {
+            hashes: (keyspace.first_hash(ShardId(owned.start)), keyspace.last_hash(ShardId(owned.end - 1))),
             config,
             backend: Chosen::new(backend),
             clock,
@@ -266,11 +295,11 @@ impl Store {
     /// Whether a hash belongs to one of this store's shards.
     #[inline]
     pub fn owns(&self, hash: KeyHash) -> bool {
-        self.config.owned.contains(&self.config.keyspace.shard(hash).0)
+        (self.hashes.0..=self.hashes.1).contains(&hash)
     }
 
     /// Hash of a key.
-    #[inline]
+    #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> KeyHash {
         self.config.keyspace.locate(key)
     }
@@ -332,22 +361,32 @@ impl Store {
     /// The value of the live entry under a key; counts as a hit or a miss. It is a faster [`Store::get`]: inlined
     /// and short, so that the CPU overlaps the cache misses of several reads in a row.
     ///
-    /// # Panics
-    /// If the value is only on disk. Where that may be ([`Store::is_tiered`]), call [`Store::bring`] before.
+    /// A value that is only on disk is waited for. Callers that can do other work meanwhile ask for it before
+    /// ([`Store::ask`]).
+    ///
+    /// # Errors
+    /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     #[inline(always)]
-    pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<&[u8]> {
-        if self.reads.doomed.is_some() || matches!(self.backend, Chosen::Other(_)) {
+    pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
+        if self.reads.doomed.is_some() || !matches!(&self.backend, Chosen::InMemory(tables) if !tables.counts_uses) {
             return self.settled_value(hash, key, now);
         }
-        let Chosen::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
-        let reads = &mut self.reads;
-        tables.read(hash, key, |found| reads.value(found, hash, key, now))
+        let Chosen::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        Ok(self.reads.value_at(tables.candidate(hash), tables, hash, key, now))
     }
 
     #[cold]
     #[inline(never)]
-    fn settled_value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<&[u8]> {
-        self.get(hash, key, now).map(|entry| entry.value)
+    fn settled_value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
+        if matches!(self.backend, Chosen::Other(_)) {
+            return Ok(self.get(hash, key, now).map(|entry| entry.value));
+        }
+        self.settle(now);
+        if self.is_tiered() {
+            self.bring(hash, key)?;
+        }
+        let Chosen::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
+        Ok(self.reads.value(tables.read(hash, key), hash, key, now))
     }
 
     /// The live entry under a key, without counting.

@@ -37,7 +37,7 @@ impl Store {
 
     pub(super) fn read(&mut self, key: &str, now: Millis) -> Option<String> {
         let hash = self.locate(key.as_bytes());
-        let value = self.value(hash, key.as_bytes(), now).map(<[u8]>::to_vec);
+        let value = self.value(hash, key.as_bytes(), now).unwrap().map(<[u8]>::to_vec);
         assert_eq!(value.as_deref(), self.peek(hash, key.as_bytes(), now).map(|entry| entry.value), "{key}");
         value.map(|value| String::from_utf8(value).unwrap())
     }

@@ -227,7 +227,7 @@ mod tests {
                 store.bring(hash, key.as_bytes()).unwrap();
                 // One that was read is not the first to leave.
                 if round == 1 {
-                    assert_eq!(store.value(hash, key.as_bytes(), 1).map(<[u8]>::len), Some(LEN), "{key}");
+                    assert_eq!(store.value(hash, key.as_bytes(), 1).unwrap().map(<[u8]>::len), Some(LEN), "{key}");
                 }
             }
             fill(&mut store);

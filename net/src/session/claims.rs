@@ -13,10 +13,7 @@
 //!
 //! A blind write is a SET without conditions that does not reply with the old value.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasherDefault, Hasher};
-
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, NumberMap};
 
 /// How a request uses its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,8 +64,8 @@ impl Keys {
 /// have.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
-    users: HashMap<u64, Users, BuildHasherDefault<Spread>>,
-    by_slot: HashMap<u32, Claim, BuildHasherDefault<Spread>>,
+    users: NumberMap<u64, Users>,
+    by_slot: NumberMap<u32, Claim>,
 }
 
 impl Claims {
@@ -113,29 +110,6 @@ impl Claims {
                 }
             }
         }
-    }
-}
-
-/// A hasher for key hashes, which are already well distributed by a seed that no client knows, and for slots,
-/// whose low bits only need to be moved up.
-#[derive(Default)]
-pub(super) struct Spread(u64);
-
-impl Hasher for Spread {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|&byte| self.write_u64(self.0 ^ u64::from(byte)));
-    }
-
-    fn write_u32(&mut self, slot: u32) {
-        self.write_u64(slot.into());
-    }
-
-    fn write_u64(&mut self, key: u64) {
-        self.0 = key.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(32);
     }
 }
 

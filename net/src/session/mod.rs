@@ -139,6 +139,15 @@ pub trait Backplane {
 
     /// Reads a key of this core and writes the reply to `out`.
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>);
+    /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water. Returns how many were read, one
+    /// at least.
+    fn get_many<'k, K>(
+        &mut self,
+        keys: &[K],
+        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> usize;
     /// Writes a key of this core and the reply to `out`.
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>);
     /// Runs a command on this core's data and writes the reply. Returns the context's `aux`.
@@ -307,7 +316,7 @@ struct Ahead {
 }
 
 impl Ahead {
-    /// Parses the command at `start` and prefetches its key's place in the table.
+    /// Locates the key of the command at `start`.
     #[inline(always)]
     fn new(
         input: &[u8],
@@ -321,7 +330,6 @@ impl Ahead {
         let made = database != Database::FIRST || is_marked(name);
         let key = if made { databases::add_inner(database, name, inner_keys) } else { key };
         let hash = back.keyspace().locate(if made { key.of(inner_keys) } else { name });
-        back.prefetch_place(hash);
         Ahead { hash, start, key, made, value }
     }
 }
@@ -753,13 +761,25 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        if ahead.len() > 1 {
-            ahead.iter().for_each(|hot| back.prefetch_entry(hot.hash));
-        }
         let inner_keys = std::mem::take(&mut self.inner_keys);
-        for (at, hot) in ahead.iter().enumerate() {
-            let bytes = &input[hot.start..];
-            let key = hot.key.of(if hot.made { &inner_keys } else { bytes });
+        let key_of = |hot: &Ahead| hot.key.of(if hot.made { &inner_keys } else { &input[hot.start..] });
+        let mut done = 0;
+        if ahead.len() > 1 {
+            let is_read_here = |hot: &Ahead| {
+                hot.value.is_none() && key_of(hot).len() <= back.limits().max_key && back.runs(back.owner(hot.hash))
+            };
+            // If no reply is outstanding, only the output can hold up reads of this core's keys.
+            if self.replies.open() == 0 && !back.may_linger() && ahead.iter().all(is_read_here) {
+                done = back.get_many(ahead, |hot| (hot.hash, key_of(hot)), self.client.protocol, out);
+                self.client.last = Some(self.hot.get);
+                self.client.commands += done as u64;
+            } else {
+                ahead.iter().for_each(|hot| back.prefetch_place(hot.hash));
+                ahead.iter().for_each(|hot| back.prefetch_entry(hot.hash));
+            }
+        }
+        for (at, hot) in ahead.iter().enumerate().skip(done) {
+            let (bytes, key) = (&input[hot.start..], key_of(hot));
             let step = if at > 0 && !self.may_go_on(bytes.len(), back, out) {
                 CommandOutcome::Later
             } else if let Some(value) = hot.value {

@@ -252,6 +252,19 @@ impl Backplane for Cores {
     }
     fn prefetch_place(&self, _: KeyHash) {}
     fn prefetch_entry(&self, _: KeyHash) {}
+    fn get_many<'k, K>(
+        &mut self,
+        keys: &[K],
+        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let last = keys.iter().map(located).position(|(hash, key)| {
+            self.get(hash, key, protocol, out);
+            out.len() > self.limits.output_high_water
+        });
+        last.map_or(keys.len(), |last| last + 1)
+    }
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
         let mut writer = Writer::new(protocol, out);
         match self.stores[0].get(hash, key, NOW) {

@@ -80,7 +80,7 @@ pub(crate) fn bare_get(stage: &EmbeddedStage) -> Result<StageOutcome, RunFailure
         let (mut store, mut seen) = (bare_store(&core, &mut task).await?, StageTally::default());
         while !task.stopped() {
             for key in task.walk.block(BLOCK) {
-                seen.value(store.value(store.locate(key), key, NOW));
+                seen.value(store.value(store.locate(key), key, NOW)?);
             }
             core.yield_now().await;
         }

@@ -83,7 +83,7 @@ impl SimulatedCache for EngineCache {
     fn request(&mut self, key: u32) -> bool {
         let key = key.to_le_bytes();
         let hash = self.store.locate(&key);
-        if self.store.value(hash, &key, 1).is_some() {
+        if matches!(self.store.value(hash, &key, 1), Ok(Some(_))) {
             return true;
         }
         self.store.set(hash, &key, &[b'v'; VALUE], 0, 1).expect("a cache takes every write");
