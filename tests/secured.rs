@@ -231,9 +231,10 @@ fn a_certificate_logs_in_the_user_whom_it_names() {
     assert!(says(&eve, "localhost", node.resp, &who).unwrap().starts_with("-NOAUTH"), "nobody has that name");
     let auth = [encode(&["AUTH", "ann", ""]), encode(&["QUIT"])].concat();
     assert!(says(&eve, "localhost", node.resp, &auth).unwrap().starts_with("-WRONGPASS"), "she has no password");
-    assert!(says(&trusts(&ca), "localhost", node.resp, &who).is_err(), "a client without a certificate");
     let stranger = certified("ann", &folder.write("other", &secret(&[])));
     assert!(says(&stranger, "localhost", node.resp, &who).is_err(), "a certificate of another cluster");
+    until("the log says why", || node.output().contains("its certificate is not accepted").then_some(()));
+    assert!(says(&trusts(&ca), "localhost", node.resp, &who).is_err(), "a client without a certificate");
     let mut plain = node.connect();
     plain.send_raw(&who);
     assert!(String::from_utf8_lossy(&plain.drain()).starts_with("-ERR this port speaks TLS only"));
@@ -478,4 +479,31 @@ fn who_does_not_log_in_makes_room() {
         assert!(guesser.call(&["AUTH", "guess"]).is_error());
     }
     assert!(begun.elapsed() >= Duration::from_millis(500));
+}
+
+/// Strangers were spared for a second, so those who connected again within a second kept all places.
+#[test]
+fn a_client_takes_the_place_of_a_stranger_in_a_full_node() {
+    let node = Node::start(&["--cores", "1", "--requirepass", "sesame", "--max-connections", "32"]);
+    for _ in 0..5 {
+        let _strangers: Vec<TcpStream> = (0..40).map(|_| TcpStream::connect(node.resp).expect("a port")).collect();
+        assert_eq!(node.connect().call(&["AUTH", "sesame"]), Reply::ok());
+    }
+}
+
+/// The error came as plain text before the handshake, and a TLS client reported `WRONG_VERSION_NUMBER`.
+#[test]
+fn a_full_node_says_so_in_the_protocol_of_its_client() {
+    const FULL: &str = "-ERR max number of clients reached\r\n";
+    let folder = Folder::new("full");
+    let file = folder.write("secret", &secret(&[]));
+    let node = Node::start(&["--cores", "1", "--max-connections", "1", "--secret-file", &file]);
+    let _member = until("a client has the only place", || {
+        let mut member = node.connect();
+        member.try_call(&["PING"]).is_some_and(|reply| !reply.is_error()).then_some(member)
+    });
+    assert_eq!(says(&trusts(&secret(&["ca", &file])), "localhost", node.resp, &ping_and_quit()).unwrap(), FULL);
+    let (mut plain, mut silent) = (node.connect(), node.connect());
+    plain.send_raw(&ping_and_quit());
+    assert_eq!([plain.drain(), silent.drain()], [FULL.as_bytes(); 2]);
 }

@@ -28,6 +28,7 @@
 //! Not here: what commands mean (the session), and the content of HTTP pages (`http`).
 
 use std::collections::VecDeque;
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,7 +50,7 @@ use gridkv_net::trust::certificate::user_names;
 
 use crate::clients::backplane::CoreBackplane;
 use crate::clients::http;
-use crate::clients::strangers::{self, HANDSHAKE_MS, Stranger};
+use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{About, ClientAddresses, ClientView, Clients, ConnectionKeys, CoreParts, Question};
 use crate::config::{PATIENCE_MS, TlsMode};
 use crate::data::gate::{Gate, GatedOutput};
@@ -104,6 +105,8 @@ pub(crate) struct ConnectedClient {
 enum ConnectionKind {
     Resp(Box<Session>),
     Http(Http),
+    /// Has no place, and will be told so when its first bytes show whether it speaks TLS.
+    Surplus,
     /// Got an error and is being closed: there was no place, or its session panicked.
     Refused,
 }
@@ -127,8 +130,8 @@ struct ClientConnection {
     client: ConnectedClient,
     /// Counts as an HTTP connection, not as a client.
     page: bool,
-    /// Counts as a client that has not logged in.
-    stranger: bool,
+    /// Its number among the clients that have not logged in, as long as it is one of them.
+    stranger: Option<u64>,
     /// Replies not yet passed to the kernel.
     out: Vec<u8>,
     /// Which parts of `out` wait for the gate.
@@ -167,9 +170,19 @@ struct ClientConnection {
 
 impl ClientConnection {
     /// It no longer counts as one that has not logged in.
-    fn make_known(&mut self, clients: &Clients) {
-        if std::mem::take(&mut self.stranger) {
+    fn make_known(&mut self, strangers: &mut Strangers, clients: &Clients) {
+        if let Some(number) = self.stranger.take() {
+            strangers.remove(number);
             clients.strangers.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Tells it that there is no place.
+    fn refuse(&mut self) {
+        self.kind = ConnectionKind::Refused;
+        match self.page {
+            true => http::refuse_connection(&mut self.out),
+            false => self.out.extend_from_slice(TOO_MANY),
         }
     }
 }
@@ -249,7 +262,7 @@ struct ConnectionTable {
     elsewhere: usize,
     /// Connections at their limit.
     full: Vec<ConnId>,
-    /// Connections to close when their clients have sent the rest of a refused request.
+    /// Connections to close when their clients have sent the rest of a refused request, or their first bytes.
     refusing: Vec<ConnId>,
     made: VecDeque<MadeAnswer>,
     /// To be answered by tasks of the core.
@@ -261,6 +274,9 @@ struct ConnectionTable {
     /// As `limits`, but with little output per connection.
     tight: SessionLimits,
     clients: Arc<Clients>,
+    strangers: Strangers,
+    /// Whether clients may speak TLS.
+    has_tls: bool,
     /// Whether pages that say anything about the node need TLS.
     pages_need_tls: bool,
     /// When to look again for idle HTTP connections, and for clients that do not log in.
@@ -268,6 +284,7 @@ struct ConnectionTable {
     look_at_strangers: Millis,
     greedy: Seldom,
     unknown: Seldom,
+    failed_tls: Seldom,
     times: RequestTimes,
 }
 
@@ -329,11 +346,14 @@ impl Connections {
             limits: session_limits(limits),
             tight: tight(session_limits(limits)),
             clients,
+            strangers: Strangers::default(),
+            has_tls: keys.clients.is_some(),
             pages_need_tls: keys.tls == TlsMode::Required,
             look_at_pages: 0,
             look_at_strangers: 0,
             greedy: Seldom::default(),
             unknown: Seldom::default(),
+            failed_tls: Seldom::default(),
             times: RequestTimes::default(),
         };
         Ok(Connections { ring, table, links: None, keys })
@@ -367,7 +387,7 @@ impl Connections {
         let addr = SocketAddr::from(([0, 0, 0, 0], 0));
         let name = "primary".to_owned();
         let client = ConnectedClient { addr, came_to: None, name, created: state.now, last_active: state.now };
-        table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false, Vec::new());
+        table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false);
         Ok(())
     }
 
@@ -515,7 +535,7 @@ impl Connections {
                     waits |= session.is_waiting();
                 }
                 ConnectionKind::Http(page) => page.last = true,
-                ConnectionKind::Refused => {}
+                ConnectionKind::Surplus | ConnectionKind::Refused => {}
             }
             waits |= conn.sending > 0 || !conn.out.is_empty();
             ring.pause_reads(conn.id);
@@ -694,22 +714,28 @@ impl Connections {
         self.table.held as u64
     }
 
-    /// Closes clients that have stopped sending a refused request. Returns whether it closed any.
+    /// Closes clients that have stopped sending a refused request, or have no place and say nothing. Returns whether
+    /// it closed any.
     pub(crate) fn close_refused(&mut self, now: Millis) -> bool {
         let Connections { ring, table, .. } = self;
         let before = table.refusing.len();
         table.refusing.retain(|&id| {
             let Some(conn) = live(&mut table.conns, id) else { return false };
             let is_silent = now.saturating_sub(conn.client.last_active) > REST_OF_REFUSED_MS;
-            if is_silent {
-                ring.finish(id);
+            match conn.kind {
+                _ if !is_silent => {}
+                ConnectionKind::Surplus if !ring.port().is_greeting(id) => {
+                    conn.refuse();
+                    mark(&mut table.marked, conn);
+                }
+                _ => ring.finish(id),
             }
             !is_silent
         });
         table.refusing.len() < before
     }
 
-    /// Closes clients that do not log in or do not end their handshake ([`strangers`]). Returns whether it closed any.
+    /// Closes clients that do not log in or do not end their handshake ([`Strangers`]). Returns whether it closed any.
     pub(crate) fn close_strangers(&mut self, now: Millis, need_login: bool) -> bool {
         let Connections { ring, table, .. } = self;
         if now < table.look_at_strangers {
@@ -719,13 +745,11 @@ impl Connections {
         let port = ring.port();
         let begun_before = |conn: &ClientConnection, most| now.saturating_sub(conn.client.created) > most;
         let conns = table.conns.iter().flatten();
-        let slow = conns.clone().filter(|conn| begun_before(conn, HANDSHAKE_MS) && port.is_greeting(conn.id));
+        let slow = conns.filter(|conn| begun_before(conn, HANDSHAKE_MS) && port.is_greeting(conn.id));
         let mut closed: Vec<ConnId> = slow.map(|conn| conn.id).collect();
         let all = table.clients.strangers.load(Ordering::Relaxed);
         if need_login && all > 0 {
-            let here = conns.filter(|conn| conn.stranger);
-            let here = here.map(|conn| Stranger { id: conn.id, since: conn.client.created });
-            closed.extend(strangers::leaving(now, here.collect(), all, table.config_limits.max_connections.into()));
+            closed.extend(table.strangers.leaving(now, all, table.config_limits.max_connections.into()));
         }
         if !closed.is_empty()
             && let Some(left_out) = table.unknown.due(now)
@@ -921,7 +945,7 @@ impl ConnectionTable {
                 conn.eof = true;
                 mark(&mut self.marked, conn);
             }
-            RingEvent::Closed { conn, .. } => self.on_closed(core, conn),
+            RingEvent::Closed { conn, error } => self.on_closed(core, conn, error),
             RingEvent::FileRead { tag, bytes } => {
                 let state = &mut *core.state.borrow_mut();
                 if let Some(kept) = &mut state.kept {
@@ -939,7 +963,7 @@ impl ConnectionTable {
         match core.state.borrow().users.certified(&user_names(certificate)) {
             Some(Ok(user)) => {
                 session.certify(user);
-                conn.make_known(&self.clients);
+                conn.make_known(&mut self.strangers, &self.clients);
             }
             Some(Err(name)) => {
                 let text = format!("WRONGPASS the user '{name}', whom your certificate names, is off");
@@ -979,8 +1003,8 @@ impl ConnectionTable {
                 }
                 let (begun, open) = (session.client().commands - before, session.open_replies());
                 conn.stalled = session.is_stalled();
-                if conn.stranger && session.is_authenticated() {
-                    conn.make_known(&self.clients);
+                if conn.stranger.is_some() && session.is_authenticated() {
+                    conn.make_known(&mut self.strangers, &self.clients);
                 }
                 self.times.note(conn, begun, open);
             }
@@ -994,6 +1018,7 @@ impl ConnectionTable {
                 conn.client.last_active = state.now;
                 next_page(core, &mut self.questions, id, page, &mut conn.out);
             }
+            ConnectionKind::Surplus => conn.refuse(),
             ConnectionKind::Refused => {}
         }
         settle(&mut self.held, conn);
@@ -1078,7 +1103,7 @@ impl ConnectionTable {
                 page.busy = false;
                 next_page(core, &mut self.questions, id, page, &mut conn.out);
             }
-            ConnectionKind::Refused => {}
+            ConnectionKind::Surplus | ConnectionKind::Refused => {}
         }
         settle(&mut self.held, conn);
         mark(&mut self.marked, conn);
@@ -1167,6 +1192,7 @@ impl ConnectionTable {
                 }
                 (page.last && !page.busy, page.busy)
             }
+            ConnectionKind::Surplus => (false, false),
             ConnectionKind::Refused => (true, false),
         };
         if conn.out.is_empty() && (finished || conn.eof && !waiting) {
@@ -1174,7 +1200,7 @@ impl ConnectionTable {
         }
     }
 
-    fn insert(&mut self, id: ConnId, kind: ConnectionKind, client: ConnectedClient, page: bool, out: Vec<u8>) {
+    fn insert(&mut self, id: ConnId, kind: ConnectionKind, client: ConnectedClient, page: bool) {
         if self.conns.len() <= id.index() {
             self.conns.resize_with(id.index() + 1, || None);
         }
@@ -1183,8 +1209,8 @@ impl ConnectionTable {
             kind,
             client,
             page,
-            stranger: false,
-            out,
+            stranger: None,
+            out: Vec::new(),
             gated: GatedOutput::default(),
             waits: false,
             spare: Vec::new(),
@@ -1222,13 +1248,14 @@ impl ConnectionTable {
             let open = self.clients.open.fetch_add(1, Ordering::Relaxed);
             state.metrics.connections += 1;
             state.metrics.connections_total += 1;
-            over_limit || open >= u64::from(state.settings.config.limits.max_connections)
+            let is_full = over_limit || open >= u64::from(state.settings.config.limits.max_connections);
+            is_full && !(state.users.need_login() && self.close_a_stranger(port))
         } else {
             self.clients.pages.fetch_add(1, Ordering::Relaxed) >= u64::from(MOST_PAGES) && !self.close_a_page(port)
         };
         let kind = if full {
             state.metrics.connections_refused += 1;
-            ConnectionKind::Refused
+            ConnectionKind::Surplus
         } else if is_resp {
             let id = self.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
             let is_at_core = door.is_some_and(|door| door.is_at_core);
@@ -1237,28 +1264,33 @@ impl ConnectionTable {
             ConnectionKind::Http(Http::default())
         };
         let client = ConnectedClient { addr, came_to, name: String::new(), created: state.now, last_active: state.now };
-        let mut out = Vec::new();
-        match (full, is_resp) {
-            (true, true) => out.extend_from_slice(TOO_MANY),
-            (true, false) => http::refuse_connection(&mut out),
-            (false, _) => {}
+        self.insert(id, kind, client, !is_resp);
+        let Some(conn) = live(&mut self.conns, id) else { return };
+        if full && !self.has_tls {
+            conn.refuse();
+            mark(&mut self.marked, conn);
+            return port.pause_reads(id);
         }
-        if full {
-            port.pause_reads(id);
-        } else if over_limit {
-            // Refused clients occupy the places at the moment; a page is served anyway.
+        if over_limit {
+            // Connections that are being closed occupy the places at the moment.
             port.resume_reads(id);
         }
-        let is_stranger = is_resp && !full && state.users.need_login();
-        self.insert(id, kind, client, !is_resp, out);
-        let Some(conn) = live(&mut self.conns, id) else { return };
-        if is_stranger {
-            conn.stranger = true;
+        if full {
+            self.refusing.push(id);
+        } else if is_resp && state.users.need_login() {
+            conn.stranger = Some(self.strangers.add(id, state.now));
             self.clients.strangers.fetch_add(1, Ordering::Relaxed);
         }
-        if full {
-            mark(&mut self.marked, conn);
-        }
+    }
+
+    /// Makes room for a client by closing one that has not logged in, if this core has one that must go.
+    fn close_a_stranger(&mut self, port: &mut RingPort<'_>) -> bool {
+        let all = self.clients.strangers.load(Ordering::Relaxed);
+        let id = self.strangers.displaced(all, self.config_limits.max_connections.into());
+        let Some(conn) = id.and_then(|id| live(&mut self.conns, id)) else { return false };
+        conn.make_known(&mut self.strangers, &self.clients);
+        port.close(conn.id);
+        true
     }
 
     /// Makes room for an HTTP connection by closing the one that was idle for longest, if this core has an idle one.
@@ -1276,11 +1308,16 @@ impl ConnectionTable {
         true
     }
 
-    fn on_closed(&mut self, core: &CoreParts<'_>, id: ConnId) {
+    fn on_closed(&mut self, core: &CoreParts<'_>, id: ConnId, error: Option<io::Error>) {
         if let Some(conn) = live(&mut self.conns, id) {
+            if let Some(why) = error.filter(|error| error.raw_os_error().is_none())
+                && let Some(left_out) = self.failed_tls.due(core.state.borrow().now)
+            {
+                tracing::warn!(client = %conn.client.addr, left_out, "TLS with a client failed: {why}");
+            }
             self.held -= conn.held;
             let page = conn.page;
-            conn.make_known(&self.clients);
+            conn.make_known(&mut self.strangers, &self.clients);
             self.conns[id.index()] = None;
             if page {
                 self.clients.pages.fetch_sub(1, Ordering::Relaxed);

@@ -220,7 +220,7 @@ pub enum RingEvent<'a> {
     Closed {
         /// The id it had.
         conn: ConnId,
-        /// The error that ended it; `None` if the owner closed it.
+        /// The error that ended it; `None` if the owner closed it. An error of TLS has no number of the system.
         error: Option<io::Error>,
     },
 }
@@ -602,9 +602,10 @@ impl Ring {
         while let Some(conn) = inner.closed.pop_front() {
             let place = inner.places.get_mut(conn).expect("a closed connection keeps its place until it is reported");
             let fault = place.tls.as_mut().and_then(|tls| tls.fault.take());
-            let error = match place.errno {
-                0 => fault.map(TlsFault::into_io),
-                errno => Some(io::Error::from_raw_os_error(errno)),
+            let error = match (fault, place.class) {
+                (Some(fault), ConnectionClass::Client) => Some(fault.of_client().into_io()),
+                (Some(fault), ConnectionClass::Peer) => Some(fault.into_io()),
+                (None, _) => (place.errno != 0).then(|| io::Error::from_raw_os_error(place.errno)),
             };
             let event = match place.detached.take() {
                 Some(fd) => RingEvent::Detached { conn, socket: DetachedSocket { fd, tls: place.tls.take() } },
@@ -872,7 +873,7 @@ impl RingState {
                 let is_new = !std::mem::replace(&mut place.eof, true);
                 if open && !place.finishing && is_new {
                     if place.tls.as_ref().is_some_and(|tls| !tls.is_up() && !tls.is_undecided()) {
-                        self.fail(conn, TlsFault::cut_off());
+                        self.fail(conn, TlsFault::CutOff);
                     } else {
                         on(&mut RingPort { inner: self }, RingEvent::Eof { conn });
                     }

@@ -75,23 +75,36 @@ pub(super) enum OpenedBytes {
     },
 }
 
-/// Why a connection ends. The text is for the log.
+/// Why a connection ends. The text is for the log, and speaks of another node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TlsFault {
     /// One side does not trust the other. That remains so until somebody changes a file.
     #[error("{0}")]
     Untrusted(&'static str),
+    /// The peer has ended the connection during the handshake.
+    #[error(
+        "it ended the connection during the handshake: perhaps it has no secret; a running cluster gets its first one \
+         with `--peers either`"
+    )]
+    CutOff,
+    /// The peer has shown a key or a certificate that is not accepted, for that reason.
+    #[error("it has another secret: copy the same `secret_file` to all nodes")]
+    NotAccepted(String),
     /// Anything else.
     #[error("{0}")]
     Broken(String),
 }
 
 impl TlsFault {
-    /// The peer has gone before the handshake was complete.
-    pub(super) fn cut_off() -> TlsFault {
-        let why = "it ended the connection during the handshake: perhaps it has no secret; a running cluster gets its first \
-                   one with `--peers either`";
-        TlsFault::Broken(why.into())
+    /// The same for a connection with a client, which has no secret.
+    pub(super) fn of_client(self) -> TlsFault {
+        TlsFault::Broken(match self {
+            TlsFault::CutOff => {
+                "it ended the connection during the handshake: perhaps it distrusts the certificate".into()
+            }
+            TlsFault::NotAccepted(why) => format!("its certificate is not accepted: {why}"),
+            other => return other,
+        })
     }
 
     fn too_long() -> TlsFault {
@@ -101,8 +114,8 @@ impl TlsFault {
     /// The same for the owner of a connection.
     pub(super) fn into_io(self) -> io::Error {
         let kind = match &self {
-            TlsFault::Untrusted(_) => io::ErrorKind::PermissionDenied,
-            TlsFault::Broken(_) => io::ErrorKind::InvalidData,
+            TlsFault::Untrusted(_) | TlsFault::NotAccepted(_) => io::ErrorKind::PermissionDenied,
+            TlsFault::Broken(_) | TlsFault::CutOff => io::ErrorKind::InvalidData,
         };
         io::Error::new(kind, self)
     }
@@ -248,7 +261,10 @@ impl Tls {
             if self.rest.is_empty() {
                 let (used, ended) = self.process(&mut wire[at..], plain)?;
                 eof |= ended;
-                self.rest.extend_from_slice(&wire[at + used..]);
+                if let cut @ [_, ..] = &wire[at + used..] {
+                    self.rest.reserve_exact(cut.len() + if self.up { missing(cut) } else { 0 });
+                    self.rest.extend_from_slice(cut);
+                }
                 break;
             }
             // A record that a buffer's end has cut is completed here; the next one is opened in place again.
@@ -430,6 +446,10 @@ fn drive<Side>(
                     plain.extend_from_slice(record.payload);
                     done += record.discard;
                 }
+                if *up && used + done == wire.len() && failed.is_none() && !conn.has_output() {
+                    // Another call would only say that there is nothing to do.
+                    return Ok((used + done, eof));
+                }
             }
             Ok(ConnectionState::EncodeTlsData(mut data)) => {
                 append(own, 0, |space| match data.encode(space) {
@@ -464,13 +484,15 @@ fn seal<Side>(
     wire: &mut Vec<u8>,
 ) -> Result<(), TlsLibraryError> {
     match conn.process(rest).state? {
-        ConnectionState::WriteTraffic(mut traffic) => append(wire, part.len() + ADDED.min(part.len() + 64), |space| {
-            traffic.encrypt(part, space).map_err(|error| match error {
-                EncryptError::InsufficientSize(size) => Some(size),
-                EncryptError::EncryptExhausted => None,
+        ConnectionState::WriteTraffic(mut traffic) => {
+            append(wire, part.len() + ADDED.min(part.len() / 256 + 64), |space| {
+                traffic.encrypt(part, space).map_err(|error| match error {
+                    EncryptError::InsufficientSize(size) => Some(size),
+                    EncryptError::EncryptExhausted => None,
+                })
             })
-        })
-        .ok_or_else(|| TlsLibraryError::General("its keys have sealed too much".into())),
+            .ok_or_else(|| TlsLibraryError::General("its keys have sealed too much".into()))
+        }
         _ => Err(TlsLibraryError::General("it has ended".into())),
     }
 }
@@ -513,9 +535,7 @@ fn append(
 /// The library's error in words for whoever runs the node.
 fn explain(error: TlsLibraryError) -> TlsFault {
     match error {
-        TlsLibraryError::InvalidCertificate(_) => {
-            TlsFault::Untrusted("it has another secret: copy the same `secret_file` to all nodes")
-        }
+        TlsLibraryError::InvalidCertificate(why) => TlsFault::NotAccepted(why.to_string()),
         TlsLibraryError::AlertReceived(AlertDescription::UnknownCA) => {
             TlsFault::Untrusted("it does not accept this side's key")
         }

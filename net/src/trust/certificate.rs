@@ -255,6 +255,7 @@ fn keys(
     server.ticketer = provider::Ticketer::new().map_err(|_| internal("a key for tickets"))?;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 1;
+    server.ignore_client_order = true;
     Ok(TlsKeySet { server: Some(Arc::new(server)), client: None, members: None })
 }
 

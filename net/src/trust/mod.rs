@@ -314,15 +314,16 @@ impl KeyRoot {
 
 /// The cryptography of all TLS connections. The cheapest exchange of keys comes first. The curve secp384r1, which the
 /// library prefers, is not there: it takes twice the time of a handshake, and a stranger could choose it.
+///
+/// AES-128 with SHA-256 comes first: it is as strong as the exchange of keys, and CPUs have instructions for both.
 #[expect(
     deprecated,
     reason = "the library prefers a provider that is slow to build, for keys safe from quantum computers"
 )]
 pub(crate) fn cryptography() -> CryptoProvider {
-    CryptoProvider {
-        kx_groups: vec![provider::kx_group::X25519, provider::kx_group::SECP256R1],
-        ..provider::default_provider()
-    }
+    let mut all = provider::default_provider();
+    all.cipher_suites.sort_by_key(|suite| *suite != provider::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    CryptoProvider { kx_groups: vec![provider::kx_group::X25519, provider::kx_group::SECP256R1], ..all }
 }
 
 fn internal(what: &str) -> TrustError {
