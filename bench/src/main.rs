@@ -15,6 +15,7 @@
 //! | `hitrate` | the hit rate of a full node, compared with other caches |
 //! | `cluster` | quorum operations of a cluster on this machine, through its facade and through RESP |
 //! | `refill` | how fast an idle cluster fills a node, compared with plain TCP |
+//! | `secure` | what TLS, secured links and users' rights cost |
 //! | `hostile` | a client's rate while strangers harass a port of its node |
 //! | `chaos` | nothing: it causes faults in clusters of real processes, and checks their promises |
 //!
@@ -35,7 +36,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
-use crate::measure::{cluster, compare, cores, echo, growth, hostile, idle, refill, resp, storage};
+use crate::measure::{cluster, compare, cores, echo, growth, hostile, idle, refill, resp, secure, storage};
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
 
@@ -63,6 +64,7 @@ enum Command {
     Storage(storage::StorageArgs),
     #[command(name = refill::SINK, hide = true)]
     RefillSink(refill::SinkArgs),
+    Secure(secure::SecureArgs),
     Hostile(hostile::HostileArgs),
     Chaos(chaos::ChaosArgs),
     #[cfg(feature = "embedded")]
@@ -91,6 +93,7 @@ fn main() -> ExitCode {
         Command::Refill(args) => refill::run(args),
         Command::Storage(args) => storage::run(args),
         Command::RefillSink(args) => refill::run_sink(&args),
+        Command::Secure(args) => secure::run(args),
         Command::Hostile(args) => hostile::run(args),
         Command::Chaos(args) => chaos::run(args),
         #[cfg(feature = "embedded")]

@@ -37,7 +37,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::disk::ColdRead;
 use gridkv_engine::reply::Reply;
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::gossip::Gossip;
@@ -475,10 +474,16 @@ impl Connections {
         work
     }
 
-    /// Has the kernel read what the core needs from its cold files.
+    /// Has the kernel begin to read what the core needs from its cold files.
     pub(crate) fn fetch(&mut self, kept: &mut CoreLog) {
-        while let Some(ColdRead { file, offset, len, tag }) = kept.next_read() {
-            self.ring.port().read_file(file, offset, len, tag);
+        let mut any = false;
+        while let Some((read, tag)) = kept.next_read() {
+            self.ring.port().read_file(read, tag);
+            any = true;
+        }
+        if any {
+            // If it fails, the next turn reports it.
+            let _ = self.ring.submit();
         }
     }
 

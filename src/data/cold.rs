@@ -16,16 +16,17 @@
 //!
 //! Not here: files ([`gridkv_engine::disk`]), and how requests run ([`crate::data::run`]).
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use gridkv_engine::command::{Flags, Spec};
-use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
+use crate::data::buffers;
 use crate::data::waiters::ReplyTo;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with
@@ -59,8 +60,8 @@ pub(crate) struct WaitingRequest {
 /// The requests of a core that wait for values, or for earlier requests that do.
 #[derive(Debug, Default)]
 pub(crate) struct ColdRequests {
-    waiting: HashMap<u64, WaitingRequest>,
-    queues: HashMap<KeyHash, VecDeque<u64>>,
+    waiting: NumberMap<u64, WaitingRequest>,
+    queues: NumberMap<KeyHash, VecDeque<u64>>,
     /// Requests whose turn it may be.
     candidates: VecDeque<u64>,
     /// Writes that only wait for the disk to catch up.
@@ -120,7 +121,7 @@ impl ColdRequests {
 
     /// Keeps one request until it can run.
     pub(crate) fn keep(&mut self, store: &mut Store, core: CoreId, head: FrameHead, request: Request<'_>) {
-        let mut requests = Batch::new();
+        let mut requests = buffers::take();
         request.write(head, &mut requests);
         self.keep_all(store, requests, ReplyWay::Core(core));
     }
@@ -162,8 +163,8 @@ impl ColdRequests {
         }
     }
 
-    /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run. If there is none, have the
-    /// kernel read what was asked for.
+    /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run. Before, have the kernel
+    /// read what was asked for.
     pub(crate) fn next(&mut self, store: &mut Store) -> Option<(u64, WaitingRequest)> {
         store.arrived(&mut |id| {
             if let Some(request) = self.waiting.get_mut(&id) {
@@ -218,7 +219,8 @@ fn takes_room(request: &Request<'_>) -> bool {
 }
 
 /// Calls `look` with each key of a request, and whether the request needs its value.
-fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut dyn FnMut(KeyHash, &[u8], bool)) {
+#[inline]
+fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut impl FnMut(KeyHash, &[u8], bool)) {
     let mut of_command = |spec: &'static Spec, args: &[&[u8]]| {
         let needs_value = spec.needs_values(args);
         spec.keys(args).for_each(|at| look(keyspace.locate(args[at]), args[at], needs_value));

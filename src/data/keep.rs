@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::disk::{ColdRead, DataDirectory, Log, LogCut, Restored};
+use gridkv_engine::disk::{DataDirectory, FileRead, Log, LogCut, Restored};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::Store;
 
@@ -36,6 +36,8 @@ const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 /// Writes are refused when fewer bytes are free. This is enough for a second's writes, a few deletes and the end
 /// of a snapshot.
 const RESERVE: u64 = 256 << 20;
+/// A snapshot may use the reserve if it fits twice, with this much to spare.
+const SNAPSHOT_MARGIN: u64 = 16 << 20;
 
 const NOT_KEPT: &str = "its data cannot be written to disk; the log has the error";
 
@@ -208,16 +210,19 @@ impl CoreLog {
         let is_quiet = self.quiet.is_quiet(log.written(), now);
         let garbage = log.cold_garbage(2 * store.cold_bytes());
         let disk = DiskUse { logs: log.stats().since_snapshot, garbage, memory: store.memory_bytes() as u64 };
-        self.not_before.is_none_or(|then| then <= now) && (self.wanted || disk.is_much(is_quiet))
+        // On a full disk only deletes go on, and only a snapshot turns them into free space.
+        let has_deleted = || is_quiet && store.stats().writes != self.snapshot_writes;
+        let is_due = if store.is_disk_full() { has_deleted() } else { disk.is_much(is_quiet) };
+        !self.is_full && self.not_before.is_none_or(|then| then <= now) && (self.wanted || is_due)
     }
 
-    /// What the kernel should read from the cold files now.
-    pub(crate) fn next_read(&mut self) -> Option<ColdRead> {
+    /// What the kernel should read from the cold files now, and its tag.
+    pub(crate) fn next_read(&mut self) -> Option<(FileRead, u64)> {
         self.log.borrow_mut().next_read()
     }
 
     /// Takes what it has read.
-    pub(crate) fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<Vec<u8>>) {
+    pub(crate) fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<&[u8]>) {
         if let Err(error) = self.log.borrow_mut().on_read(store, tag, bytes) {
             tracing::error!(%error, "the garbage of a cold file cannot be collected; the file stays");
         }
@@ -257,9 +262,11 @@ impl CoreLog {
             let dir = self.log.borrow().place().dir().to_owned();
             let free = rustix::fs::statvfs(&dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
             let full = free < RESERVE;
-            self.is_full = full;
+            // The other cores have about as much, and take their snapshots at the same time.
+            let cores = u64::from(store.keyspace().shards.get()).div_ceil(store.owned().len() as u64);
+            self.is_full = full && free < SNAPSHOT_MARGIN + 2 * cores * store.memory_bytes() as u64;
             // A requested snapshot does not begin now. Whoever waits for it must learn that.
-            self.last_failed |= full && self.wanted;
+            self.last_failed |= self.is_full && self.wanted;
             if full != store.is_disk_full() {
                 store.set_disk_full(full);
                 match full {

@@ -413,6 +413,7 @@ impl CoreMetrics {
         self.latency.add(&other.latency).expect("all cores use the same bounds");
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(other.latency_sum_ns);
         self.longest_turn = self.longest_turn.max(other.longest_turn);
+        self.disk.log.longest_append = self.disk.log.longest_append.max(other.disk.log.longest_append);
         self.batch_sizes.add(&other.batch_sizes);
         for number in &NUMBERS {
             (number.add)(self, (number.get)(other));
@@ -620,6 +621,10 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     let help = "The longest turn of the event loop since the start or CONFIG RESETSTAT.";
     page.both("longest_turn_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.longest_turn.as_secs_f64());
+    });
+    let help = "The longest time for which the kernel has held up a core that appended to its log.";
+    page.both("log_longest_append_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
+        page.sample(name, labels, metrics.disk.log.longest_append.as_secs_f64());
     });
     page.both("commands_total", "counter", "Calls by command.", cores, &total, |page, name, labels, metrics| {
         for (spec, called) in metrics.commands() {

@@ -79,8 +79,10 @@ impl Core {
         if self.state.borrow().store.is_tiered() {
             work |= self.serve_cold();
         }
-        let slow = std::mem::take(&mut self.state.borrow_mut().slow);
-        slow.into_iter().for_each(|slow| commands::note_later(self, slow));
+        if !self.state.borrow().slow.is_empty() {
+            let slow = std::mem::take(&mut self.state.borrow_mut().slow);
+            slow.into_iter().for_each(|slow| commands::note_later(self, slow));
+        }
         if self.clustered {
             work |= peers::turn(self, clock_due);
         }
@@ -95,8 +97,8 @@ impl Core {
 
     /// Has tasks answer the questions that connections cannot answer themselves.
     fn pass_questions_on(self: &Rc<Self>) {
-        let questions = self.connections.borrow_mut().as_mut().map(Connections::take_questions);
-        for question in questions.into_iter().flatten() {
+        let Some(questions) = self.connections.borrow_mut().as_mut().map(Connections::take_questions) else { return };
+        for question in questions {
             pages::answer(self, question);
         }
     }
@@ -167,18 +169,18 @@ impl Core {
         state.metrics.record_turn(true, batches, wakes);
     }
 
-    /// Runs requests whose values have been read from disk, and has the kernel read more.
+    /// Has the kernel read values from disk, and meanwhile runs the requests whose values have come.
     fn serve_cold(&self) -> bool {
+        if let (Some(connections), Some(kept)) =
+            (&mut *self.connections.borrow_mut(), &mut self.state.borrow_mut().kept)
+        {
+            connections.fetch(kept);
+        }
         let mut any = false;
         loop {
             let replies = {
                 let state = &mut *self.state.borrow_mut();
-                let Some((id, request)) = state.cold.next(&mut state.store) else {
-                    if let (Some(connections), Some(kept)) = (&mut *self.connections.borrow_mut(), &mut state.kept) {
-                        connections.fetch(kept);
-                    }
-                    return any;
-                };
+                let Some((id, request)) = state.cold.next(&mut state.store) else { return any };
                 any = true;
                 let from = match request.way {
                     ReplyWay::Core(from) => Some(from),
@@ -189,6 +191,7 @@ impl Core {
                 let mut serving = Serving { cold: None, ..state.serving(from) };
                 serve::batch(&mut serving, &request.requests, Mark::default(), usize::MAX, &mut replies);
                 state.cold.done(&mut state.store, id, &request);
+                buffers::keep(request.requests);
                 match request.way {
                     ReplyWay::Core(from) if from == self.id => replies,
                     ReplyWay::Core(from) => {

@@ -49,7 +49,7 @@ pub(crate) fn attend(core: &CoreRc, queue: BackgroundQueue) {
     let state = &mut *core.state.borrow_mut();
     let Some(kept) = &mut state.kept else { return };
     kept.attend(&mut state.store, &mut state.gate, &core.topology.lifecycle);
-    if !kept.snapshotting && !state.store.is_disk_full() && kept.needs_snapshot(&state.store) && !core.stopping() {
+    if !kept.snapshotting && kept.needs_snapshot(&state.store) && !core.stopping() {
         (kept.wanted, kept.snapshotting) = (false, true);
         queue.spawn_later(counted(core, run_snapshot(core.clone())));
     }
@@ -113,7 +113,7 @@ async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
         let step = {
             let state = &mut *core.state.borrow_mut();
             let Some(kept) = &mut state.kept else { return Ok(None) };
-            if state.store.is_disk_full() {
+            if kept.is_full() {
                 return Err("the disk is nearly full".to_owned());
             }
             let step = snapshot.step(&mut kept.log.borrow_mut(), &mut state.store);

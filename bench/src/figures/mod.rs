@@ -1,5 +1,6 @@
 //! Presentation of results, and reasons for missing ones: units, tables, latencies, progress, failures.
 
+pub(crate) mod bars;
 pub(crate) mod failure;
 pub(crate) mod interrupt;
 pub(crate) mod latency;

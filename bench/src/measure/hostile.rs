@@ -33,7 +33,9 @@ use crate::load::options::{DataArgs, PlaceArgs, count};
 use crate::load::worker::RunLimit;
 use crate::load::workload::{OperationKind, OperationMix};
 use crate::servers::child::{ChildServer, ServerRecipe, free_port};
+use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
+use crate::servers::scratch::ScratchFolder;
 
 const PASSWORD: &str = "open sesame";
 /// Connections that the strangers hold open at once; then they leave the oldest.
@@ -49,7 +51,10 @@ pub(crate) struct HostileArgs {
     /// How long each port is harassed
     #[arg(long, default_value = "10m", value_parser = units::duration, value_name = "TIME")]
     time: Duration,
-    /// How long a quiet or a harassed part is
+    /// Harass all ports at the same time, each at the full rate
+    #[arg(long)]
+    together: bool,
+    /// How long a harassed part is; a quiet one takes a second at most
     #[arg(long, default_value = "5", value_parser = units::duration, value_name = "TIME")]
     part: Duration,
     /// New connections of strangers per second; ten times as many datagrams
@@ -228,13 +233,7 @@ struct HarassedNode {
     server: ChildServer,
     ports: [HarassedPort; 4],
     hello: Vec<u8>,
-    secret: std::path::PathBuf,
-}
-
-impl Drop for HarassedNode {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.secret);
-    }
+    _files: ScratchFolder,
 }
 
 impl HarassedNode {
@@ -242,11 +241,10 @@ impl HarassedNode {
         use Opening::{Garbage, HalfHandshake, Handshake, Login, Slow};
         let secret = ClusterSecret::random().map_err(|error| RunFailure::Usage(error.problem))?;
         let hello = client_hello(&secret)?;
-        let path = std::env::temp_dir().join(format!("gridkv-hostile-{}.secret", std::process::id()));
-        std::fs::write(&path, secret.to_file()).map_err(RunFailure::io("writing a secret"))?;
+        let files = ScratchFolder::new(&std::env::temp_dir())?;
+        let file = files.file("secret", &secret.to_file())?;
         let [http, peers] = [free_port()?, free_port()?].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let mut recipe = ServerRecipe::ours(place.node.as_deref())?;
-        let file = path.display().to_string();
         for (flag, value) in [("--http", http.to_string()), ("--peer-listen", peers.to_string())] {
             let at = recipe.args.iter().position(|arg| arg == flag).expect("our recipe has this flag");
             recipe.args[at + 1] = value;
@@ -260,7 +258,7 @@ impl HarassedNode {
             port("nodes, TCP", peers, &[HalfHandshake, Handshake, Garbage, Slow]),
             HarassedPort { name: "nodes, UDP", at: peers, is_udp: true, openings: &[] },
         ];
-        Ok(HarassedNode { server, ports, hello, secret: path })
+        Ok(HarassedNode { server, ports, hello, _files: files })
     }
 }
 
@@ -275,7 +273,8 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
     let mix = OperationMix::new(vec![(OperationKind::Get, 9), (OperationKind::Set, 1)]).map_err(RunFailure::Usage)?;
     let pairs = (args.time.as_secs_f64() / args.part.as_secs_f64()).ceil().max(1.0) as usize;
     let mut rows = Vec::new();
-    for port in node.ports {
+    for ports in node.ports.chunks(if args.together { node.ports.len() } else { 1 }) {
+        let name = if args.together { "all" } else { ports[0].name };
         let (mut parts, sent) = ([ClientParts::default(), ClientParts::default()], AtomicU64::new(0));
         for at in 0..2 * pairs {
             if interrupt::requested() {
@@ -283,24 +282,30 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
             }
             let is_harassed = at % 2 == 1;
             let run = LoadRun {
-                label: format!("{}: {}", port.name, if is_harassed { "harassed" } else { "quiet" }),
+                label: format!("{name}: {}", if is_harassed { "harassed" } else { "quiet" }),
                 mix: mix.clone(),
                 pipeline: args.pipeline,
                 rate: None,
-                limit: RunLimit::Time(args.part),
+                limit: RunLimit::Time(if is_harassed { args.part } else { args.part.min(Duration::from_secs(1)) }),
             };
-            let (ended, came) = (AtomicBool::new(!is_harassed), AtomicU64::new(0));
+            let ended = AtomicBool::new(!is_harassed);
             let before = node.server.cpu_time()?;
             let report = std::thread::scope(|scope| {
-                scope.spawn(|| match port.is_udp {
-                    true => send_datagrams(port.at, 10 * args.strangers, &ended, &came),
-                    false => connect_strangers(port, &node.hello, args.strangers, &ended, &came),
-                });
+                for port in ports {
+                    scope.spawn(|| {
+                        let came = AtomicU64::new(0);
+                        let harass = || match port.is_udp {
+                            true => send_datagrams(port.at, 10 * args.strangers, &ended, &came),
+                            false => connect_strangers(*port, &node.hello, args.strangers, &ended, &came),
+                        };
+                        pin::while_on(&args.place.client_core.0, harass).expect("the client runs on these cores");
+                        sent.fetch_add(came.into_inner(), Ordering::Relaxed);
+                    });
+                }
                 let report = fleet.run(&run, progress);
                 ended.store(true, Ordering::Relaxed);
                 report
             })?;
-            sent.fetch_add(came.into_inner(), Ordering::Relaxed);
             let cpu = node.server.cpu_time()? - before;
             let part = &mut parts[usize::from(is_harassed)];
             part.rates.push(report.rate);
@@ -308,7 +313,7 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
             part.latencies.get_or_insert_with(Latencies::new).add(&report.all());
         }
         let [quiet, harassed] = parts.map(|part| part.figures());
-        rows.push(HostileRow { port: port.name, strangers: sent.into_inner(), quiet, harassed });
+        rows.push(HostileRow { port: name, strangers: sent.into_inner(), quiet, harassed });
     }
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&rows).expect("figures are plain data")),

@@ -18,4 +18,5 @@ pub(crate) mod resp;
 mod rounds;
 #[cfg(feature = "embedded")]
 pub(crate) mod scale;
+pub(crate) mod secure;
 pub(crate) mod storage;

@@ -88,6 +88,17 @@ impl RoundArgs {
         progress: ProgressDisplay,
     ) -> Result<RoundMeasured, RunFailure> {
         let cpu_time = || servers.iter().map(ChildServer::cpu_time).sum::<Result<Duration, _>>();
+        self.measure_by(fleet, &cpu_time, run, progress)
+    }
+
+    /// The same for any servers whose `cpu_time` can be read.
+    pub(crate) fn measure_by(
+        &self,
+        fleet: &mut LoadFleet,
+        cpu_time: &dyn Fn() -> Result<Duration, RunFailure>,
+        run: &LoadRun,
+        progress: ProgressDisplay,
+    ) -> Result<RoundMeasured, RunFailure> {
         if !self.warmup.is_zero() {
             fleet.run(&LoadRun { limit: RunLimit::Time(self.warmup), ..run.clone() }, ProgressDisplay::unless(true))?;
         }

@@ -6,3 +6,4 @@ pub(crate) mod nodes;
 pub(crate) mod pin;
 pub(crate) mod procfs;
 pub(crate) mod replies;
+pub(crate) mod scratch;

@@ -80,6 +80,11 @@ pub(crate) struct NodeArgs {
 }
 
 impl NodeArgs {
+    /// The usual settings, for one of several clusters.
+    pub(crate) fn in_folder(node: Option<PathBuf>, folder: PathBuf) -> NodeArgs {
+        NodeArgs { node, folder: Some(folder), log_level: "warn".into(), shards: 256 }
+    }
+
     /// Shards of the cluster.
     pub(crate) fn shards(&self) -> u32 {
         self.shards

@@ -5,8 +5,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Write};
+use std::num::NonZeroU64;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use rustix::fs::{Advice, fadvise};
 
 /// Appends both parts, usually with one system call.
 pub(super) fn append(mut file: &File, head: &[u8], body: &[u8]) -> io::Result<()> {
@@ -36,6 +40,18 @@ pub(super) fn sync(file: &File) -> io::Result<()> {
         return Ok(());
     }
     file.sync_data()
+}
+
+/// After this part of a file was appended: how many of its first bytes to [`write_back`], if it is time for that.
+pub(super) fn due_for_write_back(appended: Range<u64>) -> Option<u64> {
+    const EVERY: u64 = 4 << 20;
+    Some(appended.end / EVERY * EVERY).filter(|mark| *mark > appended.start)
+}
+
+/// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages that it has written. Left to
+/// itself, it collects pages until it stops all writers. It is a hint: the next sync reports errors.
+pub(super) fn write_back(file: &File, bytes: u64) {
+    let _ = fadvise(file, 0, NonZeroU64::new(bytes), Advice::DontNeed);
 }
 
 /// Gives a file another name.

@@ -5,10 +5,11 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
@@ -28,6 +29,8 @@ pub struct LogStats {
     pub synced: u64,
     /// Times that the log was synced.
     pub syncs: u64,
+    /// The longest time for which an append has held up the core.
+    pub longest_append: Duration,
     /// Bytes of logs that the next start has to read.
     pub since_snapshot: u64,
     /// Snapshots finished since the start.
@@ -43,8 +46,9 @@ pub struct LogStats {
 pub struct Log {
     pub(super) place: Arc<DataDirectory>,
     file: OpenLog,
-    /// The previous file, whose end may not be on disk yet.
-    last: Option<Arc<File>>,
+    /// The previous file, whose end may not be on disk while another thread has it. The last owner of a removed file
+    /// waits until the disk has freed it, so that must not be the core.
+    last: Weak<File>,
     syncer: Syncer,
     /// How far a sync was requested.
     asked: u64,
@@ -113,7 +117,7 @@ impl Log {
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };
-        let log = Log { place: place.clone(), file, last: None, syncer, asked: 0, failure: None, cold, stats };
+        let log = Log { place: place.clone(), file, last: Weak::new(), syncer, asked: 0, failure: None, cold, stats };
         Ok((log, restored))
     }
 
@@ -123,8 +127,14 @@ impl Log {
         if self.failure.is_some() || records.is_empty() {
             return;
         }
-        match self.file.append(records, self.synced(), hlc) {
+        let began = Instant::now();
+        let appended = self.file.append(records, self.synced(), hlc);
+        self.stats.longest_append = self.stats.longest_append.max(began.elapsed());
+        match appended {
             Ok(grown) => {
+                if let Some(bytes) = device::due_for_write_back(self.file.position - grown..self.file.position) {
+                    self.syncer.write_back(self.file.file.clone(), bytes);
+                }
                 self.stats.written += grown;
                 self.stats.since_snapshot += grown;
             }
@@ -162,8 +172,8 @@ impl Log {
     /// # Errors
     /// The failure, of this call or an earlier one.
     pub fn sync_now(&mut self) -> Result<(), String> {
-        let mut files = self.last.iter().chain([&self.file.file]);
-        let synced = files.try_for_each(|file| self.syncer.shared.sync(file));
+        let mut files = self.last.upgrade().into_iter().chain([self.file()]);
+        let synced = files.try_for_each(|file| self.syncer.shared.sync(&file));
         debug_assert!(synced.is_ok() || self.has_failed());
         if let Some(failure) = self.failure() {
             return Err(failure);
@@ -239,7 +249,7 @@ impl Log {
         // Sync the old file first, then the new one that follows it. A sync that is already running knows only the
         // old file, and ends before.
         self.syncer.ask(old.file.clone(), self.stats.written);
-        self.last = Some(old.file);
+        self.last = Arc::downgrade(&old.file);
         self.append(&records, hlc);
     }
 }
@@ -263,9 +273,16 @@ struct Syncer {
 }
 
 #[derive(Debug)]
-struct SyncJob {
-    file: Arc<File>,
-    upto: u64,
+enum SyncJob {
+    /// Afterwards the log is on disk up to there.
+    Sync {
+        file: Arc<File>,
+        upto: u64,
+    },
+    WriteBack {
+        file: Arc<File>,
+        bytes: u64,
+    },
 }
 
 /// State shared by a core and the threads that sync its log.
@@ -273,6 +290,8 @@ struct SyncJob {
 pub(super) struct SyncState {
     synced: AtomicU64,
     failure: OnceLock<String>,
+    /// A [`SyncJob::WriteBack`] is queued.
+    writes_back: AtomicBool,
     /// Held while a file is synced: the operating system reports an error only once, to the first caller.
     syncing: Mutex<()>,
 }
@@ -296,8 +315,8 @@ impl SyncState {
     }
 }
 
-/// Limit of queued jobs: one sync, and the syncs of switches, which are rare.
-const JOBS: usize = 4;
+/// Limit of queued jobs: one sync, one write-back, and the syncs of switches, which are rare.
+const JOBS: usize = 5;
 
 impl Syncer {
     fn start(core: u16, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Syncer> {
@@ -311,18 +330,31 @@ impl Syncer {
 
     fn ask(&self, file: Arc<File>, upto: u64) {
         if let Some(jobs) = &self.jobs {
-            let _ = jobs.send(SyncJob { file, upto });
+            let _ = jobs.send(SyncJob::Sync { file, upto });
+        }
+    }
+
+    /// Does nothing while the last such job waits: the next one covers these bytes, too.
+    fn write_back(&self, file: Arc<File>, bytes: u64) {
+        if let Some(jobs) = self.jobs.as_ref().filter(|_| !self.shared.writes_back.swap(true, Ordering::Relaxed)) {
+            let _ = jobs.send(SyncJob::WriteBack { file, bytes });
         }
     }
 }
 
 fn run(todo: &Receiver<SyncJob>, shared: &SyncState, wake: &dyn Fn()) {
-    for SyncJob { file, upto } in todo {
-        if shared.sync(&file).is_err() {
-            return wake();
+    for job in todo {
+        match job {
+            SyncJob::Sync { file, .. } if shared.sync(&file).is_err() => return wake(),
+            SyncJob::Sync { upto, .. } => {
+                shared.synced.fetch_max(upto, Ordering::AcqRel);
+                wake();
+            }
+            SyncJob::WriteBack { file, bytes } => {
+                shared.writes_back.store(false, Ordering::Relaxed);
+                device::write_back(&file, bytes);
+            }
         }
-        shared.synced.fetch_max(upto, Ordering::AcqRel);
-        wake();
     }
 }
 

@@ -33,6 +33,7 @@ mod backup;
 mod check;
 mod cold;
 mod device;
+mod direct;
 mod list;
 mod log;
 mod names;
@@ -51,7 +52,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
-pub use self::cold::{ColdRead, has_cold_files};
+pub use self::cold::has_cold_files;
+pub use self::direct::{BlockFile, FileRead};
 pub use self::log::{Log, LogStats};
 pub use self::read::Restored;
 pub use self::snapshot::{Snapshot, SnapshotStep};

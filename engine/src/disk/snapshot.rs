@@ -32,8 +32,6 @@ const SLICE_BYTES: usize = 256 << 10;
 const SLICE_ENTRIES: usize = 512;
 /// Limit of slices queued for the thread.
 const SLICES: usize = 8;
-/// The snapshot is synced after each this many bytes, so that the disk is never far behind.
-const SYNC_BYTES: u64 = 32 << 20;
 
 /// A running snapshot. Dropping it cancels it.
 #[derive(Debug)]
@@ -100,6 +98,8 @@ impl Snapshot {
                 Ok(None) => return,
                 Err(error) => Said::Failed(error),
             };
+            // The disk frees the old log now, which takes long. After the message the core waits for this thread.
+            drop(old);
             let _ = says.send(end);
         })?;
         let (slices, thread) = (Some(slices), Some(thread));
@@ -250,14 +250,14 @@ fn write_entries(
 ) -> Result<Option<u64>, DiskError> {
     let (file, salt) = place.begin(name)?;
     let path = place.dir().join(name.unfinished());
-    let (mut position, mut synced) = (HEAD as u64, 0);
+    let mut position = HEAD as u64;
     let mut append = |records: &[u8], hlc| -> io::Result<u64> {
         let frame = JournalFrame::new(records, position, 0, hlc, salt);
         device::append(&file, &frame.to_bytes(), records)?;
+        let before = position;
         position += (FRAME_HEAD + records.len()) as u64;
-        if position - synced > SYNC_BYTES {
-            device::sync(&file)?;
-            synced = position;
+        if let Some(bytes) = device::due_for_write_back(before..position) {
+            device::write_back(&file, bytes);
         }
         Ok(position)
     };

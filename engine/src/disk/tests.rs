@@ -849,11 +849,8 @@ fn read_cold(core: &mut Core) -> usize {
     let mut count = 0;
     loop {
         let next = core.log.borrow_mut().next_read();
-        let Some(ColdRead { file, offset, len, tag }) = next else { return count };
-        let mut bytes = vec![0; len];
-        let read = std::os::unix::fs::FileExt::read_at(&*file, &mut bytes, offset).unwrap();
-        bytes.truncate(read);
-        core.log.borrow_mut().on_read(&mut core.store, tag, Ok(bytes)).unwrap();
+        let Some((mut read, tag)) = next else { return count };
+        core.log.borrow_mut().on_read(&mut core.store, tag, Ok(read.wait().unwrap())).unwrap();
         count += 1;
     }
 }

@@ -57,7 +57,6 @@
 mod buffers;
 mod conn;
 mod error;
-mod files;
 mod kernel;
 mod socket;
 #[cfg(test)]
@@ -66,15 +65,15 @@ mod tls;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::sync::Arc;
 use std::time::Duration;
 
+use gridkv_engine::disk::FileRead;
 use io_uring::{cqueue, opcode, types};
+use slab::Slab;
 use socket2::{SockAddr, SockRef, Socket};
 
 pub use conn::ConnId;
@@ -84,7 +83,6 @@ pub use tls::{Encryption, Tls};
 
 use buffers::Buffers;
 use conn::{ConnectionClass, ConnectionPhase, MAX_PLACES, Places, Recv, RingConnection};
-use files::{FileReads, ReadStep};
 use kernel::Kernel;
 use tls::{OpenedBytes, TlsFault};
 
@@ -125,6 +123,9 @@ const MAX_BUFFER_BYTES: u64 = 1 << 30;
 /// Most bytes passed to the kernel in one send; the rest follows. [`RingPort::sent`] only changes when the peer
 /// has taken that many bytes.
 const MAX_SEND: usize = 256 << 10;
+/// Most bytes received in a turn, about. More waits for the next one: so the answers to the first of them leave early,
+/// and a sender of much works while the receiver does.
+const MAX_RECEIVED: u64 = 256 << 10;
 /// Most bytes of a file in one operation; the rest follows.
 const MAX_READ: usize = 1 << 30;
 /// Pause of a listener after an error that would otherwise repeat at once.
@@ -213,8 +214,8 @@ pub enum RingEvent<'a> {
     FileRead {
         /// The tag given to [`RingPort::read_file`].
         tag: u64,
-        /// All bytes that were asked for, or why there are none.
-        bytes: io::Result<Vec<u8>>,
+        /// All bytes that were asked for, up to the end of the file, or why there are none.
+        bytes: io::Result<&'a [u8]>,
     },
     /// The connection is gone and its id invalid. The last event of every connection that was not detached.
     Closed {
@@ -344,7 +345,8 @@ struct RingState {
     places: Places,
     listeners: Vec<Listener>,
     watches: Vec<WatchedDescriptor>,
-    reads: FileReads,
+    /// Reads from files with their tags, from the submission to the last completion.
+    reads: Slab<(FileRead, u64)>,
     /// Closed connections that the kernel no longer uses, still to be reported.
     closed: VecDeque<ConnId>,
     /// For the plain bytes of an encrypted connection while an event borrows them.
@@ -405,7 +407,7 @@ impl Ring {
                 places: Places::new(),
                 listeners: Vec::new(),
                 watches: Vec::new(),
-                reads: FileReads::default(),
+                reads: Slab::new(),
                 closed: VecDeque::new(),
                 opened: Vec::new(),
                 wires: Vec::new(),
@@ -526,18 +528,25 @@ impl Ring {
     }
 
     /// Submits queued operations, takes the completions, and passes each event to `on`. Never blocks. Returns the
-    /// number of completions handled.
+    /// number of completions handled. After some 256 KiB of received data the others wait for the next turn.
     ///
     /// Operations queued by `on` leave with the next turn; [`Ring::has_work`] then returns true.
     ///
     /// An error means that the ring itself is broken (the thread changed, the descriptor is gone) and cannot be
     /// used any more. If `on` panics, the ring stays valid, and the event counts as delivered.
     pub fn turn(&mut self, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) -> io::Result<usize> {
-        if self.inner.kernel.wants_enter() {
-            self.inner.counters.enters += 1;
-            self.inner.kernel.enter()?;
-        }
+        self.submit()?;
         Ok(self.reap(on))
+    }
+
+    /// Submits queued operations before the next turn. Errors are those of [`Ring::turn`].
+    #[inline]
+    pub fn submit(&mut self) -> io::Result<()> {
+        if !self.inner.kernel.wants_enter() {
+            return Ok(());
+        }
+        self.inner.counters.enters += 1;
+        self.inner.kernel.enter()
     }
 
     /// Submits queued operations and blocks until there is work for a turn, or `timeout` is over (`None`: for
@@ -583,8 +592,10 @@ impl Ring {
         if inner.greetings > 0 || !inner.greeting.is_empty() {
             inner.greet(on);
         }
-        for _ in 0..ready {
+        let (mut handled, enough) = (0, inner.counters.received + MAX_RECEIVED);
+        while handled < ready && inner.counters.received < enough {
             let Some(completion) = inner.kernel.reap() else { break };
+            handled += 1;
             inner.counters.completions += 1;
             let (result, flags) = (completion.result(), completion.flags());
             let (op, bits) = RingOperation::from_user_data(completion.user_data());
@@ -614,7 +625,7 @@ impl Ring {
             inner.places.release(conn);
             on(&mut RingPort { inner }, event);
         }
-        ready
+        handled
     }
 
     /// Ends all operations and waits until the kernel uses no memory of the ring. False if it does not finish.
@@ -633,7 +644,7 @@ impl Ring {
             self.reap(&mut |_, _| {});
             let RingState { places, listeners, watches, reads, .. } = &self.inner;
             let listening = listeners.iter().any(|l| l.accepting || l.resting);
-            if places.live() == 0 && !listening && !watches.iter().any(|w| w.polling) && reads.is_idle() {
+            if places.live() == 0 && !listening && !watches.iter().any(|w| w.polling) && reads.is_empty() {
                 return self.inner.kernel.unregister_buffers();
             }
             if patience == 0 || self.inner.kernel.enter_and_wait(Some(DRAIN_WAIT)).is_err() {
@@ -655,7 +666,7 @@ impl Drop for Ring {
             // The kernel may still use the memory. Receive buffers have no destructor; those of sends and of reads
             // from files are leaked here.
             self.inner.places.leak();
-            self.inner.reads.leak();
+            std::mem::forget(std::mem::take(&mut self.inner.reads));
         }
     }
 }
@@ -792,9 +803,10 @@ impl RingPort<'_> {
         place.map_or(0, |place| place.tls.as_ref().map_or(place.sent, |tls| tls.sent(place.sent)))
     }
 
-    /// Reads `len` bytes of a file from `offset` on. [`RingEvent::FileRead`] returns them with the `tag`.
-    pub fn read_file(&mut self, file: Arc<File>, offset: u64, len: usize, tag: u64) {
-        let index = self.inner.reads.add(file, offset, len, tag);
+    /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are
+    /// under way: the kernel stops this thread when the queue of the device is full.
+    pub fn read_file(&mut self, read: FileRead, tag: u64) {
+        let index = self.inner.reads.insert((read, tag)) as u32;
         self.inner.push_read(index);
     }
 
@@ -1243,22 +1255,27 @@ impl RingState {
     }
 
     fn on_file_read(&mut self, index: u32, result: i32, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        match self.reads.on_completion(index, result) {
-            ReadStep::Again => self.push_read(index),
-            ReadStep::Ended(tag, bytes) => on(&mut RingPort { inner: self }, RingEvent::FileRead { tag, bytes }),
+        let has_ended = match result {
+            0.. => self.reads[index as usize].0.advance(result as usize),
+            _ => !matches!(-result, libc::EAGAIN | libc::EINTR),
+        };
+        if !has_ended {
+            return self.push_read(index);
         }
+        let (read, tag) = self.reads.remove(index as usize);
+        let bytes = if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(read.bytes()) };
+        on(&mut RingPort { inner: self }, RingEvent::FileRead { tag, bytes });
     }
 
     fn push_read(&mut self, index: u32) {
-        let read = self.reads.get_mut(index);
-        let (fd, offset) = (types::Fd(read.file.as_raw_fd()), read.offset + read.filled as u64);
-        let rest = &mut read.bytes[read.filled..];
+        let (file, offset, rest) = self.reads[index as usize].0.rest();
+        let fd = types::Fd(file.as_raw_fd());
         let entry = opcode::Read::new(fd, rest.as_mut_ptr(), rest.len().min(MAX_READ) as u32)
             .offset(offset)
             .build()
             .user_data(RingOperation::Read.of(u64::from(index)));
         // SAFETY: the bytes are the heap memory of a buffer that stays in `reads`, untouched, until the completion;
-        // `FileReads::leak` forgets it if that does not come.
+        // `Ring::drop` forgets it if that does not come.
         unsafe { self.kernel.push(entry) };
     }
 

@@ -783,12 +783,12 @@ fn files_are_read_between_the_sockets() {
     let path = std::env::temp_dir().join(format!("gridkv-ring-{}", std::process::id()));
     let written: Vec<u8> = (0..3_000_000u32).map(|n| (n.wrapping_mul(n) >> 7) as u8).collect();
     std::fs::write(&path, &written).unwrap();
-    let file = Arc::new(File::open(&path).unwrap());
+    let file = gridkv_engine::disk::BlockFile::open(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
     let mut ring = Ring::new(RingConfig { entries: 8, ..RingConfig::default() }).unwrap();
     let parts: Vec<(usize, usize)> = (0..100).map(|n| (n * 7001, n * n * 200)).chain([(2_999_999, 2)]).collect();
     for (tag, (from, len)) in parts.iter().enumerate() {
-        ring.port().read_file(file.clone(), *from as u64, *len, tag as u64);
+        ring.port().read_file(file.read(*from as u64, *len), tag as u64);
     }
     let mut missing: std::collections::BTreeSet<u64> = (0..parts.len() as u64).collect();
     let deadline = Instant::now() + DEADLINE;
@@ -800,10 +800,10 @@ fn files_are_read_between_the_sockets() {
             assert!(missing.remove(&tag), "{tag} came twice");
             let (from, len) = parts[tag as usize];
             // The last one would go beyond the end of the file.
-            assert!(bytes.unwrap() == written[from..(from + len).min(written.len())], "{tag}");
+            assert!(bytes.unwrap() == &written[from..(from + len).min(written.len())], "{tag}");
         })
         .unwrap();
     }
     // A ring that is dropped waits for its reads.
-    ring.port().read_file(file, 0, written.len(), 0);
+    ring.port().read_file(file.read(0, written.len()), 0);
 }

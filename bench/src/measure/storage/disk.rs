@@ -7,9 +7,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use gridkv_engine::disk::BlockFile;
 use gridkv_net::ring::{Ring, RingConfig, RingEvent};
 use rand::RngExt;
 use rustix::fs::{Advice, fadvise};
@@ -17,33 +17,6 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::figures::failure::RunFailure;
 use crate::load::random::seeded;
-
-/// A folder that is removed when this is dropped.
-#[derive(Debug)]
-pub(super) struct ScratchFolder(PathBuf);
-
-impl ScratchFolder {
-    /// Makes a folder in `below`, for this process.
-    pub(super) fn new(below: &Path) -> Result<ScratchFolder, RunFailure> {
-        let folder = below.join(format!("gridkv-bench-{}", std::process::id()));
-        fs::create_dir(&folder).map_err(RunFailure::io(format!("making {}", folder.display())))?;
-        Ok(ScratchFolder(folder))
-    }
-
-    /// A new folder in it.
-    pub(super) fn folder(&self, name: &str) -> Result<PathBuf, RunFailure> {
-        let folder = self.0.join(name);
-        fs::create_dir(&folder).map_err(RunFailure::io(format!("making {}", folder.display())))?;
-        Ok(folder)
-    }
-}
-
-impl Drop for ScratchFolder {
-    fn drop(&mut self) {
-        // What stays is named after this program.
-        let _ = fs::remove_dir_all(&self.0);
-    }
-}
 
 /// The files below a folder. One that a server removes meanwhile is left out.
 fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -87,11 +60,11 @@ pub(super) fn read_at_random(
     depth: usize,
     time: Duration,
 ) -> Result<DiskReads, RunFailure> {
-    let open = || -> io::Result<Vec<(Arc<File>, u64)>> {
+    let open = || -> io::Result<Vec<(BlockFile, u64)>> {
         let named = files(folder)?.into_iter().filter(|path| path.extension().is_some_and(|end| end == extension));
-        let opened = named.map(|path| File::open(path).and_then(|file| Ok((file.metadata()?.len(), file))));
+        let opened = named.map(|path| Ok((BlockFile::open(&path)?, path.metadata()?.len())));
         let opened = opened.collect::<io::Result<Vec<_>>>()?;
-        Ok(opened.into_iter().filter(|(size, _)| *size > len as u64).map(|(size, file)| (file.into(), size)).collect())
+        Ok(opened.into_iter().filter(|(_, size)| *size > len as u64).collect())
     };
     let files = open().map_err(RunFailure::io(format!("opening files in {}", folder.display())))?;
     if files.is_empty() {
@@ -101,14 +74,13 @@ pub(super) fn read_at_random(
     let mut random = seeded(1, 1);
     let mut next = move || {
         let (file, size) = &files[random.random_range(..files.len())];
-        (file.clone(), random.random_range(..size - len as u64))
+        file.read(random.random_range(..size - len as u64), len)
     };
     let mut ring = Ring::new(RingConfig { buffers: 1, max_connections: 1, ..RingConfig::default() })?;
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("CPU time is not negative");
     let (cpu, began, mut reads, mut failed) = (cpu_time(), Instant::now(), 0u64, None);
     for _ in 0..depth {
-        let (file, offset) = next();
-        ring.port().read_file(file, offset, len, 0);
+        ring.port().read_file(next(), 0);
     }
     while began.elapsed() < time && failed.is_none() {
         let turned = ring.wait(Some(time)).and_then(|()| {
@@ -116,8 +88,7 @@ pub(super) fn read_at_random(
                 if let RingEvent::FileRead { bytes, .. } = event {
                     reads += 1;
                     failed = bytes.err();
-                    let (file, offset) = next();
-                    port.read_file(file, offset, len, 0);
+                    port.read_file(next(), 0);
                 }
             })
         });
@@ -135,11 +106,13 @@ pub(super) fn read_at_random(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::servers::scratch::ScratchFolder;
 
     #[test]
     fn a_folder_is_read_and_goes_with_its_guard() {
         let scratch = ScratchFolder::new(&std::env::temp_dir()).unwrap();
-        let (path, folder) = (scratch.0.clone(), scratch.folder("data").unwrap());
+        let folder = scratch.folder("data").unwrap();
+        let path = folder.parent().unwrap().to_owned();
         let read = || read_at_random(&path, "cold", 1000, 8, Duration::from_millis(20));
         assert!(read().unwrap_err().to_string().contains("use more --keys"));
         fs::write(folder.join("1.cold"), vec![1; 100_000]).unwrap();

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde::Serialize;
 
+use crate::figures::bars::{self, FigureBar, VerdictRow};
 use crate::figures::failure::RunFailure;
 use crate::figures::latency::{median, spread};
 use crate::figures::table::TextTable;
@@ -39,7 +40,7 @@ use crate::servers::child::{ChildServer, ServerRecipe};
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
-use disk::ScratchFolder;
+use crate::servers::scratch::ScratchFolder;
 use rocksdb::RocksDb;
 
 const KEY: u32 = 16;
@@ -47,8 +48,13 @@ const KEY: u32 = 16;
 const DATA_TO_MEMORY: u64 = 4;
 /// One of so many keys is read in the rounds of hot keys.
 const HOT: u64 = 16;
-/// Requests in flight per connection for hot keys. For cold ones it is one.
-const HOT_PIPELINE: usize = 16;
+/// How often each of them is read before, on average.
+const WARMING_READS: u64 = 24;
+/// Requests in flight per connection in pipelined rounds. Neither a bare ring nor RocksDB has sockets, so the bars are
+/// for these; without pipelining a request takes more CPU time in TCP than for its read.
+const PIPELINE: usize = 16;
+/// Reads in flight of the bare ring: as many as a core has.
+const DEPTH: usize = 64;
 /// How long the load runs before the backup begins, and how long the backup may take.
 const BEFORE_BACKUP: Duration = Duration::from_millis(300);
 const BACKUP_PATIENCE: Duration = Duration::from_secs(60);
@@ -109,29 +115,6 @@ impl ReadRow {
     fn add(&mut self, rate: f64, cpu_us: f64) {
         self.per_second.push(rate);
         self.cpu_us.push(cpu_us);
-    }
-}
-
-/// A ratio that this project demands.
-#[derive(Clone, Copy, Debug, Serialize)]
-enum StorageBar {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-#[derive(Debug, Serialize)]
-struct VerdictRow {
-    what: &'static str,
-    measured: f64,
-    bar: StorageBar,
-}
-
-impl VerdictRow {
-    fn is_met(&self) -> bool {
-        match self.bar {
-            StorageBar::AtLeast(least) => self.measured >= least,
-            StorageBar::AtMost(most) => self.measured <= most,
-        }
     }
 }
 
@@ -205,7 +188,7 @@ impl StorageArgs {
         folder: &Path,
         rocksdb: Option<&RocksDb>,
     ) -> Result<Vec<ReadRow>, RunFailure> {
-        let mut rows = vec![ReadRow::new("bare ring"), ReadRow::new("tiered")];
+        let mut rows = vec![ReadRow::new("bare ring"), ReadRow::new("tiered"), ReadRow::new("tiered, no pipelining")];
         rows.extend(rocksdb.map(|_| ReadRow::new("rocksdb")));
         let gets = OperationMix::only(OperationKind::Get);
         for (round, at) in in_turn(self.rounds.rounds, rows.len()) {
@@ -217,13 +200,13 @@ impl StorageArgs {
             match (at, rocksdb) {
                 (0, _) => {
                     // The length of a value with its key, and the place that describes both.
-                    let (len, depth) = ((KEY + self.value_size + 40) as usize, self.rounds.connections);
-                    let read = || disk::read_at_random(folder, "cold", len, depth, self.rounds.seconds);
+                    let len = (KEY + self.value_size + 40) as usize;
+                    let read = || disk::read_at_random(folder, "cold", len, DEPTH, self.rounds.seconds);
                     let reads = pin::while_on(&self.place.server_core.0, read)??;
                     rows[at].add(reads.rate, reads.cpu_us);
                 }
-                (1, _) => {
-                    let run = self.rounds.run(label, &gets, 1);
+                (1 | 2, _) => {
+                    let run = self.rounds.run(label, &gets, if at == 1 { PIPELINE } else { 1 });
                     // No warm-up: it would fill the page cache.
                     let rounds = RoundArgs { warmup: Duration::ZERO, ..self.rounds.clone() };
                     let LoadedStore { fleet, server } = &mut *tiered;
@@ -249,7 +232,9 @@ impl StorageArgs {
         for (_, store) in stores {
             let mut fleet = self.fleet(&store.server, keys)?;
             // Values that were on disk come back, and stay when they are read again.
-            fleet.run(&self.rounds.run("warming up".into(), &gets, HOT_PIPELINE), self.rounds.progress())?;
+            let mut warming = self.rounds.run("warming up".into(), &gets, PIPELINE);
+            warming.limit = RunLimit::Count(WARMING_READS * keys);
+            fleet.run(&warming, self.rounds.progress())?;
             fleets.push(fleet);
         }
         for (round, at) in in_turn(self.rounds.rounds, rows.len()) {
@@ -257,7 +242,7 @@ impl StorageArgs {
                 break;
             }
             let label = format!("hot GETs, round {}/{}: {}", round + 1, self.rounds.rounds, rows[at].store);
-            let run = self.rounds.run(label, &gets, HOT_PIPELINE);
+            let run = self.rounds.run(label, &gets, PIPELINE);
             let server = std::slice::from_ref(&stores[at].1.server);
             let measured = self.rounds.measure(&mut fleets[at], server, &run, self.rounds.progress())?;
             rows[at].add(measured.report.rate, measured.cpu_us());
@@ -350,20 +335,20 @@ impl StorageArgs {
             (
                 "cold GETs : reads of a bare ring",
                 ratio(cold, reads(&figures.cold, "bare ring")),
-                StorageBar::AtLeast(0.8),
+                FigureBar::AtLeast(0.8),
             ),
-            ("cold GETs : rocksdb, 64 threads", ratio(cold, reads(&figures.cold, "rocksdb")), StorageBar::AtLeast(1.5)),
-            ("loading : rocksdb", ratio(loads("tiered"), loads("rocksdb")), StorageBar::AtLeast(3.0)),
-            ("bytes written : data", Some(written), StorageBar::AtMost(3.0)),
-            ("most resident memory − 64 MiB : limit", Some(peak), StorageBar::AtMost(1.15)),
+            ("cold GETs : rocksdb, 64 threads", ratio(cold, reads(&figures.cold, "rocksdb")), FigureBar::AtLeast(1.5)),
+            ("loading : rocksdb", ratio(loads("tiered"), loads("rocksdb")), FigureBar::AtLeast(3.0)),
+            ("bytes written : data", Some(written), FigureBar::AtMost(3.0)),
+            ("most resident memory − 64 MiB : limit", Some(peak), FigureBar::AtMost(1.15)),
             (
                 "hot GETs : memory-sharded",
                 ratio(reads(&figures.hot, "tiered"), reads(&figures.hot, "memory-sharded")),
-                StorageBar::AtLeast(0.9),
+                FigureBar::AtLeast(0.9),
             ),
-            ("backup under load, seconds", Some(backup.as_secs_f64()), StorageBar::AtMost(2.0)),
+            ("backup under load, seconds", Some(backup.as_secs_f64()), FigureBar::AtMost(2.0)),
         ];
-        let known = |(what, measured, bar): (&'static str, Option<f64>, StorageBar)| {
+        let known = |(what, measured, bar): (&'static str, Option<f64>, FigureBar)| {
             Some(VerdictRow { what, measured: measured?, bar })
         };
         rows.into_iter().filter_map(known).collect()
@@ -416,15 +401,7 @@ fn text(figures: &StorageFigures) -> String {
         }
         table.to_string()
     };
-    let mut verdicts = TextTable::new(["ratio", "measured", "bar", "verdict"]);
-    for row in &figures.verdicts {
-        let bar = match row.bar {
-            StorageBar::AtLeast(least) => format!("≥ {least}"),
-            StorageBar::AtMost(most) => format!("≤ {most}"),
-        };
-        let verdict = if row.is_met() { "met" } else { "MISSED" };
-        verdicts.row([row.what.to_owned(), format!("{:.2}", row.measured), bar, verdict.to_owned()]);
-    }
+    let verdicts = bars::table("ratio", &figures.verdicts);
     let (cold, hot) = (reads("GETs, most from disk", &figures.cold), reads("GETs from memory", &figures.hot));
     format!("{load}\n{cold}\n{hot}\n{verdicts}")
 }

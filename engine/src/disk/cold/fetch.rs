@@ -3,9 +3,10 @@
 //! Requests for the same value share one read. A value stays until all requests that asked for it are released, so they
 //! find it however long they wait for each other.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::cold::{ColdError, ColdPlace};
+use crate::hash::NumberMap;
 
 /// Most reads that the kernel has at once. It stops the core when the queue of the device is full, usually at 256 for
 /// all cores together.
@@ -23,8 +24,8 @@ pub(super) struct AskedValue {
 
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    asked: BTreeMap<ColdPlace, AskedValue>,
-    by_ticket: BTreeMap<u64, Vec<ColdPlace>>,
+    asked: NumberMap<ColdPlace, AskedValue>,
+    by_ticket: NumberMap<u64, Vec<ColdPlace>>,
     /// To be read.
     queue: VecDeque<ColdPlace>,
     under_way: usize,

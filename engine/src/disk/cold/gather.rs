@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use super::format::StoredValue;
-use super::{ColdFiles, ColdRead, GATHERED, HEAD, Log};
+use super::{ColdFiles, FileRead, GATHERED, HEAD, Log};
 use crate::cold::{ColdError, ColdPlace};
 use crate::store::Store;
 
@@ -72,8 +72,8 @@ impl ColdFiles {
 
 impl Log {
     /// The next part of a cold file that is to be read, if the kernel should have more reads now. Pass the result to
-    /// [`Log::on_read`].
-    pub fn next_read(&mut self) -> Option<ColdRead> {
+    /// [`Log::on_read`], with the number as its tag.
+    pub fn next_read(&mut self) -> Option<(FileRead, u64)> {
         self.cold.as_ref()?.borrow_mut().next_read()
     }
 
@@ -81,13 +81,19 @@ impl Log {
     ///
     /// # Errors
     /// Values could not be moved out of a file. It stays as it is.
-    pub fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<Vec<u8>>) -> Result<(), ColdError> {
+    pub fn on_read(&mut self, store: &mut Store, tag: u64, bytes: io::Result<&[u8]>) -> Result<(), ColdError> {
         let Some(cold) = &self.cold else { return Ok(()) };
         if tag & GATHERED == 0 {
             cold.borrow_mut().on_value(ColdPlace::from_bits(tag), bytes);
             return Ok(());
         }
         if tag != GATHERED | cold.borrow().gathering.round {
+            return Ok(());
+        }
+        if store.is_disk_full() {
+            // Copies would use up the reserve. The next snapshot finds these files again.
+            let gathering = &mut cold.borrow_mut().gathering;
+            *gathering = ColdGathering::after(gathering);
             return Ok(());
         }
         let moved = move_values(cold, store, bytes);
@@ -109,7 +115,7 @@ impl Log {
 fn move_values(
     cold: &std::cell::RefCell<ColdFiles>,
     store: &mut Store,
-    bytes: io::Result<Vec<u8>>,
+    bytes: io::Result<&[u8]>,
 ) -> Result<(), ColdError> {
     let Some(number) = cold.borrow().gathering.files.front().copied() else { return Ok(()) };
     let (seed, path, from) = {
@@ -117,7 +123,7 @@ fn move_values(
         let Some(file) = cold.files.get(&number) else {
             return Err(ColdError(format!("cold file {number} is missing")));
         };
-        (file.name.salt(cold.place.keyspace()), cold.path(file.name), cold.gathering.from)
+        (file.salt, cold.path(file.name), cold.gathering.from)
     };
     let error = |at: u64, why: &dyn std::fmt::Display| ColdError(format!("{} at byte {at}: {why}", path.display()));
     let bytes = bytes.map_err(|why| error(from, &why))?;
@@ -146,6 +152,6 @@ fn move_values(
     }
     gathering.from += at as u64;
     // A value may be longer than a piece.
-    gathering.longer = if at == 0 { StoredValue::size(&bytes).unwrap_or(0) } else { 0 };
+    gathering.longer = if at == 0 { StoredValue::size(bytes).unwrap_or(0) } else { 0 };
     Ok(())
 }

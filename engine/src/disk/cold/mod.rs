@@ -9,7 +9,8 @@
 //! values in a file, the last one removes it. Files that are hardly needed are emptied before (`gather.rs`).
 //!
 //! **Reading**: the driver reads values with the ring of the core's sockets ([`Log::next_read`]), and the request waits
-//! (`fetch.rs`). If the operating system has them in memory, they arrive in the same turn.
+//! (`fetch.rs`). Full files are read past the page cache, which costs more than the read: memory is what `maxmemory` is
+//! for.
 //!
 //! Not here: the bytes of a file (`format.rs`), and which values are cold ([`crate::store`]).
 
@@ -22,13 +23,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::log::{Log, SyncState};
-use super::{DataDirectory, DiskError, HEAD};
+use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::{COLD_HEAD, ColdError, ColdPlace, ColdValues, LeavingValue};
 use fetch::Fetches;
 use format::{ColdName, StoredValue, ValueWriter};
@@ -46,19 +46,6 @@ const MOST_OPEN: usize = 256;
 /// In the tag of a read: it is for [`ColdGathering`], whose round follows. The tag of a value is its place, which is
 /// lower.
 const GATHERED: u64 = 1 << 63;
-
-/// A part of a cold file that the driver is to read.
-#[derive(Clone, Debug)]
-pub struct ColdRead {
-    /// The file.
-    pub file: Arc<File>,
-    /// Where to begin.
-    pub offset: u64,
-    /// Most bytes; the file may end before.
-    pub len: usize,
-    /// For [`Log::on_read`].
-    pub tag: u64,
-}
 
 /// What the cores of a node share about their cold files.
 #[derive(Debug, Default)]
@@ -112,9 +99,11 @@ pub fn has_cold_files(dir: &Path) -> Result<bool, DiskError> {
 #[derive(Debug)]
 struct ColdFile {
     name: ColdName,
+    /// The seed of its checks.
+    salt: u64,
     /// Its length, the part in the buffer included.
     len: u64,
-    opened: Option<Arc<File>>,
+    opened: Option<BlockFile>,
     /// Whether all of it is on disk.
     is_synced: bool,
     /// Its values could not be moved out of it.
@@ -189,7 +178,17 @@ impl ColdFiles {
                 Err(error) => return Err(DiskError::io("reading", &path)(error)),
             };
             // The snapshot that refers to it has synced it.
-            files.insert(name.number, ColdFile { name, len, opened: None, is_synced: true, is_stuck: false });
+            files.insert(
+                name.number,
+                ColdFile {
+                    name,
+                    salt: name.salt(place.keyspace()),
+                    len,
+                    opened: None,
+                    is_synced: true,
+                    is_stuck: false,
+                },
+            );
         }
         let pieces = PieceWriter::start(sync.clone(), wake);
         Ok(ColdFiles {
@@ -231,16 +230,16 @@ impl ColdFiles {
         let name = ColdName { number, first: self.owned.start, end: self.owned.end };
         let file = File::options().create_new(true).read(true).write(true).open(self.path(name))?;
         let file = Arc::new(file);
-        let begun = ColdFile { name, len: HEAD as u64, opened: None, is_synced: false, is_stuck: false };
+        let salt = name.salt(self.place.keyspace());
+        let begun = ColdFile { name, salt, len: HEAD as u64, opened: None, is_synced: false, is_stuck: false };
         self.files.insert(number, begun);
-        self.keep_open(number, file.clone());
         let mut buffer = self.pieces.buffer();
         buffer.extend_from_slice(&name.head(self.place.keyspace()));
         self.tail = Some(ColdTail { name, file, written: 0, buffer });
         Ok(())
     }
 
-    fn keep_open(&mut self, number: u64, file: Arc<File>) {
+    fn keep_open(&mut self, number: u64, file: BlockFile) {
         if self.open >= MOST_OPEN
             && let Some(other) = self.files.values_mut().find(|file| file.opened.is_some())
         {
@@ -260,6 +259,14 @@ impl ColdFiles {
         self.pieces.write(ColdPiece { number, file: tail.file.clone(), offset, bytes });
     }
 
+    /// Appends no more to the present file.
+    fn end_tail(&mut self) {
+        self.flush();
+        if let Some(tail) = self.tail.take() {
+            self.pieces.finish(tail.file);
+        }
+    }
+
     /// Appends a value of at most `size` bytes with `write`, which gets the buffer and the seed of the check, and
     /// returns the eighths.
     fn append(
@@ -269,18 +276,16 @@ impl ColdFiles {
     ) -> io::Result<ColdPlace> {
         self.pieces.wait_for_room()?;
         if self.tail.as_ref().is_none_or(|tail| tail.end() + size as u64 > FILE_BYTES) {
-            self.flush();
+            self.end_tail();
             self.begin()?;
         }
         let Some(tail) = &mut self.tail else { unreachable!("begun above") };
         let offset = tail.end();
-        let eighths = write(&mut self.writer, &mut tail.buffer, tail.name.salt(self.place.keyspace()) ^ offset);
+        let file = self.files.get_mut(&tail.name.number).expect("a file is not removed while it is appended to");
+        let eighths = write(&mut self.writer, &mut tail.buffer, file.salt ^ offset);
         let place = ColdPlace::new(tail.name.number, offset, eighths);
-        let (end, is_much) = (tail.end(), tail.buffer.len() >= BUFFER);
-        if let Some(file) = self.files.get_mut(&place.file()) {
-            file.len = end;
-        }
-        if is_much {
+        file.len = tail.end();
+        if tail.buffer.len() >= BUFFER {
             self.flush();
         }
         Ok(place)
@@ -296,17 +301,20 @@ impl ColdFiles {
         copied.map_err(|error| self.cannot_write(&error))
     }
 
-    fn file(&mut self, number: u64) -> Result<(ColdName, Arc<File>), ColdError> {
+    fn file(&mut self, number: u64) -> Result<BlockFile, ColdError> {
+        if let Some(tail) = self.tail.as_ref().filter(|tail| tail.name.number == number) {
+            // A direct read would wait until the kernel has written what it has in memory anyway.
+            return Ok(BlockFile::cached(tail.file.clone()));
+        }
         let known = self.files.get(&number).ok_or_else(|| ColdError(format!("the cold file {number} is missing")))?;
         let name = known.name;
         if let Some(file) = &known.opened {
-            return Ok((name, file.clone()));
+            return Ok(file.clone());
         }
         let path = self.path(name);
-        let file = File::open(&path).map_err(|error| ColdError(format!("opening {}: {error}", path.display())))?;
-        let file = Arc::new(file);
+        let file = BlockFile::open(&path).map_err(|error| ColdError(format!("opening {}: {error}", path.display())))?;
         self.keep_open(number, file.clone());
-        Ok((name, file))
+        Ok(file)
     }
 
     /// The value in the bytes at a place.
@@ -314,7 +322,7 @@ impl ColdFiles {
         let Some(file) = self.files.get(&place.file()) else {
             return Err(ColdError(format!("the cold file {} is missing", place.file())));
         };
-        let found = StoredValue::parse(bytes, file.name.salt(self.place.keyspace()) ^ place.offset());
+        let found = StoredValue::parse(bytes, file.salt ^ place.offset());
         let value = found.and_then(|found| match (found.key == key, found.len == len) {
             (true, true) => found.value(),
             _ => Err("there is the value of another key"),
@@ -344,19 +352,19 @@ impl ColdFiles {
     }
 
     /// What the driver should read next: values that requests wait for, then garbage.
-    fn next_read(&mut self) -> Option<ColdRead> {
+    fn next_read(&mut self) -> Option<(FileRead, u64)> {
         self.pieces.collect();
         while let Some((place, asked)) = self.fetches.next() {
             let len = size(place, &asked.key, asked.len);
             match self.file(place.file()) {
-                Ok((_, file)) => return Some(ColdRead { file, offset: place.offset(), len, tag: place.to_bits() }),
+                Ok(file) => return Some((file.read(place.offset(), len), place.to_bits())),
                 Err(error) => self.fetches.done(place, Err(error)),
             }
         }
         let (number, offset, len) = self.gathering.next()?;
         let tag = GATHERED | self.gathering.round;
         match self.file(number) {
-            Ok((_, file)) => Some(ColdRead { file, offset, len, tag }),
+            Ok(file) => Some((file.read(offset, len), tag)),
             // It stays, and its values are errors when somebody asks for them.
             Err(_) => {
                 self.give_up();
@@ -365,10 +373,10 @@ impl ColdFiles {
         }
     }
 
-    fn on_value(&mut self, place: ColdPlace, bytes: io::Result<Vec<u8>>) {
+    fn on_value(&mut self, place: ColdPlace, bytes: io::Result<&[u8]>) {
         let Some(asked) = self.fetches.asked(place) else { return };
         let value = match bytes {
-            Ok(bytes) => self.unpack(place, &asked.key, asked.len, &bytes),
+            Ok(bytes) => self.unpack(place, &asked.key, asked.len, bytes),
             Err(why) => Err(self.unreadable(place, &why)),
         };
         self.fetches.done(place, value);
@@ -376,8 +384,7 @@ impl ColdFiles {
 
     /// Called when a snapshot begins. What is written from now on goes to a new file.
     pub(super) fn census(&mut self) -> ColdCensus {
-        self.flush();
-        self.tail = None;
+        self.end_tail();
         ColdCensus { before: self.next_number(), used: BTreeMap::new() }
     }
 
@@ -387,7 +394,7 @@ impl ColdFiles {
         self.flush();
         self.syncing = self.tail.as_ref().map_or(self.next_number(), |tail| tail.name.number);
         let unsynced: Vec<u64> = self.files.values().filter(|file| !file.is_synced).map(|f| f.name.number).collect();
-        let files = unsynced.into_iter().map(|number| self.file(number).map(|(_, file)| file));
+        let files = unsynced.into_iter().map(|number| self.file(number).map(|opened| opened.file));
         Ok((files.collect::<Result<_, _>>().map_err(io::Error::other)?, self.pieces.present_pieces()))
     }
 
@@ -443,19 +450,8 @@ impl ColdValues for std::rc::Rc<std::cell::RefCell<ColdFiles>> {
         if let Some(value) = files.held(place, key, len) {
             return value;
         }
-        let (_, file) = files.file(place.file())?;
-        let mut bytes = vec![0; size(place, key, len)];
-        let mut read = 0;
-        // Up to the end of the file.
-        while read < bytes.len() {
-            match file.read_at(&mut bytes[read..], place.offset() + read as u64) {
-                Ok(0) => break,
-                Ok(more) => read += more,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(files.unreadable(place, &error)),
-            }
-        }
-        files.unpack(place, key, len, &bytes[..read])
+        let mut read = files.file(place.file())?.read(place.offset(), size(place, key, len));
+        files.unpack(place, key, len, read.wait().map_err(|error| files.unreadable(place, &error))?)
     }
 
     fn load_at_once(&mut self, place: ColdPlace, key: &[u8], len: usize) -> Option<Result<Vec<u8>, ColdError>> {

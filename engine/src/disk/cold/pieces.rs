@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   core                                              thread
-//!     values that leave memory ─▶ a piece is full ──▶ writes it; syncs after each 32 MiB
+//!     values that leave memory ─▶ a piece is full ──▶ writes it; syncs each full file
 //!     reads values in it here                            │
 //!     lets go of it  ◀────────── written ────────────────┘
 //! ```
@@ -31,8 +31,6 @@ use crate::disk::log::SyncState;
 const MANY_BYTES: usize = 8 << 20;
 /// The core itself waits when it has so many.
 const MOST_BYTES: usize = 4 * MANY_BYTES;
-/// Bytes written before they are synced, so that a later sync is never long.
-const SYNC_BYTES: usize = 32 << 20;
 /// Time between two attempts to write to a full disk.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -49,6 +47,8 @@ pub(super) struct ColdPiece {
 #[derive(Debug)]
 enum PieceJob {
     Write(ColdPiece),
+    /// Syncs a file that is full, and takes it out of the page cache.
+    Finish(Arc<File>),
     Remove(Vec<PathBuf>),
     /// Tells when everything before is written.
     Tell(Sender<()>),
@@ -115,7 +115,10 @@ impl PieceWriter {
 
     /// An empty buffer for the next piece.
     pub(super) fn buffer(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.spare)
+        let mut buffer = std::mem::take(&mut self.spare);
+        // The last value ends behind the mark.
+        buffer.reserve(super::BUFFER + super::BUFFER / 16);
+        buffer
     }
 
     /// Has a piece written. Pieces must come in the order of their places.
@@ -162,6 +165,11 @@ impl PieceWriter {
         let behind = self.pieces.partition_point(|piece| (piece.number, piece.offset) <= at);
         let piece = self.pieces.get(behind.checked_sub(1)?).filter(|piece| piece.number == at.0)?;
         piece.bytes.get((at.1 - piece.offset) as usize..).filter(|bytes| !bytes.is_empty())
+    }
+
+    /// No further piece of this file follows.
+    pub(super) fn finish(&self, file: Arc<File>) {
+        self.ask(PieceJob::Finish(file));
     }
 
     /// Removes files.
@@ -225,11 +233,10 @@ fn run(
     says: &Sender<()>,
     wake: &(dyn Fn() + Send + Sync),
 ) {
-    let mut unsynced = 0;
     for job in todo {
         let is_closing = || state.is_closing.load(Ordering::Acquire);
         match job {
-            PieceJob::Write(_) if is_closing() => {}
+            PieceJob::Write(_) | PieceJob::Finish(_) if is_closing() => {}
             PieceJob::Write(ColdPiece { file, offset, bytes, .. }) => {
                 while let Err(error) = device::write_at(&file, &bytes, offset) {
                     if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
@@ -243,16 +250,19 @@ fn run(
                     std::thread::sleep(PAUSE);
                 }
                 state.is_full.store(false, Ordering::Release);
-                unsynced += bytes.len();
+                let end = offset + bytes.len() as u64;
                 drop(bytes);
                 let _ = says.send(());
                 wake();
-                if unsynced >= SYNC_BYTES {
-                    unsynced = 0;
-                    if sync.sync(&file).is_err() {
-                        return wake();
-                    }
+                if let Some(bytes) = device::due_for_write_back(offset..end) {
+                    device::write_back(&file, bytes);
                 }
+            }
+            PieceJob::Finish(file) => {
+                if sync.sync(&file).is_err() {
+                    return wake();
+                }
+                device::write_back(&file, 0);
             }
             PieceJob::Remove(paths) => {
                 // A file that stays is removed after a later start.

@@ -1,0 +1,211 @@
+//! `gridkv-bench secure`: what TLS, secured links and users' rights cost, beside redis-server and beside doing without.
+//!
+//! Each figure is the median of ratios of two measurements that follow each other. They compare the CPU time of the
+//! servers, because encryption slows the load generator, too. Nodes do not poll (`--spin 0us`), as redis-server does
+//! not: the time in which a node waits for the generator is no cost of a request.
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
+
+use gridkv_net::trust::client::TrustedServers;
+use gridkv_net::trust::{ClusterSecret, TlsKeys};
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
+
+use crate::figures::bars::FigureBar::{self, AtLeast, AtMost};
+use crate::figures::bars::{self, VerdictRow};
+use crate::figures::failure::RunFailure;
+use crate::figures::interrupt;
+use crate::figures::latency::median;
+use crate::load::distribution::SizeDistribution;
+use crate::load::fleet::{LoadFleet, LoadTarget};
+use crate::load::options::{DataArgs, PlaceArgs, SizeArgs};
+use crate::load::workload::{OperationKind, OperationMix};
+use crate::measure::rounds::{RoundArgs, each_us, in_turn};
+use crate::servers::child::{ChildServer, ServerRecipe, free_port};
+use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
+use crate::servers::pin;
+use crate::servers::replies::ServerProtocol;
+use crate::servers::scratch::ScratchFolder;
+
+const HOST: &str = "127.0.0.1";
+/// Numbers of keys, with the bytes of their values.
+const SHORT: (u64, u32) = (100_000, 64);
+const LONG: (u64, u32) = (2000, 16 << 10);
+/// New connections in a round.
+const GREETINGS: u64 = 200;
+const FOUNDING: Duration = Duration::from_secs(60);
+
+/// Measure what TLS, secured links and users' rights cost
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct SecureArgs {
+    #[command(flatten)]
+    place: PlaceArgs,
+    #[command(flatten)]
+    rounds: RoundArgs,
+}
+
+/// Connections, and the CPU time of the servers behind them.
+type TimedFleet<'a> = (LoadFleet, Box<dyn Fn() -> Result<Duration, RunFailure> + 'a>);
+
+struct SecureRun {
+    args: SecureArgs,
+    files: ScratchFolder,
+    verdicts: Vec<VerdictRow>,
+}
+
+fn target(addrs: Vec<SocketAddr>, (keys, value): (u64, u32)) -> Result<LoadTarget, RunFailure> {
+    let sizes = SizeArgs { key_size: SizeDistribution::Fixed(16), value_size: SizeDistribution::Fixed(value) };
+    Ok(LoadTarget::new(addrs, DataArgs { keys, sizes }.requests(ServerProtocol::Resp, keys)?, keys))
+}
+
+fn unusable(error: impl ToString) -> RunFailure {
+    RunFailure::Usage(error.to_string())
+}
+
+/// Connects with a whole handshake, as a client without a ticket does, and asks once.
+fn greet(certificate: &str, at: SocketAddr) -> io::Result<()> {
+    let socket = TcpStream::connect(at)?;
+    socket.set_nodelay(true)?;
+    let mut stream = TrustedServers::new(certificate.as_bytes()).map_err(io::Error::other)?.connect(HOST, socket)?;
+    stream.write_all(b"PING\r\n")?;
+    stream.read_exact(&mut [0; b"+PONG\r\n".len()])
+}
+
+impl SecureRun {
+    fn start(&self, mut recipe: ServerRecipe, flags: &[&str]) -> Result<ChildServer, RunFailure> {
+        recipe.args.extend(flags.iter().map(ToString::to_string));
+        ChildServer::start(&recipe, &self.args.place.server_core.0)
+    }
+
+    fn node(&self, flags: &[&str]) -> Result<ChildServer, RunFailure> {
+        self.start(ServerRecipe::ours(self.args.place.node.as_deref())?, &[flags, &["--spin", "0us"]].concat())
+    }
+
+    /// Connects to a server, and writes all keys.
+    fn loaded<'a>(&self, server: &'a ChildServer, target: LoadTarget) -> Result<TimedFleet<'a>, RunFailure> {
+        let mut fleet = LoadFleet::connect(self.args.place.hands(self.args.rounds.connections, target))?;
+        fleet.load(1, self.args.rounds.progress())?;
+        Ok((fleet, Box::new(|| server.cpu_time())))
+    }
+
+    /// Notes how many times as much the first side does in the same CPU time. Returns the median `cost` of that side.
+    fn judge(
+        &mut self,
+        (what, bar): (&'static str, FigureBar),
+        mut cost: impl FnMut(&SecureArgs, usize) -> Result<f64, RunFailure>,
+    ) -> Result<f64, RunFailure> {
+        let mut costs = [Vec::new(), Vec::new()];
+        for (_, side) in in_turn(self.args.rounds.rounds, 2).take_while(|_| !interrupt::requested()) {
+            costs[side].push(cost(&self.args, side)?);
+        }
+        let ratios: Vec<f64> = costs[0].iter().zip(&costs[1]).map(|(first, second)| second / first).collect();
+        self.verdicts.push(VerdictRow { what, measured: median(&ratios), bar });
+        Ok(median(&costs[0]))
+    }
+
+    fn compare<'a>(
+        &mut self,
+        (what, least): (&'static str, f64),
+        (operation, pipeline): (OperationKind, usize),
+        sides: [&mut TimedFleet<'a>; 2],
+    ) -> Result<(), RunFailure> {
+        let run = self.args.rounds.run(what.to_owned(), &OperationMix::only(operation), pipeline);
+        let cost = |SecureArgs { rounds, .. }: &SecureArgs, side: usize| {
+            let (fleet, cpu_time) = &mut *sides[side];
+            let measured = rounds.measure_by(fleet, cpu_time, &run, rounds.progress())?;
+            match measured.report.error_count() {
+                0 => Ok(measured.cpu_us()),
+                errors => Err(unusable(format!("{what}: {errors} requests got an error"))),
+            }
+        };
+        self.judge((what, AtLeast(least)), cost).map(drop)
+    }
+
+    fn clients(&mut self) -> Result<(), RunFailure> {
+        use OperationKind::Get;
+        // The kind of key that a node makes for itself.
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(unusable)?;
+        let made = CertificateParams::new([HOST.to_owned()]).and_then(|about| about.self_signed(&key));
+        let pem = made.map_err(unusable)?.pem();
+        let (cert, key) = (self.files.file("crt", &pem)?, self.files.file("key", &key.serialize_pem())?);
+        let ours = self.node(&["--tls-cert", &cert, "--tls-key", &key])?;
+        let redis_at = SocketAddr::new(ours.addr.ip(), free_port()?);
+        let port = redis_at.port().to_string();
+        let flags = ["--tls-port", &port, "--tls-cert-file", &cert, "--tls-key-file", &key, "--tls-auth-clients", "no"];
+        let redis = self.start(ServerRecipe::other("redis", 1)?, &flags)?;
+        let keys = Arc::new(TlsKeys::new(TrustedServers::new(pem.as_bytes()).map_err(unusable)?.keys()));
+        let sealed = |at, data| target(vec![at], data).map(|plain| LoadTarget { tls: Some(keys.clone()), ..plain });
+
+        let plain = &mut self.loaded(&ours, target(vec![ours.addr], SHORT)?)?;
+        let tls = &mut self.loaded(&ours, sealed(ours.addr, SHORT)?)?;
+        let theirs = &mut self.loaded(&redis, sealed(redis_at, SHORT)?)?;
+        self.compare(("GET over TLS : plain", 0.85), (Get, 1), [tls, plain])?;
+        self.compare(("GET over TLS : plain, pipeline 16", 0.85), (Get, 16), [tls, plain])?;
+        self.compare(("GET over TLS : redis", 1.1), (Get, 1), [tls, theirs])?;
+        self.compare(("GET over TLS : redis, pipeline 16", 2.5), (Get, 16), [tls, theirs])?;
+        *tls = self.loaded(&ours, sealed(ours.addr, LONG)?)?;
+        *theirs = self.loaded(&redis, sealed(redis_at, LONG)?)?;
+        self.compare(("GET over TLS : redis, 16 KiB", 1.2), (Get, 1), [tls, theirs])?;
+
+        let each = self.judge(("new TLS connections : redis", AtLeast(2.0)), |args, side| {
+            let (server, at) = [(&ours, ours.addr), (&redis, redis_at)][side];
+            let before = server.cpu_time()?;
+            pin::while_on(&args.place.client_core.0, || (0..GREETINGS).try_for_each(|_| greet(&pem, at)))?
+                .map_err(RunFailure::io("connecting with TLS"))?;
+            Ok(each_us(server.cpu_time()? - before, GREETINGS))
+        })?;
+        let what = "part of a core for 500 of them per second";
+        self.verdicts.push(VerdictRow { what, measured: 500.0 * each / 1e6, bar: AtMost(0.15) });
+        Ok(())
+    }
+
+    fn users(&mut self) -> Result<(), RunFailure> {
+        // The last pattern is the one that fits.
+        let patterns: String = (1..10).map(|nth| format!("~app{nth}:* ")).collect();
+        let names = (1..100).map(|nth| format!("user{nth}")).chain(["default".to_owned()]);
+        let users: String = names.map(|name| format!("user {name} on nopass +@all {patterns}~key:*\n")).collect();
+        let nodes = [self.node(&["--aclfile", &self.files.file("users", &users)?])?, self.node(&[])?];
+        let [limited, free] = nodes.each_ref().map(|node| self.loaded(node, target(vec![node.addr], SHORT)?));
+        let bar = ("GET with 10 key patterns : without, pipeline 16", 0.9);
+        self.compare(bar, (OperationKind::Get, 16), [&mut limited?, &mut free?])
+    }
+
+    fn links(&mut self) -> Result<(), RunFailure> {
+        let secret = self.files.file("secret", &ClusterSecret::random().map_err(unusable)?.to_file())?;
+        let mut places = loopback(6, 1)?;
+        (0..3).for_each(|at| places[at + 3].cores = places[at].cores.clone());
+        let mut cluster = |name, secret: Option<&str>| -> Result<TimedFleet<'_>, RunFailure> {
+            let each = NodeArgs::in_folder(self.args.place.node.clone(), self.files.folder(name)?);
+            let mut nodes = NodeProcesses::new(&each, places.drain(..3).collect())?;
+            nodes.set("--spin", "0us");
+            secret.into_iter().for_each(|secret| nodes.set("--secret-file", secret));
+            nodes.found(3, FOUNDING)?;
+            let connections = self.args.rounds.connections;
+            let mut fleet =
+                LoadFleet::connect(LoadTarget { connections, sleeps: true, ..target(nodes.clients(), SHORT)? })?;
+            fleet.load(1, self.args.rounds.progress())?;
+            Ok((fleet, Box::new(move || (0..3).map(|at| nodes.cpu_time(at)).sum())))
+        };
+        let (secured, plain) = (&mut cluster("secured", Some(&secret))?, &mut cluster("plain", None)?);
+        self.compare(("quorum SET, links secured : plain", 0.95), (OperationKind::Set, 1), [secured, plain])?;
+        self.compare(("the same, pipeline 16", 0.95), (OperationKind::Set, 16), [secured, plain])
+    }
+}
+
+/// Measures and prints.
+pub(crate) fn run(args: SecureArgs) -> Result<(), RunFailure> {
+    let mut run = SecureRun { args, files: ScratchFolder::new(&std::env::temp_dir())?, verdicts: Vec::new() };
+    for part in [SecureRun::clients, SecureRun::users, SecureRun::links] {
+        part(&mut run)?;
+        if interrupt::requested() {
+            return Ok(());
+        }
+    }
+    match run.args.rounds.json {
+        true => println!("{:#}", serde_json::json!(run.verdicts)),
+        false => print!("{}", bars::table("work per CPU time", &run.verdicts)),
+    }
+    Ok(())
+}
