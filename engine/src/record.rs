@@ -543,7 +543,11 @@ pub fn prefetch_to_write(start: *const u8, len: usize) {
     for at in (0..len).step_by(64) {
         // SAFETY: a prefetch reads nothing; any address is allowed. CPUs without this one skip it.
         unsafe {
-            std::arch::asm!("prefetchw [{}]", in(reg) start.wrapping_add(at), options(nostack, readonly, preserves_flags))
+            std::arch::asm!(
+                "prefetchw [{}]",
+                in(reg) start.wrapping_add(at),
+                options(nostack, readonly, preserves_flags)
+            )
         };
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]

@@ -83,6 +83,8 @@ const MOST_OUTPUT: usize = 256 << 20;
 /// HTTP connections of a node, besides those of clients. One that is idle for `PAGE_IDLE_MS` is closed. If there
 /// is no room for a new one, the one that was idle for longest is closed.
 pub(crate) const MOST_PAGES: u32 = 64;
+/// Connections per core that may wait to be refused inside TLS. Others are refused at once, in plain text.
+const MOST_SURPLUS: usize = 4;
 const PAGE_IDLE_MS: Millis = 300_000;
 const LOOK_AT_STRANGERS_MS: Millis = 500;
 /// Error for a client without TLS on a port that demands it.
@@ -1271,7 +1273,8 @@ impl ConnectionTable {
         let client = ConnectedClient { addr, came_to, name: String::new(), created: state.now, last_active: state.now };
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
-        if full && !self.has_tls {
+        // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
+        if full && !(self.has_tls && self.refusing.len() < MOST_SURPLUS) {
             conn.refuse();
             mark(&mut self.marked, conn);
             return port.pause_reads(id);

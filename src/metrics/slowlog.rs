@@ -166,7 +166,9 @@ fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
         from = (1..args.len()).find(|&at| is(at, "auth")).map_or(usize::MAX, |at| at + 1);
     } else if is(0, "config")
         && is(1, "set")
-        && (2..args.len()).step_by(2).any(|at| is(at, "requirepass") || Parameter::find(args[at]).is_none())
+        && (2..args.len())
+            .step_by(2)
+            .any(|at| is(at, "requirepass") || is(at, "masterauth") || Parameter::find(args[at]).is_none())
     {
         // Hide all values of the call: the name may be mistyped, and names and values may be shifted.
         (from, one_in) = (3, 2);

@@ -48,7 +48,7 @@ pub(super) fn due_for_write_back(appended: Range<u64>) -> Option<u64> {
     Some(appended.end / EVERY * EVERY).filter(|mark| *mark > appended.start)
 }
 
-/// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages that it has written. Left to
+/// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages it has written. Left to
 /// itself, it collects pages until it stops all writers. It is a hint: the next sync reports errors.
 pub(super) fn write_back(file: &File, bytes: u64) {
     let _ = fadvise(file, 0, NonZeroU64::new(bytes), Advice::DontNeed);
