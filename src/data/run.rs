@@ -164,14 +164,17 @@ impl Runner<'_> {
         let mut read = 0;
         while read < keys.len() {
             let ended = catch_unwind(AssertUnwindSafe(|| {
+                let (rest, mut more) = (&keys[read..], true);
+                // An injected fault comes before its key is looked up, as it does in a single request.
+                #[cfg(test)]
+                let rest = rest.split(|key| located(key).1.starts_with(crate::fault::PANIC)).next().unwrap_or(rest);
                 self.store.values(
-                    &keys[read..],
+                    rest,
                     &located,
                     self.now,
                     #[inline(always)]
                     |key, value| {
-                        inject_fault(&[located(key).1]);
-                        let more = match value {
+                        more = match value {
                             Ok(value) => put(key, Ok(value)),
                             Err(error) => put(key, Err(&error.to_string())),
                         };
@@ -179,6 +182,9 @@ impl Runner<'_> {
                         more
                     },
                 );
+                if more && let Some(key) = keys.get(read) {
+                    inject_fault(&[located(key).1]);
+                }
             }));
             if ended.is_ok() {
                 break;
