@@ -133,6 +133,21 @@ fn values_come_back_from_disk_whatever_a_command_does_with_them() {
     }
 }
 
+/// Only the client was told, so a dying disk left no trace in the log.
+#[test]
+fn a_value_that_cannot_be_read_is_in_the_log() {
+    let dir = Directory::new();
+    let node = dir.start("tiered");
+    let mut client = node.connect();
+    fill(&mut client);
+    until("a value is unreadable", || {
+        cold_files(&dir.0.join("data")).iter().for_each(|path| fs::write(path, "").expect("a file"));
+        (0..500).find(|n| client.call(&["GET", &format!("key:{n}")]).is_error())
+    });
+    let is_told = |line: &str| line.contains("ERROR") && line.contains("cannot be read") && line.contains(".cold");
+    until("the log names the file", || node.output().lines().any(is_told).then_some(()));
+}
+
 #[test]
 fn files_of_lsm_memory_do_not_outlast_the_node() {
     let dir = Directory::new();

@@ -102,7 +102,12 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
         }
         DirectoryOrder::Restore(backup, dir, until) => {
             let until = until.map(|time| time.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as Millis));
-            let restored = disk::restore(backup, &dir.join(DATA), until).map_err(refused)?;
+            let restored = disk::restore(backup, &dir.join(DATA), until).map_err(|error| match error {
+                DiskError::Missing(_) | DiskError::Damaged { .. } => {
+                    Refusal::new(error.to_string()).with_hint("copy the whole backup again, or use another one")
+                }
+                error => refused(error),
+            })?;
             let (bytes, dir) = (restored.bytes, dir.display());
             let backend = backend_for(&restored.path);
             let backend = if backend == TIERED_BACKEND { "tiered --maxmemory SIZE" } else { backend };
@@ -144,13 +149,13 @@ fn check(dir: &Path) -> Result<String, Refusal> {
     for report in &reports {
         bytes += report.bytes;
         let name = report.path.file_name().unwrap_or_default().to_string_lossy();
-        text += &format!("{name}: {} changes, ", report.records);
+        text += &format!("{name}: {} records, ", report.records);
         text += &match &report.state {
             FileState::Whole => "whole\n".to_owned(),
             FileState::Torn(end) => format!("torn: the next start cuts off {end} bytes that were not on disk yet\n"),
             FileState::Faulty(error) => {
                 faults.push(error.to_string());
-                "damaged\n".to_owned()
+                if matches!(error, DiskError::Missing(_)) { "missing\n" } else { "damaged\n" }.to_owned()
             }
         };
     }

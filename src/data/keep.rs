@@ -28,6 +28,7 @@ use crate::data::gate::Gate;
 use crate::data::lifecycle::Lifecycle;
 use crate::error::StartError;
 use crate::metrics::OnDisk;
+use crate::metrics::seldom::Seldom;
 
 /// Roughly how many files a start may have to read. Each start adds one per core.
 const FEW_FILES: u64 = 16;
@@ -38,6 +39,8 @@ const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 const RESERVE: u64 = 256 << 20;
 /// A snapshot may use the reserve if it fits twice, with this much to spare.
 const SNAPSHOT_MARGIN: u64 = 16 << 20;
+/// Time between two snapshots on a full disk while deletes or expiries go on.
+const BETWEEN_RESCUES_MS: Millis = 30_000;
 
 const NOT_KEPT: &str = "its data cannot be written to disk; the log has the error";
 
@@ -48,6 +51,7 @@ pub(crate) struct CoreLog {
     synced: Instant,
     looked: Instant,
     quiet: QuietWatch,
+    failed_reads: Seldom,
     /// A snapshot was requested.
     pub(crate) wanted: bool,
     pub(crate) not_before: Option<Instant>,
@@ -108,6 +112,7 @@ impl CoreLog {
             synced: now,
             looked: now,
             quiet: QuietWatch::new(now),
+            failed_reads: Seldom::default(),
             wanted: restored.files > FEW_FILES,
             not_before: None,
             snapshotting: false,
@@ -211,8 +216,9 @@ impl CoreLog {
         let garbage = log.cold_garbage(2 * store.cold_bytes());
         let disk = DiskUse { logs: log.stats().since_snapshot, garbage, memory: store.memory_bytes() as u64 };
         // On a full disk only deletes go on, and only a snapshot turns them into free space.
-        let has_deleted = || is_quiet && store.stats().writes != self.snapshot_writes;
-        let is_due = if store.is_disk_full() { has_deleted() } else { disk.is_much(is_quiet) };
+        let has_deleted = store.stats().writes != self.snapshot_writes;
+        let has_waited = is_quiet || unix_ms().abs_diff(self.last_snapshot) >= BETWEEN_RESCUES_MS;
+        let is_due = if store.is_disk_full() { has_deleted && has_waited } else { disk.is_much(is_quiet) };
         !self.is_full && self.not_before.is_none_or(|then| then <= now) && (self.wanted || is_due)
     }
 
@@ -250,6 +256,12 @@ impl CoreLog {
             // A background sync has failed, and nothing was written since.
             gate.close();
             fail(&mut self.failed, &why, node);
+        }
+        if let Some(error) = self.log.borrow_mut().take_failed_read()
+            && self.failed_reads.due(unix_ms()).is_some()
+        {
+            let hint = "check the disk; write the key again, or restore a backup";
+            tracing::error!(%error, hint, "a value on disk cannot be read: its client got an error");
         }
         if let Fsync::Every(interval) = self.fsync
             && self.synced.elapsed() >= interval

@@ -15,7 +15,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::cold::cold_names;
+use super::cold::{cold_names, is_cold_name};
 use super::names::{FileKind, Name, Newest};
 use super::read::LogFrames;
 use super::{DataDirectory, DiskError, number_in, reopen};
@@ -150,8 +150,10 @@ impl DataDirectory {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 linked => linked.map_err(DiskError::io("linking", &from))?,
             }
-            summary.bytes += fs::metadata(&link).map_err(DiskError::io("reading", &link))?.len();
-            summary.files += 1;
+            // Snapshots refer only to values that were synced before.
+            let length = fs::metadata(&link).map_err(DiskError::io("reading", &link))?.len();
+            list += &format!("{name} {length}\n");
+            (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
         }
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
@@ -242,7 +244,10 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
         BackupSummary { path: to.to_owned(), files: 0, bytes: 0, made: number_in(&list, "made").unwrap_or(0) };
     let mut copy = |name: &str, length: Option<u64>| -> Result<(), DiskError> {
         let (from, to) = (backup.join(name), to.join(name));
-        let file = File::open(&from).map_err(DiskError::io("opening", &from))?;
+        let file = File::open(&from).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => DiskError::Missing(from.clone()),
+            _ => DiskError::io("opening", &from)(error),
+        })?;
         let copied = || {
             let mut new = File::create(&to)?;
             let bytes = io::copy(&mut file.take(length.unwrap_or(u64::MAX)), &mut new)?;
@@ -257,12 +262,14 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
         Ok(())
     };
     for line in list.lines().filter(|line| !line.contains('=')) {
-        let file = line.split_once(' ').and_then(|(name, length)| Some((Name::parse(name)?, length.parse().ok()?)));
+        let file = line.split_once(' ').filter(|(name, _)| Name::parse(name).is_some() || is_cold_name(name));
+        let file = file.and_then(|(name, length)| Some((name, length.parse().ok()?)));
         let (name, length) = file.ok_or_else(|| DiskError::damaged(&path, 0, format!("{line:?} is no file")))?;
-        copy(&name.to_string(), Some(length))?;
+        copy(name, Some(length))?;
     }
-    for cold in cold_names(backup)? {
-        copy(&cold.to_string(), None)?;
+    // The lists of older backups name no cold files.
+    for cold in cold_names(backup)?.iter().map(ToString::to_string).filter(|name| !to.join(name).exists()) {
+        copy(&cold, None)?;
     }
     let layout = backup.join("layout");
     let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;

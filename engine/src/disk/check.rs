@@ -1,6 +1,7 @@
 //! Looks at a directory without a node: what is missing, torn or damaged, and what can be saved of it.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -15,7 +16,7 @@ use super::read::{LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
 use super::{DataDirectory, DiskError, reopen};
 use crate::backend::{FILE_BACKEND, Registry};
-use crate::cold::ColdValues;
+use crate::cold::{ColdPlace, ColdValues};
 use crate::hlc::Hlc;
 use crate::journal::{Changes, JournalChange};
 use crate::store::{Store, StoreConfig};
@@ -41,7 +42,7 @@ pub struct FileReport {
     pub path: PathBuf,
     /// Bytes that can be read.
     pub bytes: u64,
-    /// Changes in them.
+    /// Changes in them; of a cold file, the values that are needed.
     pub records: u64,
     /// Its state.
     pub state: FileState,
@@ -66,17 +67,27 @@ pub struct Salvaged {
 /// [`DiskError`] if the directory itself cannot be read. Faults of files are in their reports.
 pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
     let place = Arc::new(reopen(dir)?);
-    let mut cold = cold_values(&place)?;
+    let mut cold = ColdCheck { files: cold_values(&place)?, reports: BTreeMap::new() };
     let names = place.names()?;
     let newest = Newest::new(&names);
     let mut reports = Vec::new();
     for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
         let mut report = FileReport { path: place.path(name), bytes: 0, records: 0, state: FileState::Whole };
-        if let Err(error) = examine(&place, name.kind, LogFrames::open(&place, name), &mut cold, &mut report) {
+        let counts: Vec<bool> = (0..place.keyspace.shards.get()).map(|shard| newest.counts(name, shard)).collect();
+        let look = |change: JournalChange<'_>| match change {
+            JournalChange::Cold { key, len, place: at, .. }
+                if counts[usize::from(shard_of(place.keyspace, &change))] =>
+            {
+                cold.examine(at, key, len as usize);
+            }
+            _ => {}
+        };
+        if let Err(error) = examine(&place, name.kind, LogFrames::open(&place, name), look, &mut report) {
             report.state = FileState::Faulty(error);
         }
         reports.push(report);
     }
+    reports.extend(cold.reports.into_values());
     for fault in place.faults()? {
         let (DiskError::Missing(path) | DiskError::Damaged { path, .. }) = &fault else { return Err(fault) };
         match reports.iter_mut().find(|report| report.path == *path) {
@@ -89,6 +100,29 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
     Ok(reports)
 }
 
+/// The cold files that snapshots refer to, with their reports by number.
+struct ColdCheck {
+    files: Rc<RefCell<ColdFiles>>,
+    reports: BTreeMap<u64, FileReport>,
+}
+
+impl ColdCheck {
+    fn examine(&mut self, place: ColdPlace, key: &[u8], len: usize) {
+        let report = self.reports.entry(place.file()).or_insert_with(|| FileReport {
+            path: self.files.borrow().path_of(place),
+            bytes: 0,
+            records: 0,
+            state: FileState::Whole,
+        });
+        let damaged = |_| DiskError::damaged(&report.path, place.offset(), "the value there cannot be read");
+        let present = self.files.borrow().require(place, key, len);
+        match present.and_then(|()| self.files.load(place, key, len).map_err(damaged)) {
+            Ok(_) => (report.records, report.bytes) = (report.records + 1, report.bytes + place.room(key.len(), len)),
+            Err(error) => report.state = FileState::Faulty(error),
+        }
+    }
+}
+
 /// Reads the values that are not in memory.
 fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdFiles>>, DiskError> {
     let files = ColdFiles::open(place, 0..place.keyspace().shards.get(), Arc::default(), Arc::new(|| {}))?;
@@ -99,7 +133,7 @@ fn examine(
     place: &DataDirectory,
     kind: FileKind,
     frames: Result<LogFrames, DiskError>,
-    cold: &mut impl ColdValues,
+    mut look: impl FnMut(JournalChange<'_>),
     report: &mut FileReport,
 ) -> Result<(), DiskError> {
     let mut frames = frames?;
@@ -108,10 +142,7 @@ fn examine(
         for change in Changes::new(records) {
             let change = change.map_err(|error| DiskError::damaged(&report.path, frame.position, error.to_string()))?;
             report.records += 1;
-            if let JournalChange::Cold { key, len, place, .. } = change {
-                cold.load(place, key, len as usize)
-                    .map_err(|error| DiskError::damaged(&report.path, frame.position, error.to_string()))?;
-            }
+            look(change);
             match change {
                 JournalChange::End { entries } => end = Some(entries),
                 JournalChange::Clear { .. } | JournalChange::After { .. } => {}

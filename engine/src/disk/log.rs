@@ -113,7 +113,7 @@ impl Log {
             let why = "it has cold files, which only the backend `tiered` reads".to_owned();
             return Err(DiskError::Layout { path: place.dir().to_owned(), why });
         }
-        let restored = read::read(place, store)?;
+        let restored = read::read(place, store, cold.as_deref())?;
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };

@@ -1,5 +1,6 @@
 //! Reading a directory when a core starts.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
@@ -10,6 +11,7 @@ use std::sync::PoisonError;
 
 use memchr::memmem;
 
+use super::cold::ColdFiles;
 use super::names::{Age, FileKind, Name, Newest};
 use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::hash::Keyspace;
@@ -36,12 +38,17 @@ pub struct Restored {
 }
 
 /// Reads the store's shards from the directory into the store, which must be empty.
-pub(super) fn read(place: &DataDirectory, store: &mut Store) -> Result<Restored, DiskError> {
+pub(super) fn read(
+    place: &DataDirectory,
+    store: &mut Store,
+    cold: Option<&RefCell<ColdFiles>>,
+) -> Result<Restored, DiskError> {
     let names = place.names()?;
     let mut reading = DiskReading {
         place,
         newest: Newest::new(&names),
         store,
+        cold,
         hlc: Hlc::ZERO,
         lengths: BTreeMap::new(),
         restored: Restored::default(),
@@ -58,6 +65,7 @@ struct DiskReading<'a> {
     place: &'a DataDirectory,
     newest: Newest<'a>,
     store: &'a mut Store,
+    cold: Option<&'a RefCell<ColdFiles>>,
     hlc: Hlc,
     /// For each log read, where its last change ends. An empty frame that a start appended does not count: the log
     /// that continues from there does not know of it.
@@ -102,6 +110,9 @@ impl DiskReading<'_> {
                 self.lengths.insert((name.age(), name.first), end_of_frame);
                 entries += u64::from(matches!(change, JournalChange::Put { .. } | JournalChange::Cold { .. }));
                 if wanted.binary_search(&shard_of(self.place.keyspace, &change)).is_ok() {
+                    if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, self.cold) {
+                        cold.borrow().require(place, key, len as usize)?;
+                    }
                     self.store
                         .restore(change)
                         .map_err(|error| damaged(format!("a record cannot be applied: {error}")))?;

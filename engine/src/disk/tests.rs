@@ -1008,3 +1008,39 @@ fn values_on_disk_are_in_backups_and_can_be_saved() {
     assert!(check(&dir.0).unwrap().iter().any(|report| matches!(report.state, FileState::Faulty(_))));
     assert!(salvage(&dir.0, &Scratch::new().0, false).unwrap().lost_bytes >= 300 * 100);
 }
+
+/// A backup that had lost a cold file was restored, and its node started, without a word.
+#[test]
+fn a_missing_or_shortened_cold_file_is_named_by_start_check_and_restore() {
+    let harms: [fn(&Path); 2] = [
+        |path| fs::remove_file(path).unwrap(),
+        |path| File::options().write(true).open(path).unwrap().set_len(1000).unwrap(),
+    ];
+    for harm in harms {
+        let dir = Scratch::tiered(TIGHT);
+        let mut node = Node::open(&dir, 1).unwrap();
+        fill(&mut node, 1);
+        snapshot(&mut node);
+        let log = node.cores[0].log.clone();
+        let backup = log.borrow().place().back_up("first", NOW, || Some(vec![log.borrow().cut()])).unwrap();
+        drop((node, log));
+        let cold = dir.files("cold").remove(0);
+        harm(&cold);
+        harm(&backup.path.join(cold.file_name().unwrap()));
+
+        let mut errors = vec![
+            Node::open(&dir, 2).err().expect("values would be missing"),
+            restore(&backup.path, &Scratch::new().0, None).unwrap_err(),
+        ];
+        for report in check(&dir.0).unwrap() {
+            if let FileState::Faulty(error) = report.state {
+                errors.push(error);
+            }
+        }
+        assert_eq!(errors.len(), 3, "{errors:?}");
+        for text in errors.iter().map(ToString::to_string) {
+            assert!(text.contains("0000000000-") && text.contains(".cold") && !text.contains(".snapshot"), "{text}");
+        }
+        assert!(salvage(&dir.0, &Scratch::new().0, false).unwrap().entries > 0);
+    }
+}

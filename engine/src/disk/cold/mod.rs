@@ -143,6 +143,8 @@ pub(super) struct ColdFiles {
     sync: Arc<SyncState>,
     fetches: Fetches,
     gathering: ColdGathering,
+    /// The last read of a value that has failed, until the driver asks.
+    failed_read: Option<ColdError>,
 }
 
 /// What a snapshot knows about cold files.
@@ -203,11 +205,31 @@ impl ColdFiles {
             sync,
             fetches: Fetches::default(),
             gathering: ColdGathering::default(),
+            failed_read: None,
         })
     }
 
     fn path(&self, name: ColdName) -> PathBuf {
         self.place.dir().join(name.to_string())
+    }
+
+    /// The path of the file with a value. Of a missing file only the number is known.
+    pub(super) fn path_of(&self, place: ColdPlace) -> PathBuf {
+        match self.files.get(&place.file()) {
+            Some(file) => self.path(file.name),
+            None => self.place.dir().join(format!("{:010}-*.cold", place.file())),
+        }
+    }
+
+    /// Checks, without reading, that the file of a value is there and long enough.
+    pub(super) fn require(&self, place: ColdPlace, key: &[u8], len: usize) -> Result<(), DiskError> {
+        // A place knows the stored length only to an eighth.
+        let least = place.offset() + (size(place, key, len) - len.div_ceil(8)) as u64;
+        match self.files.get(&place.file()) {
+            Some(file) if file.len >= least => Ok(()),
+            Some(file) => Err(DiskError::damaged(&self.path(file.name), file.len, "it ends before its last value")),
+            None => Err(DiskError::Missing(self.path_of(place))),
+        }
     }
 
     /// This core's part of all files that can be emptied.
@@ -331,14 +353,24 @@ impl ColdFiles {
     }
 
     fn unreadable(&self, place: ColdPlace, why: &dyn std::fmt::Display) -> ColdError {
-        let path = self.files.get(&place.file()).map_or_else(PathBuf::new, |file| self.path(file.name));
-        ColdError(format!("{} at byte {}: {why}", path.display(), place.offset()))
+        ColdError(format!("{} at byte {}: {why}", self.path_of(place).display(), place.offset()))
+    }
+
+    /// Reads a value, and waits for it.
+    fn read(&mut self, place: ColdPlace, key: &[u8], len: usize) -> Result<Vec<u8>, ColdError> {
+        let mut read = self.file(place.file())?.read(place.offset(), size(place, key, len));
+        self.unpack(place, key, len, read.wait().map_err(|error| self.unreadable(place, &error))?)
+    }
+
+    /// Passes the result of a read on, and keeps an error for the log.
+    fn noted(&mut self, value: Result<Vec<u8>, ColdError>) -> Result<Vec<u8>, ColdError> {
+        value.inspect_err(|error| self.failed_read = Some(error.clone()))
     }
 
     /// The value, if it has arrived for a request, or is not written yet.
     fn held(&mut self, place: ColdPlace, key: &[u8], len: usize) -> Option<Result<Vec<u8>, ColdError>> {
         if let Some(value) = self.fetches.value(place) {
-            return Some(value.clone());
+            return Some(self.noted(value.clone()));
         }
         self.pieces.collect();
         Some(self.unpack(place, key, len, self.unwritten(place)?))
@@ -433,6 +465,13 @@ impl ColdFiles {
     }
 }
 
+impl Log {
+    /// Why a value could not be read since the last call, if one could not.
+    pub fn take_failed_read(&mut self) -> Option<ColdError> {
+        self.cold.as_ref()?.borrow_mut().failed_read.take()
+    }
+}
+
 /// The most bytes to read for a value.
 fn size(place: ColdPlace, key: &[u8], len: usize) -> usize {
     COLD_HEAD + key.len() + place.stored(len)
@@ -450,8 +489,8 @@ impl ColdValues for std::rc::Rc<std::cell::RefCell<ColdFiles>> {
         if let Some(value) = files.held(place, key, len) {
             return value;
         }
-        let mut read = files.file(place.file())?.read(place.offset(), size(place, key, len));
-        files.unpack(place, key, len, read.wait().map_err(|error| files.unreadable(place, &error))?)
+        let value = files.read(place, key, len);
+        files.noted(value)
     }
 
     fn load_at_once(&mut self, place: ColdPlace, key: &[u8], len: usize) -> Option<Result<Vec<u8>, ColdError>> {
