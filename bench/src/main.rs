@@ -7,9 +7,8 @@
 //! | `compare` | GridKV and other servers under the same load, in turn, round after round |
 //! | `idle` | how long a sleeping node takes for one request; fails if that is too long |
 //! | `growth` | pauses while a table grows to ten times its keys |
-//! | `cores` | the cost of a request on one core and on several, and a projection for more |
 //! | `embed` | the engine inside this process, compared with concurrent maps |
-//! | `scale` | the same for different numbers of cores, with a fit of the scalability law |
+//! | `scale` | work, hops and waiting for each number of cores, and a projection for more |
 //! | `memory` | what an entry costs beyond its key and value |
 //! | `storage` | backends that keep data on disk, compared with redis-server and RocksDB |
 //! | `hitrate` | the hit rate of a full node, compared with other caches |
@@ -36,7 +35,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
-use crate::measure::{cluster, compare, cores, echo, growth, hostile, idle, refill, resp, secure, storage};
+use crate::measure::{cluster, compare, echo, growth, hostile, idle, refill, resp, secure, storage};
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
 
@@ -58,7 +57,6 @@ enum Command {
     Compare(compare::CompareArgs),
     Idle(idle::IdleArgs),
     Growth(growth::GrowthArgs),
-    Cores(cores::CoresArgs),
     Cluster(cluster::ClusterArgs),
     Refill(refill::RefillArgs),
     Storage(storage::StorageArgs),
@@ -88,7 +86,6 @@ fn main() -> ExitCode {
         Command::Compare(args) => compare::run(args),
         Command::Idle(args) => idle::run(args),
         Command::Growth(args) => growth::run(args),
-        Command::Cores(args) => cores::run(args),
         Command::Cluster(args) => cluster::run(args),
         Command::Refill(args) => refill::run(args),
         Command::Storage(args) => storage::run(args),

@@ -2,7 +2,6 @@
 
 pub(crate) mod cluster;
 pub(crate) mod compare;
-pub(crate) mod cores;
 pub(crate) mod echo;
 #[cfg(feature = "embedded")]
 pub(crate) mod embed;

@@ -1,4 +1,4 @@
-//! `scale`: how rates grow with the number of cores, how much hops cost, and the fit of the scalability law.
+//! A node inside this process: how its rates grow with the cores, what hops cost, and the fit of the scalability law.
 //!
 //! For each number of cores, a node is started and loaded, and runs the cases of [`crate::measure::embed`]:
 //!
@@ -10,45 +10,20 @@
 //!
 //! *Efficiency* is the rate divided by n times the rate of one core. *Per hop* is the additional core time of an
 //! operation that hops: (n / X(n) − 1 / X(1)) · n / (n−1), with X the uniform rate. The machine's own loss is part
-//! of it.
-//!
-//! Not here: rates over sockets (`compare`), several machines.
-
-use std::time::Duration;
+//! of it, and so is waiting: these cores poll, so their CPU time is the elapsed time.
 
 use serde::Serialize;
 
+use super::projection::RequestCost;
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::figures::latency::median;
-use crate::figures::progress::ProgressDisplay;
 use crate::figures::table::TextTable;
 use crate::figures::units;
 use crate::figures::usl::{ScalabilityLaw, ScalingLimit};
+use crate::load::options::DataArgs;
 use crate::measure::embed::{self, EmbeddedStage, StageOutcome, StageSetup};
-
-/// Measure a node inside this process with different numbers of cores.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ScaleArgs {
-    /// Largest number of cores [default: all that this process may use]
-    #[arg(long)]
-    max: Option<usize>,
-    /// Number of keys; each has 16 bytes
-    #[arg(long, default_value = "100k", value_parser = units::number)]
-    keys: u64,
-    /// Size of a value in bytes
-    #[arg(long, default_value_t = 100, value_name = "BYTES")]
-    value_size: usize,
-    /// Measurements per number of cores; the median counts
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Length of each measurement
-    #[arg(long, default_value = "1", value_parser = units::duration)]
-    seconds: Duration,
-    /// Print JSON instead of tables
-    #[arg(long)]
-    json: bool,
-}
+use crate::measure::rounds::RoundArgs;
 
 struct ScaledLoad {
     name: &'static str,
@@ -69,14 +44,9 @@ const MANY_GET: usize = 2;
 const LOCAL_SET: usize = 3;
 const UNIFORM_SET: usize = 4;
 
-/// The source of [`PUBLISHED`].
-const PUBLISHED_BY: &str = "GridKV (Go) README, memory-sharded backend called in process, i7-12700H (20 threads)";
-/// Threads and operations per second. The last one is given there as "10M+".
-const PUBLISHED: [(usize, f64); 4] = [(1, 0.7e6), (8, 5e6), (16, 8e6), (32, 10e6)];
-
 /// The rates of one load for all numbers of cores.
 #[derive(Debug, Serialize)]
-struct ScalingCurve {
+pub(super) struct ScalingCurve {
     load: &'static str,
     /// (cores, operations per second).
     points: Vec<(usize, f64)>,
@@ -103,17 +73,20 @@ impl ScalingCurve {
         (cores > 1).then_some(())?;
         Some((n / self.at(cores)? - 1.0 / self.at(1)?) * n / (n - 1.0) * 1e9)
     }
+
+    /// What an operation costs on that many cores.
+    pub(super) fn cost(&self, cores: usize) -> Option<RequestCost> {
+        let (work_us, hop_us) = match [LOCAL_GET, LOCAL_SET].iter().any(|local| LOADS[*local].name == self.load) {
+            true => (cores as f64 * 1e6 / self.at(cores)?, 0.0),
+            false => (1e6 / self.at(1)?, self.per_hop(cores)? / 1e3),
+        };
+        Some(RequestCost { load: format!("embedded, {}", self.load), work_us, hop_us })
+    }
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
-    let max = match args.max {
-        Some(0) => return Err(RunFailure::Usage("a node needs at least one core".into())),
-        Some(max) => max,
-        None => std::thread::available_parallelism().map_err(RunFailure::io("counting cores"))?.get(),
-    };
-    let counts = counts(max);
-    let progress = ProgressDisplay::new(false);
+/// Runs all loads on each of `counts` cores. Keys have 16 bytes, values the mean size of `data`.
+pub(super) fn measure(counts: &[usize], args: &RoundArgs, data: &DataArgs) -> Result<Vec<ScalingCurve>, RunFailure> {
+    let progress = args.progress();
     let mut rates: Vec<Vec<Vec<f64>>> = LOADS.iter().map(|_| vec![Vec::new(); counts.len()]).collect();
     for round in 0..args.rounds {
         for (at, &cores) in counts.iter().enumerate() {
@@ -121,11 +94,11 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
                 break;
             }
             let mut phase = progress.phase(format!("round {} of {}: {cores} cores", round + 1, args.rounds));
-            phase.show((round as usize * counts.len() + at) as f64 / (args.rounds as usize * counts.len()) as f64, 0);
+            phase.show((round * counts.len() + at) as f64 / (args.rounds * counts.len()) as f64, 0);
             let setup = StageSetup {
                 cores: cores.to_string(),
-                keys: args.keys,
-                value_size: args.value_size,
+                keys: data.keys,
+                value_size: data.sizes.value_size.mean() as usize,
                 seconds: args.seconds,
             };
             let stage = EmbeddedStage::new(setup)?;
@@ -141,37 +114,11 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
     let measured = |rates: &Vec<Vec<f64>>| {
         counts.iter().zip(rates).filter(|(_, r)| !r.is_empty()).map(|(&n, r)| (n, median(r))).collect()
     };
-    let curves: Vec<ScalingCurve> =
-        LOADS.iter().zip(&rates).map(|(load, rates)| ScalingCurve::new(load.name, measured(rates))).collect();
-    if args.json {
-        let document = serde_json::json!({
-            "command": "scale", "keys": args.keys, "value_size": args.value_size, "rounds": args.rounds,
-            "seconds": args.seconds.as_secs_f64(), "curves": curves,
-            "published": { "by": PUBLISHED_BY, "points": PUBLISHED },
-        });
-        println!("{document:#}");
-    } else {
-        print!("{}", text(&args, &curves));
-    }
-    Ok(())
+    Ok(LOADS.iter().zip(&rates).map(|(load, rates)| ScalingCurve::new(load.name, measured(rates))).collect())
 }
 
-/// Every number up to 8, then powers of two and the middle between them, and `max`.
-fn counts(max: usize) -> Vec<usize> {
-    let halves = (3..).flat_map(|power| [1 << power, (1 << power) + (1 << (power - 1))]);
-    let mut counts: Vec<usize> = (1..8).chain(halves.take_while(|&n| n < max)).filter(|&n| n < max).collect();
-    counts.push(max);
-    counts
-}
-
-fn text(args: &ScaleArgs, curves: &[ScalingCurve]) -> String {
-    let mut text = format!(
-        "{} keys of 16 bytes, values of {}; {} rounds of {} s, medians\n\n",
-        args.keys,
-        args.value_size,
-        args.rounds,
-        args.seconds.as_secs_f64()
-    );
+pub(super) fn text(curves: &[ScalingCurve]) -> String {
+    let mut text = String::new();
     let rate = |curve: &ScalingCurve, n: usize| curve.at(n).map(units::rate).unwrap_or_default();
     let percent = |share: Option<f64>| share.map(|s| format!("{:.0} %", s * 100.0)).unwrap_or_default();
     let per_hop = |curve: &ScalingCurve, n| curve.per_hop(n).map(|ns| format!("{ns:.0} ns")).unwrap_or_default();
@@ -180,7 +127,7 @@ fn text(args: &ScaleArgs, curves: &[ScalingCurve]) -> String {
 
     let (local, uniform, many) = (&curves[LOCAL_GET], &curves[UNIFORM_GET], &curves[MANY_GET]);
     let mut get = TextTable::new([
-        "GET, cores",
+        "embedded GET, cores",
         "local",
         "effic.",
         "64 tasks",
@@ -207,7 +154,8 @@ fn text(args: &ScaleArgs, curves: &[ScalingCurve]) -> String {
     }
     text += &format!("{get}\n");
     let (local, uniform) = (&curves[LOCAL_SET], &curves[UNIFORM_SET]);
-    let mut set = TextTable::new(["SET, cores", "local", "effic.", "64 tasks", "effic.", "of local", "per hop"]);
+    let mut set =
+        TextTable::new(["embedded SET, cores", "local", "effic.", "64 tasks", "effic.", "of local", "per hop"]);
     for &(n, _) in &local.points {
         set.row([
             n.to_string(),
@@ -219,15 +167,11 @@ fn text(args: &ScaleArgs, curves: &[ScalingCurve]) -> String {
             per_hop(uniform, n),
         ]);
     }
-    text += &format!("{set}\n");
-
-    let mut published = TextTable::new(["published, threads", "rate", "speed-up", "effic."]);
-    for (threads, ops) in PUBLISHED {
-        let up = ops / PUBLISHED[0].1;
-        published.row([threads.to_string(), units::rate(ops), units::ratio(up), percent(Some(up / threads as f64))]);
+    text += &set.to_string();
+    // Two points fit any law.
+    if local.points.len() < 3 {
+        return text;
     }
-    text += &format!("{published}{PUBLISHED_BY}; not measured here\n\n");
-
     let mut laws = TextTable::new(["law X(n) = λn / (1 + σ(n−1) + κn(n−1))", "λ", "σ", "κ", "limit"]);
     for curve in curves {
         if let Some(law) = &curve.law {
@@ -240,12 +184,7 @@ fn text(args: &ScaleArgs, curves: &[ScalingCurve]) -> String {
             ]);
         }
     }
-    text += &laws.to_string();
-    let points = curves[LOCAL_GET].points.len();
-    if points < 3 {
-        text += &format!("{points} numbers of cores do not tell σ from κ: κ is taken as 0\n");
-    }
-    text
+    format!("{text}\n{laws}")
 }
 
 fn limit(limit: ScalingLimit) -> String {
@@ -261,15 +200,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn up_to_eight_cores_each_number_is_measured() {
-        assert_eq!(counts(1), [1]);
-        assert_eq!(counts(3), [1, 2, 3]);
-        assert_eq!(counts(8), [1, 2, 3, 4, 5, 6, 7, 8]);
-        assert_eq!(counts(20), [1, 2, 3, 4, 5, 6, 7, 8, 12, 16, 20]);
-        assert_eq!(counts(32), [1, 2, 3, 4, 5, 6, 7, 8, 12, 16, 24, 32]);
-    }
-
-    #[test]
     fn efficiency_and_hops_follow_from_the_rates() {
         // One core takes 100 ns. On two, a local operation takes 100 ns, and one that hops takes 300 ns of core
         // time.
@@ -280,13 +210,11 @@ mod tests {
     }
 
     #[test]
-    fn a_report_names_every_load_and_where_published_rows_come_from() {
-        let args =
-            ScaleArgs { max: None, keys: 1, value_size: 1, rounds: 1, seconds: Duration::from_secs(1), json: false };
+    fn a_report_names_every_load() {
         let curves: Vec<ScalingCurve> =
             LOADS.iter().map(|load| ScalingCurve::new(load.name, vec![(1, 1e6), (2, 1.9e6), (4, 3.5e6)])).collect();
-        let text = text(&args, &curves);
-        assert!(LOADS.iter().all(|load| text.contains(load.name)) && text.contains("GridKV (Go) README"), "{text}");
+        let text = text(&curves);
+        assert!(LOADS.iter().all(|load| text.contains(load.name)), "{text}");
         assert!(text.contains("95 %") && !text.contains("NaN"), "{text}");
     }
 }

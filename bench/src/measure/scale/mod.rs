@@ -1,0 +1,120 @@
+//! `gridkv-bench scale`: what a request costs on each number of cores, and which rates follow for more.
+//!
+//! A request for a key of another core *hops*; with n cores (n−1)/n of uniform keys do. So two CPUs are enough to tell
+//! the cost of the work from the cost of a hop, and n cores then serve
+//!
+//! ```text
+//!   n / (work + (n−1)/n · hop)   requests per second
+//! ```
+//!
+//! Not here: how the two costs are measured for an application (`embedded.rs`) and for Redis clients (`clients.rs`).
+
+mod clients;
+mod embedded;
+mod projection;
+
+use std::path::PathBuf;
+
+use crate::figures::failure::RunFailure;
+use crate::figures::interrupt;
+use crate::load::options::{DataArgs, count};
+use crate::load::workload::OperationMix;
+use crate::measure::rounds::RoundArgs;
+use crate::servers::pin;
+use clients::ClientLoad;
+
+/// Measure work, hops and waiting for each number of cores, and project the rates of more
+#[derive(Debug, clap::Args)]
+pub(crate) struct ScaleArgs {
+    /// Largest number of cores [default: all that this process may use]
+    #[arg(long, value_parser = count, value_name = "COUNT")]
+    max: Option<usize>,
+    /// Measure only one way to use a node
+    #[arg(long, value_name = "WAY")]
+    only: Option<ScaledWay>,
+    /// Path of gridkv-node [default: beside this program]
+    #[arg(long, value_name = "PATH")]
+    node: Option<PathBuf>,
+    /// Operations of Redis clients
+    #[arg(long, default_value = "get", value_name = "MIX")]
+    mix: OperationMix,
+    /// Requests in flight per connection; each number gets its own rounds
+    #[arg(long, default_value = "1,16,64", value_delimiter = ',', value_parser = count, value_name = "LIST")]
+    pipelines: Vec<usize>,
+    #[command(flatten)]
+    rounds: RoundArgs,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum ScaledWay {
+    Embedded,
+    Clients,
+}
+
+/// Measures and prints.
+pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
+    let ScaleArgs { max, only, node, mix, pipelines, rounds, data } = &args;
+    let cpus = pin::allowed()?;
+    let max = max.unwrap_or(cpus.len());
+    if !(2..=cpus.len()).contains(&max) {
+        let may = cpus.len();
+        return Err(RunFailure::Usage(format!("--max must be at least 2, and this process may use {may} CPUs")));
+    }
+    let (counts, mut curves, mut costs) = (counts(max), Vec::new(), Vec::new());
+    if *only != Some(ScaledWay::Clients) {
+        curves = embedded::measure(&counts, rounds, data)?;
+    }
+    if *only != Some(ScaledWay::Embedded) {
+        let load = ClientLoad { node: node.as_deref(), mix, pipelines, rounds, data };
+        for &cores in counts[1..].iter().take_while(|_| !interrupt::requested()) {
+            costs.extend(load.measure(cpus.split_at(cores))?);
+        }
+    }
+    let embedded = curves.iter().filter_map(|curve| curve.cost(max));
+    let all: Vec<_> = embedded.chain(costs.iter().filter(|row| row.cores == max).map(|row| row.cost())).collect();
+    if rounds.json {
+        let document = serde_json::json!({
+            "command": "scale", "keys": data.keys, "rounds": rounds.rounds, "seconds": rounds.seconds.as_secs_f64(),
+            "curves": curves, "clients": costs, "costs": all,
+            "published": { "by": projection::PUBLISHED_BY, "points": projection::PUBLISHED },
+        });
+        println!("{document:#}");
+        return Ok(());
+    }
+    println!(
+        "{} keys with values of {} bytes; medians of {} rounds\n",
+        data.keys, data.sizes.value_size, rounds.rounds
+    );
+    if !curves.is_empty() {
+        println!("{}", embedded::text(&curves));
+    }
+    if !costs.is_empty() {
+        println!("{}", clients::text(mix, &costs));
+    }
+    print!("{}", projection::text(&all, max));
+    Ok(())
+}
+
+/// Every number up to 8, then powers of two and the middle between them, and `max`.
+fn counts(max: usize) -> Vec<usize> {
+    let halves = (3..).flat_map(|power| [1 << power, (1 << power) + (1 << (power - 1))]);
+    let mut counts: Vec<usize> = (1..8).chain(halves.take_while(|&n| n < max)).filter(|&n| n < max).collect();
+    counts.push(max);
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn up_to_eight_cores_each_number_is_measured() {
+        assert_eq!(counts(1), [1]);
+        assert_eq!(counts(3), [1, 2, 3]);
+        assert_eq!(counts(8), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(counts(20), [1, 2, 3, 4, 5, 6, 7, 8, 12, 16, 20]);
+        assert_eq!(counts(32), [1, 2, 3, 4, 5, 6, 7, 8, 12, 16, 24, 32]);
+    }
+}
