@@ -93,6 +93,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         ..settings.config
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
+    let core_ports = config.core_ports;
     // A node may wait a minute for its cluster. A signal ends the wait; nothing is lost, because the node has no
     // clients yet.
     let starter = sender.clone();
@@ -108,7 +109,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         }
         End::Stopped => unreachable!("nobody watches for it yet"),
     };
-    announce(&db, &backend, shards, limit);
+    announce(&db, &backend, shards, limit, core_ports);
 
     let watched = db.clone();
     std::thread::spawn(move || {
@@ -156,7 +157,7 @@ fn name_of(signal: i32) -> &'static str {
 }
 
 /// Logs the node's resources, its addresses, and a command to try.
-fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64) {
+fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16) {
     let cores = db.cores();
     let cpus = std::thread::available_parallelism().map_or(cores, |cpus| cpus.get());
     let place = match cores.cmp(&cpus) {
@@ -184,6 +185,7 @@ fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64) {
     };
     tracing::info!(
         listen = address(db.resp_addr()),
+        core_ports = (core_ports > 0).then(|| format!("{core_ports}-{}", usize::from(core_ports) + cores - 1)),
         http = address(db.http_addr()),
         peers = address(db.peer_addr()),
         "{ready}"

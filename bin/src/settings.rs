@@ -139,7 +139,7 @@ fn command() -> Command {
         .after_help(
             "Every setting can also be an environment variable (GRIDKV_MAXMEMORY=4gb) or a line of the file that \
              --config names (maxmemory = \"4gb\"). A flag beats the environment, which beats the file.\n\n\
-             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. Data is lost then, unless the backend is `file`.",
+             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. Only the backends `file` and `tiered` keep data.",
         )
         .arg(
             Arg::new("config")

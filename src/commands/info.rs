@@ -103,6 +103,14 @@ pub(crate) struct Host {
     pub(crate) now_us: u64,
     /// The server that the node follows.
     pub(crate) primary: Option<Arc<PrimaryLink>>,
+    /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
+    pub(crate) at_core: Option<usize>,
+}
+
+impl Host {
+    fn is_cluster(&self) -> bool {
+        self.settings.config.cluster.is_some() || self.at_core.is_some()
+    }
 }
 
 /// Writes a section.
@@ -128,7 +136,7 @@ static SECTIONS: [(&str, bool, Write); 14] = [
 ];
 
 /// `INFO [section …]`.
-pub(crate) async fn info(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let wanted = wanted(&args[1..]);
     let settings = core.state.borrow().settings.clone();
     let cores = each_core(core, |core| core.metrics()).await;
@@ -139,6 +147,7 @@ pub(crate) async fn info(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> 
         machine: Machine::read(),
         now_us: crate::commands::unix_us(),
         primary: core.state.borrow().following.primary.clone(),
+        at_core: is_at_core.then(|| core.id.index()),
     };
     out.verbatim(&render(&host, &node, &wanted));
     Ok(())
@@ -217,7 +226,7 @@ fn server(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics
     to.line("redis_git_sha1", "00000000");
     to.line("redis_git_dirty", 0);
     to.line("redis_build_id", env!("CARGO_PKG_VERSION"));
-    to.line("redis_mode", if host.settings.config.cluster.is_some() { "cluster" } else { "standalone" });
+    to.line("redis_mode", if host.is_cluster() { "cluster" } else { "standalone" });
     to.line("os", &host.machine.os);
     to.line("arch_bits", usize::BITS);
     to.line("monotonic_clock", "POSIX clock_gettime");
@@ -435,11 +444,12 @@ fn latencystats(to: &mut Section<'_>, _: &Host, _: &NodeMetrics, total: &CoreMet
 }
 
 fn cluster(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {
-    to.line("cluster_enabled", u8::from(host.settings.config.cluster.is_some()));
+    to.line("cluster_enabled", u8::from(host.is_cluster()));
 }
 
-fn keyspace(to: &mut Section<'_>, _: &Host, _: &NodeMetrics, total: &CoreMetrics) {
-    for (number, KeyCount { keys, expiring }) in total.store.databases.iter().enumerate() {
+fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
+    let counted = host.at_core.and_then(|core| node.cores.get(core)).unwrap_or(total);
+    for (number, KeyCount { keys, expiring }) in counted.store.databases.iter().enumerate() {
         if *keys > 0 {
             to.line(format_args!("db{number}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
@@ -499,7 +509,7 @@ mod tests {
     fn text(names: &[&str]) -> String {
         let process = Process { id: 77, rss_bytes: 9 << 20, ..Process::default() };
         let machine = Machine { os: "Linux 6.1.0 x86_64".into(), memory: 8 << 30 };
-        let host = Host { settings: settings(), process, machine, now_us: 1, primary: None };
+        let host = Host { settings: settings(), process, machine, now_us: 1, primary: None, at_core: None };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
         render(&host, &node, &wanted(&names))

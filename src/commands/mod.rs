@@ -130,7 +130,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
     }
     let out = &mut Writer::new(caller.protocol, out);
     match spec.name {
-        "info" => info::info(core, args, out).await,
+        "info" => info::info(core, caller.is_at_core, args, out).await,
         "config|get" => config::get(core, args, out),
         "config|set" => config::set(core, args, out).await,
         "config|resetstat" => config::reset_statistics(core, out).await,

@@ -35,8 +35,8 @@ use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, FsyncWhen, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Policy, Seconds, Seed,
-    Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
+    Address, Cores, Count, FsyncWhen, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Policy, Port, Seconds,
+    Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -131,6 +131,8 @@ pub(crate) enum SettingValue<'a> {
     Peers(&'a mut LinkProtection),
     /// An eviction policy, by its Redis name.
     Policy(&'a mut EvictionPolicy),
+    /// The number of a port.
+    Port(&'a mut u16),
     /// A time: `10s`. For Redis a number of seconds.
     Seconds(&'a mut Duration),
     /// A number, or `random`.
@@ -195,7 +197,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "core_ports",
         group: ADDRESSES,
-        at: Node(|c| Count(&mut c.core_ports)),
+        at: Node(|c| Port(&mut c.core_ports)),
         help: "First of one extra port per core, for Redis Cluster clients; 0 means no extra ports",
         more: "The ports are on the address of `listen`, which still serves every client. With 4 cores and `7400` they \
                are 7400 to 7403, and `CLUSTER SLOTS` names them, also on a node that stands alone. A Redis Cluster \
@@ -704,6 +706,7 @@ impl Setting {
             Path(_) => "PATH",
             Peers(_) => "secure|either",
             Policy(_) => "POLICY",
+            Port(_) => "PORT",
             Seed(_) => "SEED",
             Size(_) => "SIZE",
             Text(_) => "NAME",
@@ -785,6 +788,7 @@ impl SettingValue<'_> {
                         .with_hint(format!("the policies are {known}"))
                 })?;
             }
+            Port(place) => Count(place).read(name, text)?,
             Seed(place) => {
                 *place = None;
                 if text != "random" {
@@ -852,6 +856,7 @@ impl SettingValue<'_> {
             Peers(LinkProtection::Secure) => Some("secure".to_owned()),
             Peers(LinkProtection::Either) => Some("either".to_owned()),
             Policy(place) => Some(place.to_string()),
+            Port(place) => Some(place.to_string()),
             Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),
             Shards(place) => Some(place.get().to_string()),
             Size(place) => Some(format_size(place.get())),

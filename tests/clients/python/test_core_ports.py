@@ -34,6 +34,8 @@ def test_each_key_is_found_once(c):
 def test_each_core_has_a_part(c):
     sizes = [c.dbsize(target_nodes=node) for node in c.get_primaries()]
     assert all(sizes) and sum(sizes) == len(NAMES)
+    infos = [c.info(target_nodes=node) for node in c.get_primaries()]
+    assert [(info["cluster_enabled"], info["db0"]["keys"]) for info in infos] == [(1, size) for size in sizes]
 
 
 def test_the_common_port_is_for_the_node(c):
