@@ -297,7 +297,7 @@ fn another_protocol_runs_nothing_on_any_port() {
         }
     }
     assert_eq!(node.connect().call(&["EXISTS", "hacked", "/hacked"]), Reply::Integer(0));
-    let lines = node.output().lines().filter(|line| line.contains("does not keep to the protocol")).count();
+    let lines = node.output().lines().filter(|line| line.contains("does not belong on this port")).count();
     assert!((1..=12).contains(&lines), "{lines} lines for 51 connections");
     node.assert_well();
 }
@@ -312,7 +312,7 @@ fn the_log_tells_of_another_protocol_whatever_its_port() {
         stream.write_all(bytes).expect("it is taken");
         let from = stream.local_addr().expect("an address").to_string();
         until("the log names the port's visitor", || {
-            let is_told = |line: &str| line.contains("does not keep to the protocol") && line.contains(&from);
+            let is_told = |line: &str| line.contains("does not belong on this port") && line.contains(&from);
             node.output().lines().any(is_told).then_some(())
         });
     }

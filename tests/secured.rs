@@ -34,6 +34,14 @@ impl Folder {
         fs::rename(beside, &path).expect("another name");
         path.to_str().expect("a path that can be printed").to_owned()
     }
+
+    /// A client that trusts `ca`, with a certificate for the user `name` from the secret in `file`.
+    fn certified(&self, name: &str, file: &str, ca: &str) -> TrustedServers {
+        let mut command = node_command(&["secret", "client", name, file]);
+        assert!(command.current_dir(&self.0).status().expect("gridkv-node runs").success());
+        let read = |ending: &str| fs::read(self.0.join(format!("{name}.{ending}"))).expect("it was written");
+        TrustedServers::with_certificate(ca.as_bytes(), &read("crt"), &read("key")).expect("keys that fit")
+    }
 }
 
 impl Drop for Folder {
@@ -212,12 +220,7 @@ fn a_certificate_logs_in_the_user_whom_it_names() {
     let folder = Folder::new("clients");
     let file = folder.write("secret", &secret(&[]));
     let ca = secret(&["ca", &file]);
-    let certified = |name: &str, file: &str| {
-        let mut command = node_command(&["secret", "client", name, file]);
-        assert!(command.current_dir(&folder.0).status().expect("gridkv-node runs").success());
-        let read = |ending: &str| fs::read(folder.0.join(format!("{name}.{ending}"))).expect("it was written");
-        TrustedServers::with_certificate(ca.as_bytes(), &read("crt"), &read("key")).expect("keys that fit")
-    };
+    let certified = |name: &str, file: &str| folder.certified(name, file, &ca);
     let users = "user default off\nuser ann on ~* +get +set +acl|whoami +reset +quit\nuser bob off +@all ~*\n";
     let flags = ["--secret-file", &file, "--aclfile", &folder.write("users", users), "--tls-clients", "required"];
     let node = Node::start(&[&["--cores", "1"], &flags[..]].concat());
@@ -238,6 +241,28 @@ fn a_certificate_logs_in_the_user_whom_it_names() {
     let mut plain = node.connect();
     plain.send_raw(&who);
     assert!(String::from_utf8_lossy(&plain.drain()).starts_with("-ERR this port speaks TLS only"));
+}
+
+/// A thief of the secret made himself a certificate, and kept his connection when the secret had changed.
+#[test]
+fn a_connection_ends_with_the_authority_of_its_certificate() {
+    let folder = Folder::new("revoked");
+    let file = folder.write("secret", &secret(&[]));
+    let stolen = folder.certified("default", &file, &secret(&["ca", &file]));
+    secret(&["next", &file]);
+    let ca = secret(&["ca", &file]);
+    let node = Node::start(&["--cores", "1", "--secret-file", &file, "--tls-clients", "optional"]);
+    let mut clients = [stolen, folder.certified("default", &file, &ca), trusts(&ca)]
+        .map(|keys| keys.connect("localhost", TcpStream::connect(node.resp).unwrap()).unwrap());
+    let mut served = || {
+        clients.each_mut().map(|client| client.write_all(b"PING\r\n").is_ok() && client.read_exact(&mut [0; 7]).is_ok())
+    };
+    assert_eq!(served(), [true; 3]);
+    secret(&["next", &file]);
+    secret(&["next", &file]);
+    until("the thief is closed", || (!served()[0]).then_some(()));
+    assert_eq!(served(), [false, true, true]);
+    until("the log says why", || node.output().contains("certificates are no longer accepted").then_some(()));
 }
 
 #[test]
@@ -328,11 +353,14 @@ fn the_secret_changes_while_the_cluster_works() {
     let outdated = |node: &Node| status(node)["secret"]["outdated_links"].as_u64().expect("a number");
     for node in &nodes {
         let count = outdated(node);
-        assert_eq!(node.connect().call(&["CLUSTER", "GRIDKV", "LINKS", "RESET"]), Reply::Integer(count as i64));
-        until("its old links have ended", || {
+        let mut order = node_command(&["admin", "links", "reset", "--json", "--node", &node.resp.to_string()]);
+        let order = std::thread::spawn(move || order.output().expect("gridkv-node runs"));
+        until("the order has ended", || {
             works(&nodes, 5);
-            (outdated(node) == 0).then_some(())
+            order.is_finished().then_some(())
         });
+        assert_eq!(serde_json::from_slice::<Value>(&order.join().unwrap().stdout).unwrap()["links"], count);
+        assert_eq!(outdated(node), 0, "the order ends when its work is done");
     }
     assert!(nodes.iter().all(|node| outdated(node) == 0));
     let old = folder.write("old", &common);
@@ -506,4 +534,23 @@ fn a_full_node_says_so_in_the_protocol_of_its_client() {
     let (mut plain, mut silent) = (node.connect(), node.connect());
     plain.send_raw(&ping_and_quit());
     assert_eq!([plain.drain(), silent.drain()], [FULL.as_bytes(); 2]);
+}
+
+/// Connections that waited to be refused inside TLS were not limited, and kept the node full by themselves.
+#[test]
+fn few_connections_wait_for_a_refusal_inside_tls() {
+    let folder = Folder::new("surplus");
+    let file = folder.write("secret", &secret(&[]));
+    let node = Node::start(&["--cores", "1", "--max-connections", "1", "--secret-file", &file]);
+    let _member = until("a client has the only place", || {
+        let mut member = node.connect();
+        member.try_call(&["PING"]).is_some_and(|reply| !reply.is_error()).then_some(member)
+    });
+    // They come within one turn, each with the first bytes of a handshake.
+    node.signal(libc::SIGSTOP);
+    let mut surplus: Vec<Client> = (0..40).map(|_| node.connect()).collect();
+    surplus.iter_mut().for_each(|client| client.send_raw(&[0x16, 3, 1, 2, 0, 1]));
+    node.signal(libc::SIGCONT);
+    let at_once = surplus.iter_mut().map(Client::drain).filter(|text| text.starts_with(b"-ERR max number")).count();
+    assert!(at_once >= 30, "{at_once}");
 }

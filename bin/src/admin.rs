@@ -4,7 +4,7 @@
 //! means and whether it is allowed. Replies are JSON; the tool prints them as tables, or unchanged with `--json`.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv_net::feed::FeedReply;
@@ -13,12 +13,14 @@ use serde_json::{Value, json};
 use crate::client::{self, GIVE_PASSWORD, NodeAccess};
 use crate::refusal::Refusal;
 
-/// The only long-running order: the tool starts it, then asks for its progress.
+/// Long-running orders: the tool starts them, then asks for their progress.
 const REPAIR: &str = "repair";
+const LINKS: &str = "links";
 const PROGRESS: Duration = Duration::from_millis(200);
+/// How long the tool waits for the next link to be replaced.
+const STANDSTILL: Duration = Duration::from_secs(30);
 
 const BACKUP: &str = "backup";
-const LINKS: &str = "links";
 
 /// The orders: name, argument if any, and help text.
 const WORDS: [(&str, Option<&str>, &str); 10] = [
@@ -98,7 +100,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                  enough"
             }
             () if text.contains("cluster support disabled") => {
-                "the node stands alone: it runs with `--peer-listen none`"
+                "the node stands alone: it runs with `--peer-listen none`; `redis-cli info` shows its state"
             }
             () if text.contains("unknown command") => "the server at this address is not a GridKV node",
             () => return refusal,
@@ -118,6 +120,22 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             }
             std::thread::sleep(PROGRESS);
             answer = ask(&["CLUSTER", "GRIDKV", "REPAIR-STATUS"])?;
+        }
+    }
+    if request.word == LINKS && matches!(answer, FeedReply::Number(1..)) {
+        // If the next node began now, a third one could lose both of its links at once, and with them its quorums.
+        let (mut least, mut since) = (u64::MAX, Instant::now());
+        while let FeedReply::Value(Some(text)) = ask(&["CLUSTER", "GRIDKV", "STATUS"])? {
+            // Also after the last link, which needs a moment to come back.
+            std::thread::sleep(PROGRESS);
+            match serde_json::from_slice::<Value>(&text).unwrap_or_default()["secret"]["outdated_links"].as_u64() {
+                None | Some(0) => break,
+                Some(left) if left < least => (least, since) = (left, Instant::now()),
+                Some(left) if since.elapsed() > STANDSTILL => {
+                    return Err(Refusal::new(format!("{left} old links are left")).with_hint("run this command again"));
+                }
+                Some(_) => {}
+            }
         }
     }
     match answer {
@@ -146,7 +164,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
         FeedReply::Number(0) if request.word == LINKS => Ok("no link began with an old secret\n".to_owned()),
         FeedReply::Number(count) if request.word == LINKS => {
-            Ok(format!("{count} links began with an old secret and are replaced now, one after the other\n"))
+            Ok(format!("{count} links began with an old secret and were replaced\n"))
         }
         FeedReply::Number(count) => Ok(format!("done: {count} shards continue with the copies that are left\n")),
     }

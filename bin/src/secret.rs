@@ -85,14 +85,16 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             Ok(match secret.stage() {
                 SecretStage::NextAdded => {
                     "step 1 of 3: the new secret is accepted. Copy the file to every node. Clients that use TLS need the \
-                     new output of `gridkv-node secret ca` before the next step. When they have it, and `gridkv-node \
-                     admin status` says that all nodes have the file, run this command again\n"
+                     new output of `gridkv-node secret ca` before the next step, and those with a certificate a \
+                     new one (`gridkv-node secret client`). When they have it, and `gridkv-node admin status` \
+                     says that all nodes have the file, run this command again\n"
                 }
                 SecretStage::OldKept => {
                     "step 2 of 3: the new secret is used, the old one still accepted. Copy the file to every node. When \
                      `gridkv-node admin status` says that all have it, run this command again\n"
                 }
-                SecretStage::Only => "step 3 of 3: the old secret is worth nothing. Copy the file to every node\n",
+                SecretStage::Only => "step 3 of 3: the old secret is worth nothing. Copy the file to every node. After \
+                     a theft, then run `gridkv-node admin links reset` for one node after the other\n",
             }
             .to_owned())
         }

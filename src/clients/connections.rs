@@ -49,6 +49,7 @@ use gridkv_net::trust::certificate::user_names;
 
 use crate::clients::backplane::CoreBackplane;
 use crate::clients::http;
+use crate::clients::revocation::Revocation;
 use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{About, ClientAddresses, ClientView, Clients, ConnectionKeys, CoreParts, Question};
 use crate::config::{PATIENCE_MS, TlsMode};
@@ -276,6 +277,7 @@ struct ConnectionTable {
     tight: SessionLimits,
     clients: Arc<Clients>,
     strangers: Strangers,
+    revocation: Revocation,
     /// Whether clients may speak TLS.
     has_tls: bool,
     /// Whether pages that say anything about the node need TLS.
@@ -348,6 +350,7 @@ impl Connections {
             tight: tight(session_limits(limits)),
             clients,
             strangers: Strangers::default(),
+            revocation: Revocation::default(),
             has_tls: keys.clients.is_some(),
             pages_need_tls: keys.tls == TlsMode::Required,
             look_at_pages: 0,
@@ -768,6 +771,20 @@ impl Connections {
         !closed.is_empty()
     }
 
+    /// Closes clients whose certificates are no longer accepted ([`Revocation`]). Returns whether it closed any.
+    pub(crate) fn close_revoked(&mut self) -> bool {
+        let Connections { ring, table, keys, .. } = self;
+        let Some(keys) = &keys.clients else { return false };
+        let open = table.conns.iter().flatten().map(|conn| (conn.id, conn.client.created));
+        let revoked = table.revocation.revoked(keys, &ring.port(), open);
+        if let Some(conn) = revoked.first().and_then(|id| live(&mut table.conns, *id)) {
+            let (first, count) = (conn.client.addr, revoked.len());
+            tracing::warn!(%first, count, "closed clients whose certificates are no longer accepted");
+        }
+        revoked.iter().for_each(|id| ring.close(*id));
+        !revoked.is_empty()
+    }
+
     /// Closes clients that are at their limit and read nothing. Returns whether it closed any.
     pub(crate) fn close_greedy(&mut self, now: Millis) -> bool {
         let Connections { ring, table, .. } = self;
@@ -1012,6 +1029,9 @@ impl ConnectionTable {
                 conn.stalled = session.is_stalled();
                 if conn.stranger.is_some() && session.is_authenticated() {
                     conn.make_known(&mut self.strangers, &self.clients);
+                    if !port.is_encrypted(id) {
+                        self.clients.note_plain_login(conn.client.addr);
+                    }
                 }
                 self.times.note(conn, begun, open);
             }

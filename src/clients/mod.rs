@@ -6,12 +6,13 @@
 pub(crate) mod backplane;
 pub(crate) mod connections;
 pub(crate) mod http;
+mod revocation;
 mod strangers;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{CommandId, Spec};
@@ -160,4 +161,17 @@ pub(crate) struct Clients {
     pub(crate) held: AtomicU64,
     /// The last client id, as in `CLIENT ID`.
     pub(crate) next_id: AtomicU64,
+    /// Whether the log has warned of a password that could be read on its way.
+    has_warned: AtomicBool,
+}
+
+impl Clients {
+    /// Warns once in the life of a node, if the client is on another machine.
+    #[cold]
+    fn note_plain_login(&self, client: SocketAddr) {
+        if !client.ip().to_canonical().is_loopback() && !self.has_warned.swap(true, Ordering::Relaxed) {
+            let hint = "let clients use TLS, then set `tls` = `required`";
+            tracing::warn!(%client, hint, "a client logged in without TLS: its password can be read on the network");
+        }
+    }
 }

@@ -262,6 +262,12 @@ impl Parameter {
         }
     }
 
+    /// Whether no log may show its value.
+    pub(crate) fn is_password(self) -> bool {
+        let Parameter::Changeable(place) = self else { return false };
+        matches!(running(place).1(&mut Config::default()), SettingValue::Password(_))
+    }
+
     pub(crate) fn get(self, settings: &Settings) -> String {
         match self {
             Parameter::Changeable(place) => running(place).1(&mut settings.config.clone()).write_for_redis(),

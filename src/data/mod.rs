@@ -166,10 +166,10 @@ impl CoreState {
         self.told_eviction = halted.is_some();
     }
 
-    /// Logs that a connection was closed because it speaks another protocol than its port.
+    /// Logs that a connection was closed because it speaks another protocol than its port, or lacks the secret.
     pub(crate) fn log_stranger(&mut self, from: &SocketAddr, why: &str) {
         if let Some(left_out) = self.strangers.due(self.now) {
-            tracing::warn!(%from, why, left_out, "closed a connection that does not keep to the protocol of its port");
+            tracing::warn!(%from, why, left_out, "closed a connection that does not belong on this port");
         }
     }
 

@@ -166,9 +166,7 @@ fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
         from = (1..args.len()).find(|&at| is(at, "auth")).map_or(usize::MAX, |at| at + 1);
     } else if is(0, "config")
         && is(1, "set")
-        && (2..args.len())
-            .step_by(2)
-            .any(|at| is(at, "requirepass") || is(at, "masterauth") || Parameter::find(args[at]).is_none())
+        && (2..args.len()).step_by(2).any(|at| Parameter::find(args[at]).is_none_or(Parameter::is_password))
     {
         // Hide all values of the call: the name may be mistyped, and names and values may be shifted.
         (from, one_in) = (3, 2);
@@ -214,6 +212,7 @@ mod tests {
         let config = recorded(&[b"CONFIG", b"SET", b"timeout", b"1", b"RequirePass", b"secret"]);
         assert_eq!(config, ["CONFIG", "SET", "timeout", "(redacted)", "RequirePass", "(redacted)"]);
         assert_eq!(recorded(&[b"config", b"set", b"timeout", b"1"])[3], "1");
+        assert_eq!(recorded(&[b"config", b"set", b"masterauth", b"secret"])[3], "(redacted)");
         assert_eq!(recorded(&[b"config", b"set", b"requirepas", b"secret"])[3], "(redacted)");
         let user = recorded(&[b"ACL", b"SETUSER", b"ann", b">secret"]);
         assert_eq!(user, ["ACL", "SETUSER", "(redacted)", "(redacted)"]);

@@ -7,7 +7,8 @@
 //!   tls_client_ca ────────────────┘
 //! ```
 //!
-//! Connections keep the keys that they began with. Nothing here is ever logged but names of files.
+//! Connections keep the keys that they began with; the cores check the certificates of their clients again. Nothing
+//! here is ever logged but names of files.
 
 use std::collections::BTreeSet;
 use std::fs::File;

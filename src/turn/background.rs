@@ -117,6 +117,7 @@ fn close_clients(core: &CoreRc) {
         && connections.kill_idle(unix_ms(), patience)
             | connections.close_refused(unix_ms())
             | connections.close_greedy(unix_ms())
+            | connections.close_revoked()
             | connections.close_strangers(unix_ms(), need_login)
     {
         core.kick();

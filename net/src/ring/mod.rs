@@ -793,8 +793,15 @@ impl RingPort<'_> {
     }
 
     /// What the peer of an encrypted connection has shown: its certificate, or on a link its public key.
-    pub(crate) fn shown(&self, conn: ConnId) -> Option<&[u8]> {
+    pub fn shown(&self, conn: ConnId) -> Option<&[u8]> {
         self.inner.places.get(conn)?.tls.as_ref()?.shown()
+    }
+
+    /// Whether `keys` would have accepted the certificate of this client `at` that Unix time. Checks signatures, which
+    /// takes a tenth of a millisecond.
+    pub fn is_certified_by(&self, conn: ConnId, keys: &TlsKeys, at: Duration) -> bool {
+        let tls = self.inner.places.get(conn).and_then(|place| place.tls.as_ref());
+        tls.is_some_and(|tls| keys.accepts_client(tls.chain(), at))
     }
 
     /// Bytes of the current send that the kernel has taken.

@@ -26,7 +26,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedConnectionCommon, UnbufferedStatus,
@@ -205,14 +205,18 @@ impl Tls {
         self.up
     }
 
-    /// What the peer has shown: its certificate, or on a link its public key.
+    /// What the peer has shown: its certificate and those that lead to an authority, or on a link its public key.
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+        match &self.side {
+            TlsSide::Client(conn) => conn.peer_certificates().unwrap_or_default(),
+            TlsSide::Server(conn) => conn.peer_certificates().unwrap_or_default(),
+            TlsSide::Undecided(_) => &[],
+        }
+    }
+
+    /// The first of [`Tls::chain`].
     pub(super) fn shown(&self) -> Option<&[u8]> {
-        let shown = match &self.side {
-            TlsSide::Client(conn) => conn.peer_certificates(),
-            TlsSide::Server(conn) => conn.peer_certificates(),
-            TlsSide::Undecided(_) => None,
-        };
-        shown?.first().map(|shown| shown.as_ref())
+        self.chain().first().map(AsRef::as_ref)
     }
 
     /// Whether `wire` belongs to a handshake. Opening it takes much longer than anything else does.

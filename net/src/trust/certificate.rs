@@ -32,8 +32,8 @@ use rustls::{Error as TlsLibraryError, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
-use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 
 use super::{ClusterSecret, SecretStage, TlsKeySet, TrustError, cryptography, internal};
 
@@ -48,6 +48,8 @@ pub const MAX_NAMES: usize = 100;
 
 /// The part of a subject that names a user.
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+/// The purpose of a server's certificate.
+const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 
 /// The key of the authority. It signs without random numbers, so its certificate is the same everywhere.
 struct Authority {
@@ -225,6 +227,11 @@ pub fn from_files(certificate: &[u8], key: &[u8], clients: Option<&ClientTrust>)
     let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(certificate).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| TrustError::new("there is no certificate in `tls_cert`", HINT))?;
+    let purposes = Certificate::from_der(&chain[0]).and_then(|own| own.tbs_certificate.get::<ExtendedKeyUsage>());
+    if matches!(purposes, Ok(Some((_, ExtendedKeyUsage(purposes)))) if !purposes.contains(&SERVER_AUTH)) {
+        let hint = "give a certificate for servers; a node with `secret_file` needs none, it makes its own";
+        return Err(TrustError::new("the certificate is not for a server, so clients would refuse it", hint));
+    }
     let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|_| TrustError::new("there is no private key without a password in `tls_key`", HINT))?;
     keys(chain, key, clients)
@@ -242,21 +249,18 @@ fn keys(
         }
         _ => TrustError::new("the certificate or its key cannot be used", "use keys of ECDSA, RSA or Ed25519"),
     })?;
-    let judge = match clients {
-        Some(clients) => clients.judge(&provider)?,
-        None => WebPkiClientVerifier::no_client_auth(),
-    };
+    let judge = clients.map(|clients| clients.judge(&provider)).transpose()?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|_| internal("TLS"))?
-        .with_client_cert_verifier(judge)
+        .with_client_cert_verifier(judge.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth))
         .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(shown)));
     // Clients that come again are spared half of the handshake. The tickets need no memory here.
     server.ticketer = provider::Ticketer::new().map_err(|_| internal("a key for tickets"))?;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 1;
     server.ignore_client_order = true;
-    Ok(TlsKeySet { server: Some(Arc::new(server)), client: None, members: None })
+    Ok(TlsKeySet { server: Some(Arc::new(server)), client: None, members: None, judge })
 }
 
 #[cfg(test)]
@@ -388,5 +392,12 @@ mod tests {
         assert_eq!(problem(SystemTime::now()), None);
         assert!(problem(year(1971)).is_some_and(|problem| problem.contains("not valid yet")));
         assert!(problem(year(4200)).is_some_and(|problem| problem.contains("expired")));
+    }
+
+    #[test]
+    fn a_certificate_of_a_client_is_refused_for_a_node() {
+        let made = for_client(&ClusterSecret::random().unwrap(), "ann", SystemTime::now()).unwrap();
+        let error = from_files(made.certificate.as_bytes(), made.key.as_bytes(), None).map(drop).unwrap_err();
+        assert!(error.problem.contains("not for a server"), "{}", error.problem);
     }
 }

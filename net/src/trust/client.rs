@@ -92,7 +92,7 @@ impl TrustedServers {
 
     /// The same for connections of a [`crate::ring::Ring`].
     pub fn keys(&self) -> TlsKeySet {
-        TlsKeySet { server: None, client: Some(self.0.clone()), members: None }
+        TlsKeySet { server: None, client: Some(self.0.clone()), members: None, judge: None }
     }
 }
 

@@ -27,6 +27,8 @@ pub mod exposure;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use data_encoding::BASE32_NOPAD;
@@ -267,7 +269,12 @@ impl ClusterSecret {
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.enable_sni = false;
         client.resumption = Resumption::disabled();
-        Ok(TlsKeySet { server: Some(Arc::new(server)), client: Some(Arc::new(client)), members: Some(accepted) })
+        Ok(TlsKeySet {
+            server: Some(Arc::new(server)),
+            client: Some(Arc::new(client)),
+            members: Some(accepted),
+            judge: None,
+        })
     }
 }
 
@@ -339,33 +346,51 @@ pub struct TlsKeySet {
     client: Option<Arc<ClientConfig>>,
     /// For links: the public keys that are accepted.
     members: Option<Arc<[Vec<u8>]>>,
+    /// For clients: checks their certificates, if they may show one.
+    judge: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 /// The same, shared by all cores. New connections use the latest set.
-pub struct TlsKeys(ArcSwap<TlsKeySet>);
+pub struct TlsKeys {
+    set: ArcSwap<TlsKeySet>,
+    changes: AtomicU64,
+}
 
 impl TlsKeys {
     /// Keys to begin with.
     pub fn new(keys: TlsKeySet) -> TlsKeys {
-        TlsKeys(ArcSwap::from_pointee(keys))
+        TlsKeys { set: ArcSwap::from_pointee(keys), changes: AtomicU64::new(0) }
     }
 
     /// Replaces the keys for all connections that begin from now on.
     pub fn replace(&self, keys: TlsKeySet) {
-        self.0.store(Arc::new(keys));
+        self.set.store(Arc::new(keys));
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// How often the keys were replaced. Whoever uses them after this call gets that set or a later one.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
     }
 
     /// Whether a peer that has shown this key on a link would still be accepted.
     pub(crate) fn accepts(&self, key: &[u8]) -> bool {
-        self.0.load().members.as_ref().is_some_and(|members| members.iter().any(|member| member == key))
+        self.set.load().members.as_ref().is_some_and(|members| members.iter().any(|member| member == key))
+    }
+
+    /// Whether the present authorities would have accepted a client's certificates `at` that Unix time.
+    pub(crate) fn accepts_client(&self, chain: &[CertificateDer<'_>], at: Duration) -> bool {
+        let (set, at) = (self.set.load(), UnixTime::since_unix_epoch(at));
+        let judged = set.judge.as_ref().zip(chain.split_first());
+        judged.is_some_and(|(judge, (own, others))| judge.verify_client_cert(own, others, at).is_ok())
     }
 
     pub(crate) fn server(&self) -> Option<Arc<ServerConfig>> {
-        self.0.load().server.clone()
+        self.set.load().server.clone()
     }
 
     pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
-        self.0.load().client.clone()
+        self.set.load().client.clone()
     }
 }
 
