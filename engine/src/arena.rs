@@ -36,8 +36,11 @@ const SLABS: usize = if cfg!(miri) { 64 } else { 512 };
 const REGION: usize = SLAB * SLABS;
 /// Bytes of a page of the system.
 const PAGE: usize = 4096;
-/// The first region uses huge pages from this slab on, if the system has them. So a small store stays small.
-const HUGE_FROM: usize = (2 << 20) / SLAB;
+/// Bytes of a huge page.
+const HUGE_PAGE: usize = 2 << 20;
+/// The first region changes to huge pages when it reaches this slab, if the system has them. So a small store stays
+/// small.
+const HUGE_FROM: usize = HUGE_PAGE / SLAB * 3 / 4;
 /// The largest block.
 const BLOCK: usize = SLAB / 8;
 /// Classes of blocks; the first two would be smaller than a record's header.
@@ -480,9 +483,11 @@ impl ArenaState {
             unsafe {
                 if let Some(at) = row(&(*region).vacant, slabs) {
                     (at..at + slabs).for_each(|at| (*region).vacant[at / 64] &= !(1 << (at % 64)));
-                    if !is_run && at >= HUGE_FROM && !(*region).is_huge && !(*region).shrunk {
-                        (*region).is_huge = true;
-                        advise_huge(memory_of(&raw mut (*region).slabs[HUGE_FROM]), (SLABS - HUGE_FROM) * SLAB, true);
+                    if !is_run && at >= HUGE_FROM && !(*region).is_huge {
+                        // All slabs before this one are in use, whatever was given back earlier.
+                        ((*region).is_huge, (*region).shrunk) = (true, false);
+                        advise_huge(region.cast(), REGION, true);
+                        collapse(region.cast());
                     }
                     return &raw mut (*region).slabs[at];
                 }
@@ -695,6 +700,15 @@ fn advise_huge(at: *mut u8, len: usize, yes: bool) {
     let _ = unsafe { madvise(at.cast(), len, advice) };
 }
 
+/// Has the system replace the small pages from `at` on by one huge page now, if it can. That takes about a millisecond.
+#[cfg(not(miri))]
+fn collapse(at: *mut u8) {
+    /// Since Linux 6.1; not all C libraries name it.
+    const MADV_COLLAPSE: libc::c_int = 25;
+    // SAFETY: this changes no byte, wherever it is.
+    unsafe { libc::madvise(at.cast(), HUGE_PAGE, MADV_COLLAPSE) };
+}
+
 // Miri does not support these system calls.
 
 #[cfg(miri)]
@@ -715,6 +729,9 @@ unsafe fn give_back(_: *mut u8, _: usize) {}
 
 #[cfg(miri)]
 fn advise_huge(_: *mut u8, _: usize, _: bool) {}
+
+#[cfg(miri)]
+fn collapse(_: *mut u8) {}
 
 #[cfg(test)]
 mod tests {
