@@ -95,6 +95,8 @@ struct LoadRow {
     errors: u64,
     /// Our rate divided by theirs; 1 for ours.
     ours_to_theirs: f64,
+    /// Our CPU time divided by theirs of the same round; the median.
+    cpu_ours_to_theirs: f64,
 }
 
 /// The results of a server for one client that pauses between its requests.
@@ -123,6 +125,7 @@ fn rows(names: &[String], series: &[OperationSeries]) -> Vec<LoadRow> {
         for (name, rounds) in names.iter().zip(&series.servers).filter(|(_, rounds)| !rounds.rates.is_empty()) {
             let middle = median(&rounds.rates);
             let (least, greatest) = spread(&rounds.rates);
+            let pairs = series.servers[0].cpu_us.iter().zip(&rounds.cpu_us);
             rows.push(LoadRow {
                 operation: series.operation.clone(),
                 pipeline: series.pipeline,
@@ -135,6 +138,7 @@ fn rows(names: &[String], series: &[OperationSeries]) -> Vec<LoadRow> {
                 cpu_us: median(&rounds.cpu_us),
                 errors: rounds.errors,
                 ours_to_theirs: if middle > 0.0 { ours / middle } else { 0.0 },
+                cpu_ours_to_theirs: median(&pairs.map(|(ours, theirs)| ours / theirs).collect::<Vec<_>>()),
             });
         }
     }
@@ -151,6 +155,7 @@ fn text(rows: &[LoadRow]) -> String {
         "p99",
         "CPU each",
         "ours/theirs",
+        "in CPU",
         "errors",
     ]);
     for (at, row) in rows.iter().enumerate() {
@@ -168,6 +173,7 @@ fn text(rows: &[LoadRow]) -> String {
             units::latency(row.p99_us),
             units::latency(row.cpu_us),
             if row.ours_to_theirs > 0.0 { units::ratio(row.ours_to_theirs) } else { "–".into() },
+            units::ratio(row.cpu_ours_to_theirs),
             if row.errors > 0 { row.errors.to_string() } else { String::new() },
         ]);
     }

@@ -170,7 +170,8 @@ pub(crate) fn ours(node: Option<&Path>) -> Result<PathBuf, RunFailure> {
     let beside = || Some(env::current_exe().ok()?.with_file_name("gridkv-node"));
     let program = node.map(Path::to_path_buf).or_else(beside).unwrap_or_default();
     if is_program(&program) {
-        return Ok(program);
+        // It runs in another directory.
+        return std::path::absolute(program).map_err(RunFailure::io("finding gridkv-node"));
     }
     let what =
         "there is no such program; build it with `cargo build --release -p gridkv-node`, or name it with --node PATH";
@@ -183,9 +184,11 @@ pub(crate) fn find(name: &str) -> Result<PathBuf, RunFailure> {
         true => vec![name.into()],
         false => env::split_paths(&env::var_os("PATH").unwrap_or_default()).map(|folder| folder.join(name)).collect(),
     };
-    candidates.into_iter().find(|path| is_program(path)).ok_or_else(|| RunFailure::Program {
-        program: name.into(),
-        what: "not found in PATH; install it, or leave it out of --against".into(),
+    candidates.into_iter().flat_map(std::path::absolute).find(|path| is_program(path)).ok_or_else(|| {
+        RunFailure::Program {
+            program: name.into(),
+            what: "not found in PATH; install it, or leave it out of --against".into(),
+        }
     })
 }
 

@@ -83,10 +83,7 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
         println!("{document:#}");
         return Ok(());
     }
-    println!(
-        "{} keys with values of {} bytes; medians of {} rounds\n",
-        data.keys, data.sizes.value_size, rounds.rounds
-    );
+    println!("{} keys with values of {}; medians of {} rounds\n", data.keys, data.sizes.value_size, rounds.rounds);
     if !curves.is_empty() {
         println!("{}", embedded::text(&curves));
     }
