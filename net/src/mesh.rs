@@ -207,9 +207,15 @@ struct SiblingLanes {
     /// Average size of the latest replies: the expected cost of a request.
     reply_bytes: usize,
     signal: Arc<Signal>,
+    /// It has got a batch, and may still sleep.
+    is_unwoken: bool,
 }
 
 impl SiblingLanes {
+    fn has_unread(&self) -> bool {
+        self.requests.ring.slots().min(self.replies.lane.ring.slots()) < LANE_BATCHES
+    }
+
     #[inline]
     fn has_room(&self) -> bool {
         self.in_flight < MAX_IN_FLIGHT
@@ -225,6 +231,16 @@ impl SiblingLanes {
         // little speed.
         self.reply_bytes = mean.max(self.reply_bytes - self.reply_bytes / REPLY_WEIGHT);
     }
+}
+
+/// When a sleeping sibling that gets a batch is woken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WakeWhen {
+    /// At once.
+    Now,
+    /// By the next hand-over, if it has not taken the batch by then: its own clients often wake it before, and a
+    /// wake-up costs as much as a hundred reads. For a core that has more to do; it must not sleep before that call.
+    NextCall,
 }
 
 /// One core's end of the mesh.
@@ -271,6 +287,7 @@ impl Mesh {
                     in_flight: 0,
                     reply_bytes: FIRST_REPLY_BYTES,
                     signal: signal.clone(),
+                    is_unwoken: false,
                 }));
             }
             meshes.push(Mesh { here: CoreId(me as u16), peers, pool: Vec::new() });
@@ -329,7 +346,7 @@ impl Mesh {
     }
 
     /// As [`Mesh::key`], for several keys, after [`Mesh::has_room`] said yes. The caller limits their number.
-    #[inline]
+    #[inline(always)]
     pub fn keys<'k>(&mut self, to: CoreId, head: &FrameHead, keys: impl ExactSizeIterator<Item = GroupKey<'k>>) {
         let peer = self.peer(to);
         peer.in_flight += keys.len() as u32;
@@ -411,23 +428,25 @@ impl Mesh {
     /// Hands over the open requests before the end of a turn. Returns `(batches, wake-ups)`.
     #[inline]
     pub fn flush(&mut self) -> (u32, u32) {
-        self.send(|peer, pool| peer.requests.flush(pool) as u32)
+        self.send(WakeWhen::Now, |peer, pool| peer.requests.flush(pool) as u32)
     }
 
     /// Hands over the open requests, and the replies that wait for no log position after `safe`. The replies in
     /// the open batches wait for `position`. Returns `(batches, wake-ups)`.
     #[inline]
-    pub fn hand_over(&mut self, position: u64, safe: u64) -> (u32, u32) {
-        self.send(|peer, pool| peer.replies.flush(position, safe, pool) + peer.requests.flush(pool) as u32)
+    pub fn hand_over(&mut self, position: u64, safe: u64, wake: WakeWhen) -> (u32, u32) {
+        self.send(wake, |peer, pool| peer.replies.flush(position, safe, pool) + peer.requests.flush(pool) as u32)
     }
 
     #[inline]
-    fn send(&mut self, flush: impl Fn(&mut SiblingLanes, &mut Vec<Batch>) -> u32) -> (u32, u32) {
+    fn send(&mut self, wake: WakeWhen, flush: impl Fn(&mut SiblingLanes, &mut Vec<Batch>) -> u32) -> (u32, u32) {
         let (mut batches, mut wakes) = (0, 0);
         for peer in self.peers.iter_mut().flatten() {
             let sent = flush(peer, &mut self.pool);
-            if sent > 0 {
-                batches += sent;
+            batches += sent;
+            if sent > 0 && wake == WakeWhen::NextCall && !peer.is_unwoken {
+                peer.is_unwoken = true;
+            } else if std::mem::take(&mut peer.is_unwoken) && peer.has_unread() || sent > 0 {
                 wakes += peer.signal.wake() as u32;
             }
         }
@@ -440,7 +459,8 @@ impl Mesh {
     #[inline]
     pub fn has_work(&self, safe: u64) -> bool {
         self.peers.iter().flatten().any(|p| {
-            !p.incoming_replies.is_empty()
+            p.is_unwoken
+                || !p.incoming_replies.is_empty()
                 || !p.requests.open.is_empty()
                 || !p.replies.lane.open.is_empty()
                 || !p.replies.held.is_empty() && !p.replies.is_held(safe)
@@ -488,9 +508,9 @@ mod tests {
             let to = CoreId(1 + (slot % 2) as u16);
             cores[0].request(to, FrameHead { slot, ..FrameHead::default() }, Request::Get(b"k")).unwrap();
         }
-        assert_eq!(cores[0].hand_over(0, 0).0, 2);
+        assert_eq!(cores[0].hand_over(0, 0, WakeWhen::Now).0, 2);
         assert_eq!((serve(&mut cores[1]), serve(&mut cores[2])), (50, 50));
-        assert_eq!((cores[1].hand_over(0, 0).0, cores[2].hand_over(0, 0).0), (1, 1));
+        assert_eq!((cores[1].hand_over(0, 0, WakeWhen::Now).0, cores[2].hand_over(0, 0, WakeWhen::Now).0), (1, 1));
         let mut answers = 0;
         while let Some((_, batch)) = cores[0].next_replies() {
             answers += batch.len();
@@ -538,7 +558,7 @@ mod tests {
                     cores[me].recycle(batch);
                 }
                 serve(&mut cores[me]);
-                cores[me].hand_over(0, 0);
+                cores[me].hand_over(0, 0, WakeWhen::Now);
             }
         }
     }
@@ -562,9 +582,9 @@ mod tests {
         for slot in slots {
             cores[0].request(ONE, FrameHead { slot, ..FrameHead::default() }, Request::Get(b"k")).unwrap();
         }
-        cores[0].hand_over(0, 0);
+        cores[0].hand_over(0, 0, WakeWhen::Now);
         serve(&mut cores[1]);
-        cores[1].hand_over(position, safe);
+        cores[1].hand_over(position, safe, WakeWhen::Now);
     }
 
     #[test]
@@ -598,10 +618,10 @@ mod tests {
         assert!(arrived(&mut cores[1]).is_empty());
         // At the end of the turn the gate is closed.
         request(&mut cores[0]);
-        assert_eq!(cores[0].hand_over(1, 0).0, 1);
+        assert_eq!(cores[0].hand_over(1, 0, WakeWhen::Now).0, 1);
         assert_eq!(serve(&mut cores[1]), 1);
         assert!(arrived(&mut cores[1]).is_empty());
-        cores[0].hand_over(1, 1);
+        cores[0].hand_over(1, 1, WakeWhen::Now);
         assert_eq!(arrived(&mut cores[1]), [0]);
     }
 
@@ -610,7 +630,7 @@ mod tests {
         let mut cores = mesh(2);
         ask(&mut cores, 0..1, 10, 9);
         assert!(!cores[1].has_work(9) && cores[1].has_work(10));
-        cores[1].hand_over(10, 10);
+        cores[1].hand_over(10, 10, WakeWhen::Now);
         assert!(!cores[1].has_work(10));
         arrived(&mut cores[0]);
 
@@ -620,10 +640,10 @@ mod tests {
         }
         assert!(!cores[1].has_work(10));
         let last = 11 + LANE_BATCHES as u64;
-        assert_eq!(cores[1].hand_over(last, last).0, LANE_BATCHES as u32);
+        assert_eq!(cores[1].hand_over(last, last, WakeWhen::Now).0, LANE_BATCHES as u32);
         assert!(cores[1].has_work(last));
         let mut slots = arrived(&mut cores[0]);
-        cores[1].hand_over(last, last);
+        cores[1].hand_over(last, last, WakeWhen::Now);
         assert!(!cores[1].has_work(last));
         slots.extend(arrived(&mut cores[0]));
         assert!(slots.into_iter().eq(0..=LANE_BATCHES as u32));
@@ -636,7 +656,7 @@ mod tests {
         let mut served = 0;
         for turn in 1..100 {
             cores[0].request(ONE, FrameHead::default(), Request::Get(b"k")).unwrap();
-            cores[0].hand_over(0, 0);
+            cores[0].hand_over(0, 0, WakeWhen::Now);
             if cores[1].waiting_replies(ZERO) < REPLIES_PER_TURN {
                 let batch = cores[1].next_requests(ZERO).expect("one was sent");
                 for frame in batch.frames() {
@@ -644,7 +664,7 @@ mod tests {
                     served += 1;
                 }
             }
-            cores[1].hand_over(turn, 0);
+            cores[1].hand_over(turn, 0, WakeWhen::Now);
         }
         assert_eq!(served, 4);
         // Requests wait, but there is nothing to do until the gate moves.
@@ -653,11 +673,11 @@ mod tests {
         // Without the limit per turn, the limit for open batches applies.
         for _ in 0..MAX_OPEN_BYTES / value.len() {
             cores[1].replies(ZERO).push_reply(&FrameHead::default(), ReplyStatus::Value, 0, &value);
-            cores[1].hand_over(100, 0);
+            cores[1].hand_over(100, 0, WakeWhen::Now);
         }
         assert!(cores[1].next_requests(ZERO).is_none());
         let before = cores[1].waiting_replies(ZERO);
-        let left = cores[1].hand_over(100, 100).0 as usize;
+        let left = cores[1].hand_over(100, 100, WakeWhen::Now).0 as usize;
         assert_eq!(left, LANE_BATCHES);
         assert!(cores[1].waiting_replies(ZERO) <= before - left * value.len());
         assert!(cores[1].next_requests(ZERO).is_some());
@@ -716,8 +736,29 @@ mod tests {
                 if turns.is_multiple_of(3 + me as u64) {
                     (safe[me], syncing[me]) = (syncing[me], noted[me]);
                 }
-                cores[me].hand_over(noted[me], safe[me]);
+                cores[me].hand_over(noted[me], safe[me], WakeWhen::Now);
             }
+        }
+    }
+
+    #[test]
+    fn a_wake_up_is_put_off_once_and_dropped_if_the_batch_was_taken() {
+        let signal =
+            |_| Arc::new(Signal::new(rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).unwrap()));
+        let signals = [0, 1].map(signal);
+        let [mut here, mut there] = Mesh::build(&signals).try_into().unwrap();
+        let ask = |here: &mut Mesh| here.request(CoreId(1), FrameHead::default(), Request::Get(b"k")).unwrap();
+        for (is_taken, asks_again, wakes) in [(false, false, 1), (false, true, 1), (true, false, 0)] {
+            signals[1].announce_sleep();
+            ask(&mut here);
+            assert_eq!(here.hand_over(0, 0, WakeWhen::NextCall), (1, 0));
+            assert!(here.has_work(0), "a core that owes a wake-up does not sleep");
+            while is_taken && there.next_requests(CoreId(0)).is_some() {}
+            if asks_again {
+                ask(&mut here);
+            }
+            assert_eq!(here.hand_over(0, 0, WakeWhen::NextCall).1, wakes);
+            assert!(!here.has_work(0));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
-use gridkv_net::frame::FrameHead;
+use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -116,6 +116,7 @@ impl Backplane for CoreBackplane<'_> {
         located: impl Fn(&K) -> (KeyHash, &'k [u8]),
         protocol: Protocol,
         out: &mut Vec<u8>,
+        mut ended: impl FnMut(usize),
     ) -> usize {
         let high_water = self.limits.output_high_water;
         self.state.runner().get_many(
@@ -128,6 +129,7 @@ impl Backplane for CoreBackplane<'_> {
                     Ok(value) => RespReply::new(protocol, out).put_value(value),
                     Err(text) => RespReply::new(protocol, out).put_error(text),
                 }
+                ended(out.len());
                 out.len() <= high_water
             },
         )
@@ -194,14 +196,15 @@ impl Backplane for CoreBackplane<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         if !matches!(self.state.way_to(to), Way::Lane) {
             return self.send(to, hash, slot, 0, Request::Get(key));
         }
         let (conn, level) = (self.conn.to_bits(), self.level);
         let head = FrameHead { conn, hash: hash.0, slot, level, ..FrameHead::default() };
-        self.state.mesh.key(to, &head.in_group(), key).expect("the session asked whether there is room");
+        let head = head.in_group();
+        self.state.mesh.keys(to, &head, [GroupKey { hash: hash.0, index: head.index, bytes: key }].into_iter());
     }
 
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {

@@ -4,7 +4,7 @@
 //! timing a request ([`crate::data::run`]).
 
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::READ_WINDOW;
+use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, Mark, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
@@ -52,12 +52,15 @@ pub(crate) fn batch(
 ) -> Option<Mark> {
     let mut args = Vec::new();
     let mut frames = Frames::from(requests.bytes(), mark.at).peekable();
-    let mut keys_done = mark.keys;
+    let (mut keys_done, mut fetched_to) = (mark.keys, 0);
     let mut window = Vec::new();
     let whole = "batches inside a node are written by Batch, which writes whole frames";
     while let Some(first) = frames.next() {
         let first = first.expect(whole);
         if first.kind == FrameKind::Group {
+            if first.at() > fetched_to || first.at() == mark.at {
+                fetched_to = prefetch_groups(serving.runner.store, requests, first.at());
+            }
             if let Some(keys) = group(serving, &first, keys_done, stop_at, replies) {
                 return Some(Mark { at: first.at(), keys });
             }
@@ -90,6 +93,28 @@ pub(crate) fn batch(
 
 /// Frames that are prefetched before the first is served.
 const AHEAD: usize = 32;
+/// Most keys of a group that is prefetched with its neighbours.
+const SHORT_GROUP: usize = 16;
+
+/// Prefetches the entries of the short groups from `from` on, a window of them at most: each connection has a group of
+/// its own, with too few keys to hide their cache misses. Returns the offset of the last such group.
+#[inline(never)]
+fn prefetch_groups(store: &Store, requests: &Batch, from: usize) -> usize {
+    let (mut hashes, mut known, mut last) = ([KeyHash(0); READ_WINDOW], 0, from);
+    for frame in Frames::from(requests.bytes(), from).map_while(Result::ok) {
+        let keys = frame.head.a as usize;
+        if frame.kind != FrameKind::Group || keys > SHORT_GROUP || known + keys > READ_WINDOW {
+            break;
+        }
+        for (hash, key) in hashes[known..].iter_mut().zip(frame.keys(0).map_while(Result::ok)) {
+            *hash = KeyHash(key.hash);
+            store.prefetch_place(*hash);
+        }
+        (known, last) = (known + keys, frame.at());
+    }
+    hashes[..known].iter().for_each(|hash| store.prefetch_entry(*hash));
+    last
+}
 
 /// Reads the keys of a group after the first `done`. If the replies reach `stop_at` bytes, returns how many are done.
 #[inline(never)]

@@ -27,7 +27,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use gridkv_net::frame::{Batch, Mark};
-use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN};
+use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN, WakeWhen};
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
@@ -106,10 +106,14 @@ impl Core {
     /// Releases the output that the gate lets pass. Returns whether this turn did any work; `work` tells about its
     /// earlier steps.
     fn hand_over(self: &Rc<Self>, clock_due: bool, mut work: bool) -> bool {
+        let mut wake = WakeWhen::Now;
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             work |= connections.flush(&self.parts());
             if let Some((links, mut port)) = connections.links() {
                 peers::flush(self, links, &mut port, clock_due);
+            }
+            if work && connections.has_work() && !self.stopping.get() {
+                wake = WakeWhen::NextCall;
             }
         }
         let state = &mut *self.state.borrow_mut();
@@ -119,7 +123,7 @@ impl Core {
             work = true;
             to.send(replies);
         }
-        let (batches, wakes) = state.mesh.hand_over(gate.position(), gate.safe());
+        let (batches, wakes) = state.mesh.hand_over(gate.position(), gate.safe(), wake);
         work |= batches > 0;
         state.metrics.record_turn(work, batches, wakes);
         work
@@ -165,7 +169,7 @@ impl Core {
         self.serve_siblings();
         self.keep();
         let state = &mut *self.state.borrow_mut();
-        let (batches, wakes) = state.mesh.hand_over(state.gate.position(), state.gate.safe());
+        let (batches, wakes) = state.mesh.hand_over(state.gate.position(), state.gate.safe(), WakeWhen::Now);
         state.metrics.record_turn(true, batches, wakes);
     }
 
@@ -328,7 +332,10 @@ impl Core {
                 }
                 if idle_turns == 0 {
                     idle_since = last_look;
-                } else if last_look.duration_since(idle_since) >= self.spin
+                }
+                // Other tasks run at least once between two sleeps.
+                if (worked || idle_turns > 0)
+                    && last_look.duration_since(idle_since) >= self.spin
                     && idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)
                 {
                     self.sleep(std::mem::take(&mut worked)).await;

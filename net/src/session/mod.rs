@@ -30,6 +30,7 @@ mod claims;
 mod commands;
 mod databases;
 mod exec;
+mod reads;
 mod replies;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -140,13 +141,14 @@ pub trait Backplane {
     /// Reads a key of this core and writes the reply to `out`.
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>);
     /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water. Returns how many were read, one
-    /// at least.
+    /// at least. `ended` gets the length of `out` after each.
     fn get_many<'k, K>(
         &mut self,
         keys: &[K],
         located: impl Fn(&K) -> (KeyHash, &'k [u8]),
         protocol: Protocol,
         out: &mut Vec<u8>,
+        ended: impl FnMut(usize),
     ) -> usize;
     /// Writes a key of this core and the reply to `out`.
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>);
@@ -171,7 +173,7 @@ pub trait Backplane {
     fn has_room(&self, to: CoreId) -> bool;
     /// Sends a request to another core that has room. Pass its reply to [`Session::answer`] with the same numbers.
     fn send(&mut self, to: CoreId, hash: KeyHash, slot: u32, index: u32, request: Request<'_>);
-    /// Sends a GET. Those of a pipeline may share one frame.
+    /// Sends a GET. Those of a pipeline may share one frame, and one question for room.
     #[inline]
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         self.send(to, hash, slot, 0, Request::Get(key));
@@ -763,21 +765,14 @@ impl Session {
     ) -> Option<usize> {
         let inner_keys = std::mem::take(&mut self.inner_keys);
         let key_of = |hot: &Ahead| hot.key.of(if hot.made { &inner_keys } else { &input[hot.start..] });
-        let mut done = 0;
-        if ahead.len() > 1 {
-            let is_read_here = |hot: &Ahead| {
-                hot.value.is_none() && key_of(hot).len() <= back.limits().max_key && back.runs(back.owner(hot.hash))
-            };
-            // If no reply is outstanding, only the output can hold up reads of this core's keys.
-            if self.replies.open() == 0 && !back.may_linger() && ahead.iter().all(is_read_here) {
-                done = back.get_many(ahead, |hot| (hot.hash, key_of(hot)), self.client.protocol, out);
-                self.client.last = Some(self.hot.get);
-                self.client.commands += done as u64;
-            } else {
-                ahead.iter().for_each(|hot| back.prefetch_place(hot.hash));
-                ahead.iter().for_each(|hot| back.prefetch_entry(hot.hash));
+        let done = match &ahead[..] {
+            [only] => {
+                // The lines of the record then come together, not one after the other.
+                back.prefetch_entry(only.hash);
+                0
             }
-        }
+            all => self.read_together(all, key_of, back, out),
+        };
         for (at, hot) in ahead.iter().enumerate().skip(done) {
             let (bytes, key) = (&input[hot.start..], key_of(hot));
             let step = if at > 0 && !self.may_go_on(bytes.len(), back, out) {

@@ -33,6 +33,7 @@ pub struct RemoteAnswer<'a> {
 
 impl RemoteAnswer<'_> {
     /// Whether the client gets an error.
+    #[inline]
     pub fn is_error(&self) -> bool {
         self.status == ReplyStatus::Error || (self.status == ReplyStatus::Encoded && self.bytes.first() == Some(&b'-'))
     }
@@ -226,6 +227,29 @@ impl ReplyQueue {
         result
     }
 
+    /// A buffer to append replies to that get their places afterwards: by [`ReplyQueue::wait_behind`], and the last
+    /// ones by [`ReplyQueue::end_parking`].
+    #[inline]
+    pub(super) fn parking(&mut self) -> &mut Vec<u8> {
+        &mut self.bytes
+    }
+
+    /// Queues the replies in a part of that buffer, which may be empty, and opens a slot behind them.
+    #[inline]
+    pub(super) fn wait_behind(&mut self, ready: Range<usize>, protocol: Protocol) -> u32 {
+        self.parked += ready.len();
+        self.slots.push_back(ReplySlot::Ready(ready));
+        self.wait(protocol, Loudness::Heard)
+    }
+
+    /// Queues the last replies of that buffer. Those that wait for nothing leave.
+    #[inline]
+    pub(super) fn end_parking(&mut self, ready: Range<usize>, out: &mut Vec<u8>) {
+        self.parked += ready.len();
+        self.slots.push_back(ReplySlot::Ready(ready));
+        self.leave(out);
+    }
+
     /// Writes a reply and discards it.
     pub(super) fn drop_reply<T>(&mut self, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let result = write(&mut self.scratch);
@@ -258,6 +282,16 @@ impl ReplyQueue {
     /// Fills a slot. `index` names the part, if the reply has several. Returns whether the reply is now complete.
     #[inline]
     pub(super) fn answer(&mut self, number: u32, index: u32, answer: &RemoteAnswer<'_>, out: &mut Vec<u8>) -> bool {
+        match self.slots.front() {
+            Some(&ReplySlot::One(protocol, Loudness::Heard)) if number == self.first => answer.render(protocol, out),
+            _ => return self.answer_any(number, index, answer, out),
+        }
+        self.open -= 1;
+        self.pop_answered(out);
+        true
+    }
+
+    fn answer_any(&mut self, number: u32, index: u32, answer: &RemoteAnswer<'_>, out: &mut Vec<u8>) -> bool {
         let at = number.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(at) else { return false };
         let to = if at == 0 { &mut *out } else { &mut self.bytes };
@@ -286,10 +320,15 @@ impl ReplyQueue {
             *slot = ReplySlot::Ready(start..to.len());
             return true;
         }
+        self.pop_answered(out);
+        true
+    }
+
+    #[inline]
+    fn pop_answered(&mut self, out: &mut Vec<u8>) {
         self.slots.pop_front();
         self.first = self.first.wrapping_add(1);
         self.leave(out);
-        true
     }
 
     /// Moves replies that no longer wait to the output.
@@ -302,6 +341,8 @@ impl ReplyQueue {
             self.first = self.first.wrapping_add(1);
         }
         if self.slots.is_empty() {
+            // The ring begins at its first cache line again.
+            self.slots.clear();
             self.bytes.clear();
             self.bytes.shrink_to(KEPT_BYTES);
         } else if self.bytes.len() - self.parked > self.parked.max(MOST_GONE) {

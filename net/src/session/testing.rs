@@ -258,9 +258,11 @@ impl Backplane for Cores {
         located: impl Fn(&K) -> (KeyHash, &'k [u8]),
         protocol: Protocol,
         out: &mut Vec<u8>,
+        mut ended: impl FnMut(usize),
     ) -> usize {
         let last = keys.iter().map(located).position(|(hash, key)| {
             self.get(hash, key, protocol, out);
+            ended(out.len());
             out.len() > self.limits.output_high_water
         });
         last.map_or(keys.len(), |last| last + 1)
@@ -301,7 +303,9 @@ impl Backplane for Cores {
             Request::Exec(packed, protocol) => Sent::Exec(packed.to_vec(), protocol),
             Request::Delete(_) | Request::Command(..) => panic!("a session asks for replies in its protocol"),
         };
-        let beyond = matches!(sent, Sent::Version(_));
+        // GETs that were read ahead ask once for all.
+        let is_near = self.lanes[to.index()].len() < self.room + super::AHEAD;
+        let beyond = matches!(sent, Sent::Version(_)) || matches!(sent, Sent::Get(_)) && is_near;
         assert!(beyond || self.has_room(to), "the session asks whether there is room");
         self.lanes[to.index()].push_back((hash, slot, index, sent));
     }

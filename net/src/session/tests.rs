@@ -54,6 +54,31 @@ fn replies_come_in_order_whatever_core_answers() {
     }
 }
 
+/// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
+#[test]
+fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {
+    let value = |n: usize| format!("{n}-").repeat(1 + n % 17);
+    let sets: Vec<String> = (0..100).map(|n| format!("SET k{n} {}", value(n))).collect();
+    let asked = || (0..500).map(|n| n * 7 % 110);
+    let gets: Vec<String> = asked().map(|n| format!("GET k{n}")).collect();
+    let reply = |n| if n < 100 { format!("${} {} ", value(n).len(), value(n)) } else { "$-1 ".to_owned() };
+    for seed in 0..60 {
+        let mut cores = Cores::new(2 + seed % 3);
+        talk(&mut cores, &encode(&sets.join("\n")), 1, 1);
+        cores.limits.output_high_water = 1 + 17 * seed;
+        let (mut session, mut said) = (Session::new(1, false), Vec::new());
+        let mut out = Vec::new();
+        session.feed(&encode(&gets.join("\n")), &mut cores, &mut out);
+        for _ in 0..gets.len() {
+            cores.settle(&mut session, &mut out, &mut || seed);
+            said.append(&mut out);
+            session.resume(&mut cores, &mut out);
+        }
+        assert_eq!(String::from_utf8(said).unwrap().replace("\r\n", " "), asked().map(reply).collect::<String>());
+        assert_eq!((session.client().commands, session.parked_bytes()), (500, 0));
+    }
+}
+
 #[test]
 fn a_command_of_the_node_waits_for_those_before_and_holds_those_behind() {
     assert_eq!(ask("SET a 1\nSET b 2\nSET c 3\nTIME\nGET a\nGET b"), "+OK +OK +OK +node $1 1 $1 2 ");

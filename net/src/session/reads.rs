@@ -1,0 +1,123 @@
+//! The GETs of a pipeline, together: first all of this core, then all of the others.
+//!
+//! Whether the next key is this core's is a toss of a coin, and each wrong guess of the CPU costs as much as a read. So
+//! the commands are sorted once, without a branch, and each loop does one thing. Reads may change places like that;
+//! their replies keep the order.
+
+use super::{AHEAD, Ahead, Backplane, Session};
+
+/// Positions among the commands that were read ahead, ascending.
+struct AheadPositions {
+    at: [u8; AHEAD],
+    len: usize,
+}
+
+impl AheadPositions {
+    const NONE: AheadPositions = AheadPositions { at: [0; AHEAD], len: 0 };
+
+    #[inline(always)]
+    fn push_if(&mut self, is_meant: bool, at: usize) {
+        self.at[self.len] = at as u8;
+        self.len += usize::from(is_meant);
+    }
+
+    #[inline(always)]
+    fn as_slice(&self) -> &[u8] {
+        &self.at[..self.len]
+    }
+}
+
+impl Session {
+    /// Begins the first commands of `ahead`, if all are GETs that nothing holds up, and returns how many. Otherwise
+    /// only prefetches their entries.
+    #[inline]
+    pub(super) fn read_together<'k>(
+        &mut self,
+        ahead: &[Ahead],
+        key_of: impl Fn(&Ahead) -> &'k [u8],
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let (protocol, max_key) = (self.client.protocol, back.limits().max_key);
+        let is_read = |hot: &Ahead| hot.value.is_none() && hot.key.len as usize <= max_key;
+        let are_reads = !back.may_linger() && ahead.iter().all(is_read);
+        let is_here = |hot: &Ahead| back.owner(hot.hash) == back.here();
+        let done = if back.cores() > 1 && !ahead.iter().all(is_here) {
+            self.read_spread(ahead, are_reads, key_of, back, out)
+        } else if are_reads && back.runs(back.here()) && self.replies.open() == 0 {
+            back.get_many(ahead, |hot| (hot.hash, key_of(hot)), protocol, out, drop)
+        } else {
+            prefetch(ahead.iter(), back);
+            0
+        };
+        if done > 0 {
+            self.client.last = Some(self.hot.get);
+            self.client.commands += done as u64;
+        }
+        done
+    }
+
+    /// The same for keys of several cores.
+    #[inline(never)]
+    fn read_spread<'k>(
+        &mut self,
+        ahead: &[Ahead],
+        are_reads: bool,
+        key_of: impl Fn(&Ahead) -> &'k [u8],
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let (mut own, mut away) = (AheadPositions::NONE, AheadPositions::NONE);
+        for (at, hot) in ahead.iter().enumerate() {
+            let is_here = back.owner(hot.hash) == back.here();
+            own.push_if(is_here, at);
+            away.push_if(!is_here, at);
+        }
+        let (own, away, hot) = (own.as_slice(), away.as_slice(), |at: &u8| &ahead[usize::from(*at)]);
+        let is_free = are_reads
+            && back.runs(back.here())
+            && !back.may_overtake()
+            && self.claims.is_empty()
+            && self.replies.open() + away.len() <= self.window.min(back.limits().max_pending)
+            && away.iter().all(|at| back.has_room(back.owner(hot(at).hash)));
+        if !is_free {
+            prefetch(own.iter().map(hot), back);
+            return 0;
+        }
+
+        // `ends[n]`: where the first n own replies end.
+        let (protocol, parking) = (self.client.protocol, self.replies.parking());
+        let (mut ends, mut read) = ([parking.len(); AHEAD + 1], 0);
+        if !own.is_empty() {
+            let mut keys = [(ahead[0].hash, &[][..]); AHEAD];
+            keys.iter_mut().zip(own).for_each(|(key, at)| *key = (hot(at).hash, key_of(hot(at))));
+            back.get_many(
+                &keys[..own.len()],
+                |key| *key,
+                protocol,
+                parking,
+                |end| {
+                    read += 1;
+                    ends[read] = end;
+                },
+            );
+        }
+        let done = own.get(read).map_or(ahead.len(), |unread| usize::from(*unread));
+        let mut queued = ends[0];
+        for (sent, at) in away.iter().take(done - read).enumerate() {
+            let before = ends[usize::from(*at) - sent];
+            let slot = self.replies.wait_behind(queued..before, protocol);
+            back.send_get(back.owner(hot(at).hash), hot(at).hash, slot, key_of(hot(at)));
+            queued = before;
+        }
+        self.replies.end_parking(queued..ends[read], out);
+        done
+    }
+}
+
+/// First all buckets, then all records, so that the cache misses overlap.
+#[inline(always)]
+fn prefetch<'a>(commands: impl Iterator<Item = &'a Ahead> + Clone, back: &impl Backplane) {
+    commands.clone().for_each(|hot| back.prefetch_place(hot.hash));
+    commands.for_each(|hot| back.prefetch_entry(hot.hash));
+}
