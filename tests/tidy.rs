@@ -91,7 +91,8 @@ fn the_code_map_names_every_source_file_and_nothing_else() {
     complain("docs/ARCHITECTURE.md does not map", &missing);
 }
 
-/// The code map lists the folders of `src/` from the top down; each imports only from those below it.
+/// The code map lists the folders of `src/` from the top down; each imports only from those below it. The drawing shows
+/// from which.
 #[test]
 fn folders_of_src_import_only_from_those_below() {
     let map = section(&read(&root().join("docs/ARCHITECTURE.md")), "### `src/`");
@@ -107,7 +108,7 @@ fn folders_of_src_import_only_from_those_below() {
         .flat_map(|(layer, names)| names.split(|c: char| !c.is_alphanumeric()).map(move |name| (name, layer)))
         .collect();
 
-    let mut upward = Vec::new();
+    let (mut upward, mut imports) = (Vec::new(), BTreeSet::new());
     for path in files(&root().join("src")) {
         let Some(own) = path.components().nth(1).and_then(|part| part.as_os_str().to_str()) else { continue };
         let own = own.trim_end_matches(".rs");
@@ -122,6 +123,7 @@ fn folders_of_src_import_only_from_those_below() {
                     names.split(|c: char| !c.is_alphanumeric() && c != '_').take(if one { 1 } else { usize::MAX });
                 for name in names.filter(|name| !name.is_empty()) {
                     let layer = shown.iter().find(|(shown, _)| *shown == name).map_or(name, |(_, layer)| *layer);
+                    imports.extend(rank(layer).map(|rank| (own_rank, rank)));
                     if rank(layer).is_some_and(|rank| rank < own_rank) {
                         upward.push(format!("{}:{}: {}", path.display(), number + 1, line.trim()));
                     }
@@ -130,6 +132,16 @@ fn folders_of_src_import_only_from_those_below() {
         }
     }
     complain("a folder of src/ imports from one above it", &upward);
+
+    let folders = || layers.iter().enumerate().filter(|(_, name)| root().join("src").join(name).is_dir());
+    let mut drawing = String::new();
+    for (own, name) in folders() {
+        let used = folders().filter(|(other, _)| *other != own && imports.contains(&(own, *other)));
+        let used: Vec<&str> = used.map(|(_, name)| *name).collect();
+        drawing += format!("   {name:10}{:2} ─▶ {}", used.len(), used.join(" ")).trim_end_matches(" ─▶ ");
+        drawing.push('\n');
+    }
+    assert!(read(&root().join("docs/ARCHITECTURE.md")).contains(&drawing), "the layers are now:\n{drawing}");
 }
 
 /// Of each crate the files and folders that import from each other in a circle, as far as the plan allows it: one
