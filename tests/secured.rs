@@ -341,6 +341,8 @@ fn the_secret_changes_while_the_cluster_works() {
         assert_eq!(status(&nodes[0])["secret"]["outdated_links"] == 0, step < 3, "step {step}");
         nodes.iter().for_each(|node| until("all know that all have it", || all_have_it(node)));
         if step == 1 {
+            let early = nodes[0].connect().call(&["CLUSTER", "GRIDKV", "LINKS", "RESET"]);
+            assert!(early.is_error(), "the old secret is still good, so there is no all-clear: {early:?}");
             nodes.push(start(4));
             whole(&nodes);
             until("the others know who is behind", || all_have_it(&nodes[0]).is_none().then_some(()));
@@ -355,8 +357,12 @@ fn the_secret_changes_while_the_cluster_works() {
         let count = outdated(node);
         let mut order = node_command(&["admin", "links", "reset", "--json", "--node", &node.resp.to_string()]);
         let order = std::thread::spawn(move || order.output().expect("gridkv-node runs"));
+        // Links were cut with messages on their way, and increments ended with UNKNOWN.
+        let increments: Vec<_> = (0..64).map(|n| vec![b"INCR".to_vec(), vec![n]]).collect();
         until("the order has ended", || {
             works(&nodes, 5);
+            let replies = nodes.iter().flat_map(|node| node.connect().pipeline(&increments));
+            assert_eq!(replies.filter(Reply::is_error).collect::<Vec<_>>(), []);
             order.is_finished().then_some(())
         });
         assert_eq!(serde_json::from_slice::<Value>(&order.join().unwrap().stdout).unwrap()["links"], count);

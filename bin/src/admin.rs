@@ -36,7 +36,11 @@ const WORDS: [(&str, Option<&str>, &str); 10] = [
         Some("SHARD"),
         "Let shards without a quorum continue with the copies that are left; a number, or `all`",
     ),
-    (LINKS, Some("reset"), "`links reset`: end this node's links that began with an old secret, one after the other"),
+    (
+        LINKS,
+        Some("reset"),
+        "`links reset`: replace this node's links that began with an old secret, one after the other",
+    ),
     (BACKUP, Some("NAME"), "Keep the files of this moment, in the folder `backups` of the node's data on disk"),
 ];
 
@@ -123,10 +127,9 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
     }
     if request.word == LINKS && matches!(answer, FeedReply::Number(1..)) {
-        // If the next node began now, a third one could lose both of its links at once, and with them its quorums.
+        // The operator must know when a thief is out.
         let (mut least, mut since) = (u64::MAX, Instant::now());
         while let FeedReply::Value(Some(text)) = ask(&["CLUSTER", "GRIDKV", "STATUS"])? {
-            // Also after the last link, which needs a moment to come back.
             std::thread::sleep(PROGRESS);
             match serde_json::from_slice::<Value>(&text).unwrap_or_default()["secret"]["outdated_links"].as_u64() {
                 None | Some(0) => break,
@@ -162,10 +165,12 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
             Ok(json!({ "ok": true, counted: count }).to_string() + "\n")
         }
-        FeedReply::Number(0) if request.word == LINKS => Ok("no link began with an old secret\n".to_owned()),
-        FeedReply::Number(count) if request.word == LINKS => {
-            Ok(format!("{count} links began with an old secret and were replaced\n"))
+        FeedReply::Number(0) if request.word == LINKS => {
+            Ok("no link of this node began with an old secret; ask every node\n".to_owned())
         }
+        FeedReply::Number(count) if request.word == LINKS => Ok(format!(
+            "{count} links of this node began with an old secret and were replaced; go on with the other nodes\n"
+        )),
         FeedReply::Number(count) => Ok(format!("done: {count} shards continue with the copies that are left\n")),
     }
 }

@@ -94,7 +94,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                      `gridkv-node admin status` says that all have it, run this command again\n"
                 }
                 SecretStage::Only => "step 3 of 3: the old secret is worth nothing. Copy the file to every node. After \
-                     a theft, then run `gridkv-node admin links reset` for one node after the other\n",
+                     a theft, then run `gridkv-node admin links reset` for every node\n",
             }
             .to_owned())
         }

@@ -7,7 +7,7 @@
 //! | `REMOVE id` | `OK`: the cluster goes on without that life of the node |
 //! | `REPAIR`, `REPAIR shard` | JSON: this node starts to compare its copies of the shards with all others |
 //! | `REPAIR-STATUS` | JSON: its progress or result |
-//! | `LINKS RESET` | how many links this node ends, one by one, because they began with an old secret |
+//! | `LINKS RESET` | how many links this node replaces, one by one, because they began with an old secret |
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
 //!
 //! An `id` is the number of a member, or the id of a node in 32 or 40 digits.
@@ -55,6 +55,11 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
             out.bulk(status.to_string().as_bytes());
         }
         [what, reset] if word(what, "links") && word(reset, "reset") => {
+            if view.secret.as_ref().is_some_and(|secret| secret.stage != SecretStage::Only) {
+                return Err(
+                    "ERR this node still accepts the old secret: finish all three steps of its change first".into()
+                );
+            }
             out.integer(view::outdated_links(core, true).await as i64);
         }
         [what] if word(what, "members") => out.bulk(members(view).to_string().as_bytes()),

@@ -41,6 +41,10 @@ pub enum LinkFrameKind {
     Ping = 4,
     /// A message of the link's owner.
     Message = 5,
+    /// Empty; the link is to move to a new connection. It follows the last message of a dialer.
+    Renew = 6,
+    /// Empty; all that the dialer sent before its Renew has arrived.
+    Drained = 7,
 }
 
 impl LinkFrameKind {
@@ -51,6 +55,8 @@ impl LinkFrameKind {
             3 => LinkFrameKind::Refuse,
             4 => LinkFrameKind::Ping,
             5 => LinkFrameKind::Message,
+            6 => LinkFrameKind::Renew,
+            7 => LinkFrameKind::Drained,
             _ => return None,
         })
     }

@@ -37,7 +37,7 @@
 //!   cluster before the Hello. So greetings and messages come from members only. But all members have the same
 //!   key: someone in the middle can join a dial to another member than the one that was dialled. So the dialer
 //!   asks its owner whether the node that answers belongs at that address ([`Peers::expects`]).
-//! - A link keeps the keys that it began with. [`Links::renew`] ends those that began with a secret that is not
+//! - A link keeps the keys that it began with. [`Links::renew`] replaces those that began with a secret that is not
 //!   accepted any more (`renewal`).
 //! - While a running cluster gets its first secret, some nodes cannot encrypt ([`LinkProtection::Either`]): a dial that
 //!   finds no TLS is repeated without.
@@ -390,6 +390,8 @@ struct PeerLink {
     pause: u64,
     /// The next dial is not encrypted, because the last one found no TLS.
     is_plain: bool,
+    /// Its owner takes it for up meanwhile, whatever its stage.
+    renewal: Option<LinkRenewal>,
 }
 
 struct LinkSlot {
@@ -405,7 +407,8 @@ pub struct Links {
     /// The keys for all links; without them nothing is encrypted.
     keys: Option<Arc<TlsKeys>>,
     protection: LinkProtection,
-    renewal: Option<LinkRenewal>,
+    /// When [`Links::renew`] begins with its next link.
+    renew_at: Option<u64>,
     listener: Option<ListenerId>,
     slots: Vec<LinkSlot>,
     free: Vec<u32>,
@@ -436,7 +439,7 @@ impl Links {
             core,
             keys: None,
             protection: LinkProtection::Secure,
-            renewal: None,
+            renew_at: None,
             listener: None,
             slots: Vec::new(),
             free: Vec::new(),
@@ -509,7 +512,7 @@ impl Links {
 
     /// Whether the link is up.
     pub fn is_up(&self, link: LinkId) -> bool {
-        self.get(link).is_some_and(|link| link.stage == LinkStage::Up)
+        self.get(link).is_some_and(PeerLink::is_up)
     }
 
     /// The peer of a link that is up.
@@ -656,6 +659,9 @@ impl Links {
                     self.due(until);
                 }
                 LinkStage::Leaving(_) => {}
+                LinkStage::Up if link.renewal.as_ref().is_some_and(|renewal| renewal.until <= now) => {
+                    self.down(port, id, Reason::Outdated, peers);
+                }
                 LinkStage::Up => {
                     if link.silent > 0 {
                         link.reader.rest();
@@ -675,7 +681,7 @@ impl Links {
                 }
             }
         }
-        self.renew_next(port, peers);
+        self.renew_next(port);
     }
 }
 
@@ -800,6 +806,10 @@ impl Links {
     fn belongs(&self, id: LinkId, peer: &PeerIdentity, peers: &mut impl Peers) -> Result<(), String> {
         self.me.fits(peer)?;
         let link = self.get(id).expect("the caller has just found it");
+        let before = link.renewal.as_ref().and_then(|renewal| renewal.peer);
+        if before.is_some_and(|before| (before.node, before.boot) != (peer.node, peer.boot)) {
+            return Err("the node was restarted while its link was renewed".into());
+        }
         peers.expects(link.addr, peer)
     }
 
@@ -809,8 +819,15 @@ impl Links {
         link.stage = LinkStage::Up;
         link.peer = Some(peer);
         (link.silent, link.sent_at, link.up_since) = (0, now, now);
-        let dialled = link.target.is_some();
+        let (dialled, renewal) = (link.target.is_some(), link.renewal.take());
+        for message in renewal.iter().flat_map(|renewal| &renewal.held) {
+            link.writer.push(&mut link.out, LinkFrameKind::Message, &[message]);
+            link.out_frames += 1;
+        }
         self.due(now + self.config.ping_after / 2);
+        if renewal.is_some() {
+            return self.mark(id);
+        }
         self.counters.ups += 1;
         peers.on_link(self, LinkEvent::Up { link: id, peer, dialled });
     }
@@ -819,7 +836,7 @@ impl Links {
     fn down(&mut self, port: &mut RingPort<'_>, id: LinkId, reason: Reason, peers: &mut impl Peers) {
         let now = self.now;
         let Some(link) = self.get_mut(id) else { return };
-        let (was_up, dialled, addr, conn) = (link.stage == LinkStage::Up, link.target.is_some(), link.addr, link.conn);
+        let (was_up, dialled, addr, conn) = (link.is_up(), link.target.is_some(), link.addr, link.conn);
         if let Some(conn) = conn {
             self.let_go(conn);
             port.close(conn);
@@ -935,6 +952,8 @@ impl Links {
                         peers.on_frame(self, id, body);
                     }
                     (LinkStage::Up, LinkFrameKind::Ping) => {}
+                    (LinkStage::Up, LinkFrameKind::Renew) => self.on_renew(id),
+                    (LinkStage::Up, LinkFrameKind::Drained) => self.on_drained(port, id, peers),
                     (LinkStage::Awaiting, LinkFrameKind::Hello) if !bytes.is_empty() => {
                         self.down(port, id, LinkFrameError::Early.into(), peers);
                     }
@@ -968,16 +987,28 @@ impl Links {
             Priority::Background => (max_queued_bytes / 2, max_queued_frames / 2),
         };
         let body: usize = parts.iter().map(|part| part.len()).sum();
-        let link = self.get_mut(id).filter(|link| link.stage == LinkStage::Up).ok_or(SendError::Down)?;
+        let link = self.get_mut(id).filter(|link| link.is_up()).ok_or(SendError::Down)?;
         if body > max_frame {
             return Err(SendError::TooLong);
         }
-        if link.out.len() + link.flying >= bytes || link.out_frames + link.flying_frames >= frames {
+        let (held, held_bytes) =
+            link.renewal.as_ref().map_or((0, 0), |renewal| (renewal.held.len(), renewal.held_bytes));
+        if link.out.len() + link.flying + held_bytes >= bytes || link.out_frames + link.flying_frames + held >= frames {
             self.counters.full += 1;
             return Err(SendError::Full);
         }
-        link.writer.push(&mut link.out, LinkFrameKind::Message, parts);
-        link.out_frames += 1;
+        match &mut link.renewal {
+            None => {
+                link.writer.push(&mut link.out, LinkFrameKind::Message, parts);
+                link.out_frames += 1;
+            }
+            // An accepted link ends with its connection.
+            Some(_) if link.target.is_none() => return Err(SendError::Down),
+            Some(renewal) => {
+                renewal.held.push(parts.concat());
+                renewal.held_bytes += body;
+            }
+        }
         self.counters.frames_out += 1;
         self.counters.bytes_out += body as u64;
         self.counters.bytes_out_at[priority as usize] += body as u64;
@@ -1112,6 +1143,10 @@ impl fmt::Debug for Links {
 }
 
 impl PeerLink {
+    fn is_up(&self) -> bool {
+        self.stage == LinkStage::Up || self.renewal.is_some()
+    }
+
     /// Frees send buffers that grew while there was much to send.
     fn give_back(&mut self) {
         for buffer in [&mut self.out, &mut self.spare] {
@@ -1143,6 +1178,7 @@ impl PeerLink {
             up_since: 0,
             pause,
             is_plain: false,
+            renewal: None,
         }
     }
 }

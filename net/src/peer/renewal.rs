@@ -1,25 +1,39 @@
-//! Ends the links that began with a secret which is not accepted any more, one after the other.
+//! Replaces the links that began with a secret which is not accepted any more, one after the other.
 //!
 //! A link keeps its keys when the secret changes. So after a theft, links that the thief may have opened stay. The key
 //! that the peer has shown tells them: whoever shows an old key today is refused, and a link on which it was shown
 //! before is outdated.
 //!
-//! A core ends one such link and waits until it is up again, or until a moment has passed: meanwhile other nodes answer
-//! requests.
+//! A member's link moves to a new connection without losing a message, and its dialer's owner notices nothing:
+//!
+//! ```text
+//!   dialer                                        listener
+//!     │ ◀──────────────────────────────── Renew ────┤   either side may begin
+//!     ├──── Renew ────────────────────────────────▶ │   further messages are held
+//!     │ ◀────────────────────────────── Drained ────┤   all earlier ones have arrived
+//!     ├──── closes, dials, sends what it held ────▶ │   a new accepted link
+//! ```
+//!
+//! A peer that does not take part, as a thief, loses its link after [`super::LinkConfig::greet_within`].
 
-use super::{LinkId, Links, Peers, Reason};
+use super::{LinkFrameKind, LinkId, LinkStage, Links, PeerIdentity, PeerLink, Peers};
 use crate::ring::RingPort;
 
-/// Pause between the ends of two links, in milliseconds. The peer needs it to dial again.
-const BETWEEN: u64 = 200;
+/// Milliseconds between two links of a core, because core 0 of the peer does all handshakes.
+const BETWEEN: u64 = 100;
 
-/// The progress of [`Links::renew`].
-#[derive(Clone, Copy, Debug, Default)]
+/// A link on its way to a new connection.
+#[derive(Debug)]
 pub(super) struct LinkRenewal {
-    /// The link that was ended last; and when the next one follows even if that is still down.
-    last: Option<(LinkId, u64)>,
-    /// When the next one may follow.
-    next_at: u64,
+    /// When the old connection ends in any case.
+    pub(super) until: u64,
+    /// Who must answer on the new one.
+    pub(super) peer: Option<PeerIdentity>,
+    /// The messages of a dialer since its Renew, and their bytes.
+    pub(super) held: Vec<Vec<u8>>,
+    pub(super) held_bytes: usize,
+    /// The listener has sent its Drained.
+    is_drained: bool,
 }
 
 impl Links {
@@ -36,28 +50,50 @@ impl Links {
         self.views().map(|view| view.link).filter(is_old)
     }
 
-    /// Ends these links one after the other. Dialled ones are dialled again.
+    /// Replaces these links one after the other.
     pub fn renew(&mut self) {
-        self.renewal.get_or_insert_default();
+        self.renew_at = Some(self.now);
         self.due(self.now);
     }
 
-    /// Ends the next outdated link, if it is time.
-    pub(super) fn renew_next(&mut self, port: &mut RingPort<'_>, peers: &mut impl Peers) {
-        let Some(LinkRenewal { last, next_at }) = self.renewal else { return };
-        let is_down =
-            last.is_some_and(|(link, until)| until > self.now && self.get(link).is_some() && !self.is_up(link));
-        if is_down || next_at > self.now {
-            return self.due(next_at.max(self.now + BETWEEN / 4));
+    /// Begins with the next outdated link, if it is time.
+    pub(super) fn renew_next(&mut self, port: &RingPort<'_>) {
+        if self.renew_at.is_some_and(|at| at <= self.now) {
+            let next = self.outdated_links(port).find(|id| self.get(*id).is_some_and(|link| link.renewal.is_none()));
+            next.into_iter().for_each(|id| self.begin_renewal(id));
+            self.renew_at = next.map(|_| self.now + BETWEEN);
         }
-        let next = self.outdated_links(port).next();
-        let Some(link) = next else {
-            self.renewal = None;
+        self.renew_at.into_iter().for_each(|at| self.due(at));
+    }
+
+    fn begin_renewal(&mut self, id: LinkId) {
+        let until = self.now + self.config.greet_within;
+        let Some(link) = self.get_mut(id).filter(|link| link.renewal.is_none()) else { return };
+        link.renewal = Some(LinkRenewal { until, peer: link.peer, held: Vec::new(), held_bytes: 0, is_drained: false });
+        link.writer.push(&mut link.out, LinkFrameKind::Renew, &[]);
+        self.mark(id);
+    }
+
+    /// Each side sends one Renew, and the listener then one Drained, whatever the peer repeats.
+    pub(super) fn on_renew(&mut self, id: LinkId) {
+        self.begin_renewal(id);
+        if let Some(PeerLink { target: None, renewal: Some(renewal), writer, out, .. }) = self.get_mut(id)
+            && !std::mem::replace(&mut renewal.is_drained, true)
+        {
+            writer.push(out, LinkFrameKind::Drained, &[]);
+            self.mark(id);
+        }
+    }
+
+    pub(super) fn on_drained(&mut self, port: &mut RingPort<'_>, id: LinkId, peers: &mut impl Peers) {
+        let Some(link) = self.get_mut(id).filter(|link| link.target.is_some() && link.renewal.is_some()) else {
             return;
         };
-        let next_at = self.now + BETWEEN;
-        self.renewal = Some(LinkRenewal { last: Some((link, self.now + self.config.greet_within)), next_at });
-        self.due(next_at);
-        self.down(port, link, Reason::Outdated, peers);
+        let conn = link.conn.expect("a link that hears has a connection");
+        let fresh = PeerLink::new(link.pause, link.addr, link.target, LinkStage::Resting);
+        *link = PeerLink { marked: link.marked, renewal: link.renewal.take(), ..fresh };
+        self.let_go(conn);
+        port.close(conn);
+        self.begin(port, id, peers);
     }
 }

@@ -903,22 +903,62 @@ fn a_node_that_may_links_with_nodes_that_cannot_encrypt() {
     }
 }
 
-/// A thief of the secret may have opened links, and keeps them when the secret changes.
-#[test]
-fn links_that_began_with_an_old_secret_are_replaced_on_request() {
+fn outdated(core: &mut Core) -> usize {
+    core.links.outdated(&core.ring.port())
+}
+
+/// A dialer, its listener, and their link, after the secret has changed.
+fn linked_by_an_old_secret() -> (Core, Core, LinkId) {
     let (old, new) = (ClusterSecret::random().unwrap(), ClusterSecret::random().unwrap());
     let keys = Arc::new(TlsKeys::new(old.link_keys().unwrap()));
     let (mut server, mut client) = (Core::secured(1, 0, &keys), Core::secured(2, 0, &keys));
     let addr = server.listen();
     let link = client.links.dial(addr, 0);
     later(&mut client, &mut server, |client, server| client.up().is_some() && server.up().is_some());
-    let outdated = |core: &mut Core| core.links.outdated(&core.ring.port());
     assert_eq!((outdated(&mut client), outdated(&mut server)), (0, 0));
     keys.replace(new.link_keys().unwrap());
     assert_eq!((outdated(&mut client), outdated(&mut server)), (1, 1));
     client.owner.events.clear();
+    (client, server, link)
+}
+
+/// Such links were cut, and clients' commands on them ended with UNKNOWN.
+#[test]
+fn a_link_of_an_old_secret_is_replaced_without_losing_a_message() {
+    for (by_client, by_server) in [(true, false), (false, true), (true, true)] {
+        let (mut client, mut server, link) = linked_by_an_old_secret();
+        for (core, begins) in [(&mut client, by_client), (&mut server, by_server)] {
+            if begins {
+                core.links.renew();
+            }
+        }
+        let (now, mut sent) = (client.links.now, Vec::new());
+        both(now, &mut client, &mut server, |client, server| {
+            if sent.len() < 1000 {
+                sent.push(sent.len().to_le_bytes().to_vec());
+                client.links.send(link, Priority::Request, &[&sent[sent.len() - 1]]).unwrap();
+            }
+            server.owner.frames.len() == 1000 && outdated(client) + outdated(server) == 0
+        });
+        assert_eq!((server.owner.frames, client.owner.events), (sent, vec![]));
+        assert_eq!(client.links.counters().dialled, 2);
+    }
+}
+
+/// A thief of the secret may have opened links, and keeps them when the secret changes.
+#[test]
+fn a_link_whose_renewal_fails_goes_down() {
+    let (_thief, mut server, _) = linked_by_an_old_secret();
+    server.links.renew();
+    let now = server.links.now;
+    server.turn(now);
+    server.turn(now + LinkConfig::default().greet_within);
+    assert!(server.event(|event| matches!(event, LinkEvent::Down { reason: Reason::Outdated, .. })));
+    assert_eq!(outdated(&mut server), 0);
+
+    let (mut client, mut server, link) = linked_by_an_old_secret();
+    server.owner.refuse = Some("no".into());
     client.links.renew();
-    later(&mut client, &mut server, |client, _| client.up() == Some(link));
-    assert!(client.event(|event| matches!(event, LinkEvent::Down { reason: Reason::Outdated, .. })));
-    assert_eq!((outdated(&mut client), outdated(&mut server)), (0, 0));
+    both(client.links.now, &mut client, &mut server, |client, _| !client.links.is_up(link));
+    assert!(matches!(client.owner.events[..], [LinkEvent::Down { reason: Reason::Refused(_), .. }]));
 }
