@@ -141,8 +141,11 @@ impl NodeAccess {
 
     /// The refusal after an error of the connection.
     pub(crate) fn unreachable(&self, error: io::Error) -> Refusal {
-        Refusal::new(format!("no answer from {}: {error}", self.node))
-            .with_hint("is the node running? Give its address for Redis clients, with the port")
+        let hint = match error.to_string().contains("fatal alert") {
+            true => "the node refuses this TLS client: give a certificate of its present secret; its log says more",
+            false => "is the node running? Give its address for Redis clients, with the port",
+        };
+        Refusal::new(format!("no answer from {}: {error}", self.node)).with_hint(hint)
     }
 }
 

@@ -984,7 +984,8 @@ impl ConnectionTable {
     fn on_certificate(&mut self, core: &CoreParts<'_>, id: ConnId, certificate: &[u8]) {
         let Some(conn) = live(&mut self.conns, id) else { return };
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
-        match core.state.borrow().users.certified(&user_names(certificate)) {
+        let (state, names) = (core.state.borrow(), user_names(certificate));
+        match state.users.certified(&names) {
             Some(Ok(user)) => {
                 session.certify(user);
                 conn.make_known(&mut self.strangers, &self.clients);
@@ -994,6 +995,10 @@ impl ConnectionTable {
                 Writer::new(Protocol::Resp2, &mut conn.out).error(&text);
                 conn.kind = ConnectionKind::Refused;
                 mark(&mut self.marked, conn);
+            }
+            None if state.users.need_login() && !self.clients.met_nameless.swap(true, Ordering::Relaxed) => {
+                let client = conn.client.addr;
+                tracing::warn!(%client, ?names, "a certificate names no user of this node: its client needs a password");
             }
             None => {}
         }

@@ -162,14 +162,16 @@ pub(crate) struct Clients {
     /// The last client id, as in `CLIENT ID`.
     pub(crate) next_id: AtomicU64,
     /// Whether the log has warned of a password that could be read on its way.
-    has_warned: AtomicBool,
+    met_plain_login: AtomicBool,
+    /// The same for a certificate that names no user.
+    met_nameless: AtomicBool,
 }
 
 impl Clients {
     /// Warns once in the life of a node, if the client is on another machine.
     #[cold]
     fn note_plain_login(&self, client: SocketAddr) {
-        if !client.ip().to_canonical().is_loopback() && !self.has_warned.swap(true, Ordering::Relaxed) {
+        if !client.ip().to_canonical().is_loopback() && !self.met_plain_login.swap(true, Ordering::Relaxed) {
             let hint = "let clients use TLS, then set `tls` = `required`";
             tracing::warn!(%client, hint, "a client logged in without TLS: its password can be read on the network");
         }

@@ -541,7 +541,7 @@ fn explain(error: TlsLibraryError) -> TlsFault {
     match error {
         TlsLibraryError::InvalidCertificate(why) => TlsFault::NotAccepted(why.to_string()),
         TlsLibraryError::AlertReceived(AlertDescription::UnknownCA) => {
-            TlsFault::Untrusted("it does not accept this side's key")
+            TlsFault::Untrusted("it does not accept this side's key: it has another secret, or another ca.crt")
         }
         TlsLibraryError::AlertReceived(alert) => TlsFault::Broken(format!("it ended TLS with the alert {alert:?}")),
         error => TlsFault::Broken(format!("TLS failed: {error}")),

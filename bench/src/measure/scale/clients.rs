@@ -154,5 +154,9 @@ pub(super) fn text(mix: &OperationMix, rows: &[ClientRow]) -> String {
         let (rate, ratio) = (units::rate(row.per_second), units::ratio(row.by_one_core));
         table.row([row.name(), row.cores.to_string(), rate, work, hops, waiting, ratio]);
     }
-    table.to_string()
+    format!(
+        "{table}A cluster client asks the core that owns a key; a plain client's request may hop there.\n\
+         work, hops: CPU time, as a mean of all requests. waiting: the cores had nothing to do, or no CPU.\n\
+         Last column: the CPU time, by that on as many nodes of one core each.\n"
+    )
 }

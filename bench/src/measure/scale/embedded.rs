@@ -167,7 +167,10 @@ pub(super) fn text(curves: &[ScalingCurve]) -> String {
             per_hop(uniform, n),
         ]);
     }
-    text += &set.to_string();
+    text += &format!(
+        "{set}local: each core uses its own keys. Otherwise any keys, from 64 tasks a core or 64 in one call.\n\
+         effic.: the rate per core, by that of one core. per hop: what a key of another core costs more.\n"
+    );
     // Two points fit any law.
     if local.points.len() < 3 {
         return text;

@@ -10,8 +10,8 @@ pub(super) const PUBLISHED_BY: &str =
     "GridKV (Go) README, memory-sharded backend called in process, i7-12700H (20 threads)";
 /// Threads and operations per second. The last one is given there as "10M+".
 pub(super) const PUBLISHED: [(usize, f64); 4] = [(1, 0.7e6), (8, 5e6), (16, 8e6), (32, 10e6)];
-/// Cores of the same columns: the 32 threads had 20.
-const PROJECTED: [usize; 4] = [1, 8, 16, 20];
+/// Cores beside the last three of them: the 32 threads had 20.
+const PROJECTED: [usize; 3] = [8, 16, 20];
 
 /// Microseconds of a core for one request of a load.
 #[derive(Debug, Serialize)]
@@ -32,14 +32,14 @@ impl RequestCost {
 
 /// The projection from `costs` on that many cores.
 pub(super) fn text(costs: &[RequestCost], measured: usize) -> String {
-    let mut table = TextTable::new(["projected", "work", "a hop", "1 core", "8 cores", "16 cores", "20 cores"]);
+    let mut table = TextTable::new(["projected", "work", "per hop", "8 cores", "16 cores", "20 cores"]);
     for cost in costs {
         let hop = if cost.hop_us > 0.0 { units::latency(cost.hop_us) } else { String::new() };
         let rates = PROJECTED.map(|cores| units::rate(cost.rate(cores)));
         table.row([cost.load.clone(), units::latency(cost.work_us), hop].into_iter().chain(rates));
     }
-    let published = PUBLISHED.map(|(_, rate)| units::rate(rate));
-    table.row(["GridKV (Go), published", "", ""].map(str::to_owned).into_iter().chain(published));
+    let published = PUBLISHED[1..].iter().map(|(_, rate)| units::rate(*rate));
+    table.row(["our predecessor in Go, published", "", ""].map(str::to_owned).into_iter().chain(published));
     format!(
         "{table}The projection assumes a CPU for each core, clients elsewhere, no waiting, and the costs of {measured} \
          cores.\nWith more cores fewer hops share a batch, and all share the memory: read it as an upper bound.\n\
