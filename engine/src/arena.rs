@@ -169,6 +169,8 @@ struct ArenaState {
     live: usize,
     /// Records of all sizes.
     records: usize,
+    /// Bytes of the newest one.
+    last_size: usize,
     /// Pages held.
     held: usize,
     /// Bytes held, minus the idle memory that is tolerated.
@@ -203,6 +205,7 @@ impl Arena {
             spare_pages: 0,
             live: 0,
             records: 0,
+            last_size: 0,
             held: 0,
             counted: 0,
             uncounted,
@@ -219,9 +222,16 @@ impl Arena {
         // SAFETY: `new` leaked it, `drop` alone frees it, and no other reference to it is alive: all are made for one
         // call, on one thread.
         let inner = unsafe { &mut *self.0.as_ptr() };
-        inner.records += 1;
+        (inner.records, inner.last_size) = (inner.records + 1, size);
         inner.live += block_size(size);
         if size <= BLOCK { inner.block(class_of(size), self.0) } else { inner.run(size, self.0) }
+    }
+
+    /// Bytes of the newest record: a guess for the others.
+    #[inline]
+    pub(crate) fn last_size(&self) -> usize {
+        // SAFETY: as in `take`.
+        unsafe { self.0.as_ref() }.last_size
     }
 
     /// Bytes used by records: their blocks and pages, plus the idle memory that exceeds the tolerated amount.

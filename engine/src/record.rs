@@ -469,12 +469,13 @@ impl Record {
         prefetch(self.block().as_ptr());
     }
 
-    /// The same, with enough bytes for a short value.
+    /// The same, with enough bytes for a short value, if the record has about `size` bytes. A CPU drops prefetches when
+    /// it has too many, so a needless line costs a needed one.
     #[inline]
-    pub(crate) fn prefetch_value(&self) {
+    pub(crate) fn prefetch_value(&self, size: usize) {
         prefetch(self.block().as_ptr());
         prefetch(self.block().as_ptr().wrapping_add(64));
-        prefetch(self.block().as_ptr().wrapping_add(128));
+        prefetch(self.block().as_ptr().wrapping_add(size.wrapping_sub(1).min(128)));
     }
 
     /// The same for a record that was looked at before, with its value. The CPU fetches the rest of a long one itself.

@@ -607,12 +607,12 @@ impl InMemory {
         &self,
         hashes: impl Iterator<Item = KeyHash> + Clone,
     ) -> [Option<&Record>; N] {
-        let (mut buckets, mut records) = ([None; N], [None; N]);
+        let (mut buckets, mut records, size) = ([None; N], [None; N], self.arena.last_size());
         for (bucket, hash) in buckets.iter_mut().zip(hashes.clone()) {
             *bucket = self.bucket(hash).inspect(|bucket| prefetch(*bucket));
         }
         for ((record, bucket), hash) in records.iter_mut().zip(&buckets).zip(hashes) {
-            *record = bucket.and_then(|bucket| bucket.candidate(hash)).inspect(|record| record.prefetch_value());
+            *record = bucket.and_then(|bucket| bucket.candidate(hash)).inspect(|record| record.prefetch_value(size));
         }
         records
     }
@@ -961,7 +961,7 @@ impl Backend for InMemory {
     #[inline]
     fn prefetch_entry(&self, _: ShardId, hash: KeyHash) {
         if let Some(record) = self.candidate(hash) {
-            record.prefetch_value();
+            record.prefetch_value(self.arena.last_size());
         }
     }
 
