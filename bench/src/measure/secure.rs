@@ -33,8 +33,8 @@ const HOST: &str = "127.0.0.1";
 /// Numbers of keys, with the bytes of their values.
 const SHORT: (u64, u32) = (100_000, 64);
 const LONG: (u64, u32) = (2000, 16 << 10);
-/// New connections in a round.
-const GREETINGS: u64 = 200;
+/// New connections of each client in a round.
+const GREETINGS: u64 = 8;
 const FOUNDING: Duration = Duration::from_secs(60);
 
 /// Measure what TLS, secured links and users' rights cost
@@ -71,6 +71,16 @@ fn greet(certificate: &str, at: SocketAddr) -> io::Result<()> {
     let mut stream = TrustedServers::new(certificate.as_bytes()).map_err(io::Error::other)?.connect(HOST, socket)?;
     stream.write_all(b"PING\r\n")?;
     stream.read_exact(&mut [0; b"+PONG\r\n".len()])
+}
+
+/// So many clients connect at the same time. For a single one the server would fall asleep four times in each
+/// handshake, which limits no rate.
+fn greet_together(certificate: &str, at: SocketAddr, clients: usize) -> io::Result<()> {
+    std::thread::scope(|scope| {
+        let client = |_| scope.spawn(|| (0..GREETINGS).try_for_each(|_| greet(certificate, at)));
+        let clients: Vec<_> = (0..clients).map(client).collect();
+        clients.into_iter().try_for_each(|client| client.join().expect("a client reports its errors"))
+    })
 }
 
 impl SecureRun {
@@ -152,9 +162,10 @@ impl SecureRun {
         let each = self.judge(("new TLS connections : redis", AtLeast(2.0)), |args, side| {
             let (server, at) = [(&ours, ours.addr), (&redis, redis_at)][side];
             let before = server.cpu_time()?;
-            pin::while_on(&args.place.client_core.0, || (0..GREETINGS).try_for_each(|_| greet(&pem, at)))?
+            let clients = args.rounds.connections;
+            pin::while_on(&args.place.client_core.0, || greet_together(&pem, at, clients))?
                 .map_err(RunFailure::io("connecting with TLS"))?;
-            Ok(each_us(server.cpu_time()? - before, GREETINGS))
+            Ok(each_us(server.cpu_time()? - before, GREETINGS * clients as u64))
         })?;
         let what = "part of a core for 500 of them per second";
         self.verdicts.push(VerdictRow { what, measured: 500.0 * each / 1e6, bar: AtMost(0.15) });
