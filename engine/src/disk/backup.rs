@@ -143,11 +143,11 @@ impl DataDirectory {
             list += &format!("{name} {length}\n");
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
         }
-        for name in cold_names(&self.dir)? {
+        for name in self.cold.needed() {
             let (from, link) = (self.dir.join(name.to_string()), to.join(name.to_string()));
             match fs::hard_link(&from, &link) {
                 // Nothing referred to it any more.
-                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                Err(error) if error.kind() == ErrorKind::NotFound && !self.cold.needed().contains(&name) => continue,
                 linked => linked.map_err(DiskError::io("linking", &from))?,
             }
             // Snapshots refer only to values that were synced before.
@@ -229,6 +229,16 @@ fn cut_back(dir: &Path, until: Millis) -> Result<u64, DiskError> {
     Ok(removed)
 }
 
+/// The files in the text of a backup's list, with their lengths.
+pub(super) fn listed_files<'a>(path: &Path, list: &'a str) -> Result<Vec<(&'a str, u64)>, DiskError> {
+    let parse = |line: &'a str| {
+        let file = line.split_once(' ').filter(|(name, _)| Name::parse(name).is_some() || is_cold_name(name));
+        let file = file.and_then(|(name, length)| Some((name, length.parse().ok()?)));
+        file.ok_or_else(|| DiskError::damaged(path, 0, format!("{line:?} is no file")))
+    };
+    list.lines().filter(|line| !line.contains('=')).map(parse).collect()
+}
+
 fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
     let path = backup.join(LIST);
     let list = fs::read_to_string(&path).map_err(|error| match error.kind() {
@@ -261,10 +271,7 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
         (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + bytes);
         Ok(())
     };
-    for line in list.lines().filter(|line| !line.contains('=')) {
-        let file = line.split_once(' ').filter(|(name, _)| Name::parse(name).is_some() || is_cold_name(name));
-        let file = file.and_then(|(name, length)| Some((name, length.parse().ok()?)));
-        let (name, length) = file.ok_or_else(|| DiskError::damaged(&path, 0, format!("{line:?} is no file")))?;
+    for (name, length) in listed_files(&path, &list)? {
         copy(name, Some(length))?;
     }
     // The lists of older backups name no cold files.

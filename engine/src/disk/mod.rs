@@ -259,8 +259,13 @@ impl DataDirectory {
         let names = self.names()?;
         let (newest, mut faults) = (Newest::new(&names), Vec::new());
         let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
-        for (name, least) in listed.needed(&newest) {
-            let path = self.path(name);
+        let mut needed: Vec<_> = listed.needed(&newest).map(|(name, least)| (self.path(name), least)).collect();
+        let of_backup = self.dir.join(backup::LIST);
+        if let Ok(list) = fs::read_to_string(&of_backup) {
+            let files = backup::listed_files(&of_backup, &list)?;
+            needed.extend(files.into_iter().map(|(name, least)| (self.dir.join(name), least)));
+        }
+        for (path, least) in needed {
             match fs::metadata(&path) {
                 Ok(about) if about.len() >= least => {}
                 Ok(about) => {

@@ -1044,3 +1044,18 @@ fn a_missing_or_shortened_cold_file_is_named_by_start_check_and_restore() {
         assert!(salvage(&dir.0, &Scratch::new().0, false).unwrap().entries > 0);
     }
 }
+
+/// Both reported success, and the fault showed only on the day of the restore.
+#[test]
+fn a_backup_and_its_check_fail_without_a_file_that_the_node_has_written() {
+    let dir = Scratch::tiered(TIGHT);
+    let mut node = Node::open(&dir, 1).unwrap();
+    fill(&mut node, 1);
+    let log = node.cores[0].log.borrow();
+    let back_up = |name| log.place().back_up(name, NOW, || Some(vec![log.cut()]));
+    let (backup, cold) = (back_up("first").unwrap().path, dir.files("cold").remove(0));
+    fs::remove_file(backup.join(cold.file_name().unwrap())).unwrap();
+    assert!(check(&backup).unwrap().iter().any(|report| matches!(report.state, FileState::Faulty(_))));
+    fs::remove_file(&cold).unwrap();
+    assert!(back_up("second").unwrap_err().to_string().contains(".cold"));
+}

@@ -29,7 +29,7 @@ const MOST_COMPRESSED: usize = 1 << 20;
 const TRIES: u32 = 16;
 
 /// The name of a cold file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::disk) struct ColdName {
     pub(super) number: u64,
     pub(super) first: u16,

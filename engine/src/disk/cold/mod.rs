@@ -25,7 +25,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::log::{Log, SyncState};
 use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
@@ -51,22 +51,32 @@ const GATHERED: u64 = 1 << 63;
 #[derive(Debug, Default)]
 pub(super) struct ColdNumbers {
     next: AtomicU64,
-    /// For files of which some cores have no value any more: the number of their shards.
-    released: Mutex<BTreeMap<u64, u16>>,
+    /// The files that a core may need, each with the number of its shards that have no value in it any more.
+    needed: Mutex<BTreeMap<ColdName, u16>>,
 }
 
 impl ColdNumbers {
     pub(super) fn open(dir: &Path) -> Result<ColdNumbers, DiskError> {
-        let next = cold_names(dir)?.iter().map(|name| name.number + 1).max().unwrap_or(0);
-        Ok(ColdNumbers { next: next.into(), released: Mutex::default() })
+        let names = cold_names(dir)?;
+        let next = names.iter().map(|name| name.number + 1).max().unwrap_or(0);
+        Ok(ColdNumbers { next: next.into(), needed: Mutex::new(names.into_iter().map(|name| (name, 0)).collect()) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ColdName, u16>> {
+        self.needed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The files that must be there.
+    pub(super) fn needed(&self) -> Vec<ColdName> {
+        self.lock().keys().copied().collect()
     }
 
     /// A core has no value in a file any more. Returns whether no other core has one either.
     fn release(&self, name: ColdName, owned: &Range<u16>) -> bool {
-        let mut released = self.released.lock().unwrap_or_else(PoisonError::into_inner);
-        let shards = released.entry(name.number).or_default();
+        let mut needed = self.lock();
+        let shards = needed.entry(name).or_default();
         *shards += shared(name, owned);
-        *shards == name.end - name.first
+        *shards == name.end - name.first && needed.remove(&name).is_some()
     }
 }
 
@@ -251,6 +261,7 @@ impl ColdFiles {
         let number = self.place.cold.next.fetch_add(1, Ordering::Relaxed);
         let name = ColdName { number, first: self.owned.start, end: self.owned.end };
         let file = File::options().create_new(true).read(true).write(true).open(self.path(name))?;
+        self.place.cold.lock().insert(name, 0);
         let file = Arc::new(file);
         let salt = name.salt(self.place.keyspace());
         let begun = ColdFile { name, salt, len: HEAD as u64, opened: None, is_synced: false, is_stuck: false };
