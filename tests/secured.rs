@@ -9,9 +9,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use gridkv::trust::client::TrustedServers;
+use gridkv::trust::{ClusterSecret, certificate};
 use serde_json::Value;
 use support::resp::{Client, Reply, encode};
 use support::{Node, free_address, free_peer_address, node_command, refused, until};
@@ -263,6 +264,26 @@ fn a_connection_ends_with_the_authority_of_its_certificate() {
     until("the thief is closed", || (!served()[0]).then_some(()));
     assert_eq!(served(), [false, true, true]);
     until("the log says why", || node.output().contains("certificates are no longer accepted").then_some(()));
+}
+
+/// A resumed handshake checks no certificate, and gives a new ticket: an expired certificate logged in for ever.
+#[test]
+fn a_ticket_ends_with_its_certificate() {
+    let folder = Folder::new("expired");
+    let text = secret(&[]);
+    let file = folder.write("secret", &text);
+    let ca = secret(&["ca", &file]);
+    let node = Node::start(&["--cores", "1", "--secret-file", &file, "--tls-clients", "required"]);
+    let is_served =
+        |keys: &TrustedServers| says(keys, "localhost", node.resp, &ping_and_quit()).is_ok_and(|said| !said.is_empty());
+    let keys = until("a certificate with three seconds left is accepted", || {
+        let then = SystemTime::now() - Duration::from_secs(10 * 365 * 24 * 3600 - 3);
+        let made = certificate::for_client(&ClusterSecret::parse(&text).unwrap(), "default", then).unwrap();
+        TrustedServers::with_certificate(ca.as_bytes(), made.certificate.as_bytes(), made.key.as_bytes())
+            .ok()
+            .filter(is_served)
+    });
+    until("it is refused", || (!is_served(&keys)).then_some(()));
 }
 
 #[test]

@@ -45,6 +45,7 @@ use gridkv_net::resp::{DecodeLimits as WireLimits, Protocol, Writer};
 use gridkv_net::ring::{ConnId, ListenerId, Ring, RingConfig, RingEvent, RingPort};
 use gridkv_net::seal::Seal;
 use gridkv_net::session::{Client, RemoteAnswer, Session, SessionLimits};
+use gridkv_net::trust::TlsKeys;
 use gridkv_net::trust::certificate::user_names;
 
 use crate::clients::backplane::CoreBackplane;
@@ -278,8 +279,8 @@ struct ConnectionTable {
     clients: Arc<Clients>,
     strangers: Strangers,
     revocation: Revocation,
-    /// Whether clients may speak TLS.
-    has_tls: bool,
+    /// The keys for clients, if they may speak TLS.
+    tls_keys: Option<Arc<TlsKeys>>,
     /// Whether pages that say anything about the node need TLS.
     pages_need_tls: bool,
     /// When to look again for idle HTTP connections, and for clients that do not log in.
@@ -351,7 +352,7 @@ impl Connections {
             clients,
             strangers: Strangers::default(),
             revocation: Revocation::default(),
-            has_tls: keys.clients.is_some(),
+            tls_keys: keys.clients.clone(),
             pages_need_tls: keys.tls == TlsMode::Required,
             look_at_pages: 0,
             look_at_strangers: 0,
@@ -579,6 +580,7 @@ impl Connections {
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         if conn.out.len() + session.parked_bytes() > MOST_OUTPUT {
             tracing::warn!(client = session.client().id, "closed a client that requests more than it reads");
+            conn.kind = ConnectionKind::Refused;
             return self.ring.close(id);
         }
         let state = &mut *core.state.borrow_mut();
@@ -963,7 +965,7 @@ impl ConnectionTable {
             RingEvent::Accepted { conn, listener, peer, over_limit } => {
                 self.on_accepted(core, port, conn, listener, peer, over_limit);
             }
-            RingEvent::Certified { conn, certificate } => self.on_certificate(core, conn, certificate),
+            RingEvent::Certified { conn, certificate } => self.on_certificate(core, port, conn, certificate),
             RingEvent::Eof { conn } => {
                 let Some(conn) = live(&mut self.conns, conn) else { return };
                 conn.eof = true;
@@ -981,8 +983,17 @@ impl ConnectionTable {
     }
 
     /// Logs in the user whom a client's certificate names. A certificate that names none changes nothing.
-    fn on_certificate(&mut self, core: &CoreParts<'_>, id: ConnId, certificate: &[u8]) {
+    fn on_certificate(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, certificate: &[u8]) {
         let Some(conn) = live(&mut self.conns, id) else { return };
+        // A handshake ends with the keys that it began with, and a resumed one checks no certificate at all.
+        let now = core.state.borrow().now;
+        if !self.tls_keys.as_ref().is_some_and(|keys| port.is_certified_by(id, keys, Duration::from_millis(now))) {
+            if let Some(left_out) = self.failed_tls.due(now) {
+                let client = conn.client.addr;
+                tracing::warn!(%client, left_out, "closed a client whose certificate has expired or lost its authority");
+            }
+            return port.close(id);
+        }
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let (state, names) = (core.state.borrow(), user_names(certificate));
         match state.users.certified(&names) {
@@ -1299,7 +1310,7 @@ impl ConnectionTable {
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
         // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
-        if full && !(self.has_tls && self.refusing.len() < MOST_SURPLUS) {
+        if full && !(self.tls_keys.is_some() && self.refusing.len() < MOST_SURPLUS) {
             conn.refuse();
             mark(&mut self.marked, conn);
             return port.pause_reads(id);

@@ -21,7 +21,7 @@ pub(crate) struct Revocation {
     changes: u64,
     /// With the time of their arrival.
     unchecked: Vec<(ConnId, Millis)>,
-    /// By certificate: the connections of one application share theirs.
+    /// By chain of certificates: the connections of one application share theirs.
     accepted: BTreeMap<Vec<u8>, bool>,
 }
 
@@ -39,12 +39,12 @@ impl Revocation {
         }
         let (most, mut revoked) = (self.accepted.len() + CHECKS_AT_ONCE, Vec::new());
         self.unchecked.retain(|&(id, since)| {
-            // A handshake ends with the keys that it began with.
-            if self.accepted.len() == most || port.is_greeting(id) {
+            if self.accepted.len() == most {
                 return true;
             }
             let check = || port.is_certified_by(id, keys, Duration::from_millis(since));
-            if port.shown(id).is_some_and(|shown| !*self.accepted.entry(shown.to_vec()).or_insert_with(check)) {
+            let shown = port.certificates(id);
+            if !shown.is_empty() && !*self.accepted.entry(shown).or_insert_with(check) {
                 revoked.push(id);
             }
             false

@@ -48,6 +48,10 @@ pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]],
     let (user, from, order) = (caller.user_name(), sender(core, caller), shown(spec, args));
     match result {
         Ok(()) => tracing::info!(target: "gridkv::audit", user, from, order, "an order was carried out"),
+        // The error quotes an unknown name, which may be a part of a password.
+        Err(_) if spec.name == "config|set" && slowlog::shown(args).iter().any(|word| word == slowlog::REDACTED) => {
+            tracing::info!(target: "gridkv::audit", user, from, order, "an order was refused");
+        }
         Err(why) => tracing::info!(target: "gridkv::audit", user, from, order, %why, "an order was refused"),
     }
 }

@@ -19,7 +19,7 @@ const MAX_ARGS: usize = 32;
 /// Most bytes shown of an argument.
 pub(crate) const MAX_ARG_LEN: usize = 128;
 /// Replaces secret arguments.
-const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 /// Database numbers as text, for the argument of MOVE.
 const DATABASES: [&str; Database::COUNT] =
     ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
@@ -154,7 +154,7 @@ fn trimmed(arg: &[u8]) -> Vec<u8> {
 /// Which arguments are passwords, or user names that belong to them.
 fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
     let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-    let (mut from, mut one_in) = (usize::MAX, 1);
+    let (mut from, mut shows_names) = (usize::MAX, false);
     if is(0, "auth") {
         from = 1;
     } else if is(0, "acl") && is(1, "setuser") {
@@ -164,14 +164,14 @@ fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
         from = 4;
     } else if is(0, "hello") {
         from = (1..args.len()).find(|&at| is(at, "auth")).map_or(usize::MAX, |at| at + 1);
-    } else if is(0, "config")
-        && is(1, "set")
-        && (2..args.len()).step_by(2).any(|at| Parameter::find(args[at]).is_none_or(Parameter::is_password))
-    {
-        // Hide all values of the call: the name may be mistyped, and names and values may be shifted.
-        (from, one_in) = (3, 2);
+    } else if is(0, "config") && is(1, "set") {
+        // A name may be mistyped, and names and values may be shifted. Then only known names are shown.
+        let is_unsafe = |at: usize| Parameter::find(args[at]).map_or(at.is_multiple_of(2), Parameter::is_password);
+        if (2..args.len()).any(is_unsafe) {
+            (from, shows_names) = (2, true);
+        }
     }
-    move |at| at >= from && (at - from).is_multiple_of(one_in)
+    move |at| at >= from && !(shows_names && at.is_multiple_of(2) && Parameter::find(args[at]).is_some())
 }
 
 #[cfg(test)]
@@ -214,6 +214,10 @@ mod tests {
         assert_eq!(recorded(&[b"config", b"set", b"timeout", b"1"])[3], "1");
         assert_eq!(recorded(&[b"config", b"set", b"masterauth", b"secret"])[3], "(redacted)");
         assert_eq!(recorded(&[b"config", b"set", b"requirepas", b"secret"])[3], "(redacted)");
+        for wrong in ["timeout requirepass secret", "requirepass=secret x", "masterauth my secret x"] {
+            let words: Vec<&[u8]> = ["config", "set"].into_iter().chain(wrong.split(' ')).map(str::as_bytes).collect();
+            assert!(!recorded(&words).concat().contains("secret"), "{wrong}");
+        }
         let user = recorded(&[b"ACL", b"SETUSER", b"ann", b">secret"]);
         assert_eq!(user, ["ACL", "SETUSER", "(redacted)", "(redacted)"]);
     }

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use gridkv_net::seal::Seal;
 use gridkv_net::trust::certificate::{self, ClientTrust, VALID_FOR};
+use gridkv_net::trust::client::TrustedServers;
 use gridkv_net::trust::{ClusterSecret, MAX_SECRET_FILE, TlsKeySet, TlsKeys, TrustError, exposure};
 
 use crate::clients::ConnectionKeys;
@@ -111,7 +112,11 @@ impl KeyFiles {
             mode => mode == TlsMode::Required,
         };
         let authorities = match (&self.authorities, self.secret(config)?) {
-            (Some(pem), _) => pem.clone(),
+            (Some(pem), _) => {
+                let readable = TrustedServers::new(pem);
+                readable.map_err(|error| ConfigError::new("tls_client_ca", error.problem).with_hint(error.hint))?;
+                pem.clone()
+            }
             (None, Some(secret)) => {
                 let made = certificate::authorities(&secret);
                 made.map_err(|error| ConfigError::new("tls_clients", error.problem).with_hint(error.hint))?.into_bytes()

@@ -793,8 +793,14 @@ impl RingPort<'_> {
     }
 
     /// What the peer of an encrypted connection has shown: its certificate, or on a link its public key.
-    pub fn shown(&self, conn: ConnId) -> Option<&[u8]> {
+    pub(crate) fn shown(&self, conn: ConnId) -> Option<&[u8]> {
         self.inner.places.get(conn)?.tls.as_ref()?.shown()
+    }
+
+    /// All certificates that a client has shown, end to end.
+    pub fn certificates(&self, conn: ConnId) -> Vec<u8> {
+        let tls = self.inner.places.get(conn).and_then(|place| place.tls.as_ref());
+        tls.map_or(Vec::new(), |tls| tls.chain().iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat())
     }
 
     /// Whether `keys` would have accepted the certificate of this client `at` that Unix time. Checks signatures, which
