@@ -133,6 +133,9 @@ static ACCEPT_REST: types::Timespec = types::Timespec::new().nsec(100_000_000);
 /// Buffers for encrypted bytes that are kept for the next connections to send, and the most bytes of one kept.
 const SPARE_WIRES: usize = 16;
 const KEEP_WIRE: usize = 128 << 10;
+/// The same for short ones, of which a turn needs one for each connection.
+const SPARE_SHORT_WIRES: usize = 256;
+const SHORT_WIRE: usize = 4 << 10;
 /// Most steps of TLS handshakes in a turn, at 0.1 to 0.4 ms each. The others wait, so that connections that work are
 /// not held up.
 const MOST_GREETINGS: usize = 4;
@@ -1074,9 +1077,9 @@ impl RingState {
     /// The kernel has taken all that was sealed last.
     fn on_wire_sent(&mut self, conn: ConnId, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
         let place = self.places.get_mut(conn).expect("the caller has just found it");
-        let mut wire = std::mem::take(&mut place.buf);
-        if wire.capacity() <= KEEP_WIRE && self.wires.len() < SPARE_WIRES {
-            wire.clear();
+        let wire = std::mem::take(&mut place.buf);
+        let longest = if self.wires.len() < SPARE_WIRES { KEEP_WIRE } else { SHORT_WIRE };
+        if wire.capacity() <= longest && self.wires.len() < SPARE_SHORT_WIRES {
             self.wires.push(wire);
         }
         let buf = place.tls.as_mut().and_then(|tls| tls.on_sent()).filter(|_| !place.finishing);

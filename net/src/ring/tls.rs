@@ -339,13 +339,16 @@ impl Tls {
         !self.own.is_empty() || self.up && (self.sealed < self.plain.len() || self.ending)
     }
 
-    /// Appends the next bytes for the kernel to `wire`: own ones, then a part of the owner's buffer.
+    /// Replaces the content of `wire` by the next bytes for the kernel: own ones, then a part of the owner's buffer.
     ///
     /// # Errors
     /// The connection must end.
     pub(super) fn next(&mut self, wire: &mut Vec<u8>) -> Result<(), TlsFault> {
-        wire.append(&mut self.own);
-        self.own = Vec::new();
+        let start = self.own.len();
+        // Otherwise sealing writes over the old bytes, which saves zeroing the room for it.
+        if start > 0 || !self.up || self.sealed == self.plain.len() {
+            wire.clone_from(&std::mem::take(&mut self.own));
+        }
         self.part = self.sealed;
         if !self.up {
             return Ok(());
@@ -354,8 +357,8 @@ impl Tls {
         let part = &plain[*sealed..plain.len().min(*sealed + PART)];
         if !part.is_empty() {
             match side {
-                TlsSide::Client(conn) => seal(&mut **conn, rest, part, wire),
-                TlsSide::Server(conn) => seal(&mut **conn, rest, part, wire),
+                TlsSide::Client(conn) => seal(&mut **conn, rest, part, wire, start),
+                TlsSide::Server(conn) => seal(&mut **conn, rest, part, wire, start),
                 TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
             }
             .map_err(explain)?;
@@ -456,7 +459,7 @@ fn drive<Side>(
                 }
             }
             Ok(ConnectionState::EncodeTlsData(mut data)) => {
-                append(own, 0, |space| match data.encode(space) {
+                write_from(own, own.len(), 0, |space| match data.encode(space) {
                     Ok(written) => Ok(written),
                     Err(EncodeError::InsufficientSize(size)) => Err(Some(size)),
                     Err(EncodeError::AlreadyEncoded) => Ok(0),
@@ -480,16 +483,17 @@ fn drive<Side>(
     }
 }
 
-/// Seals `part` behind what is in `wire`.
+/// Seals `part` behind the first `start` bytes of `wire`.
 fn seal<Side>(
     conn: &mut impl Records<Side>,
     rest: &mut [u8],
     part: &[u8],
     wire: &mut Vec<u8>,
+    start: usize,
 ) -> Result<(), TlsLibraryError> {
     match conn.process(rest).state? {
         ConnectionState::WriteTraffic(mut traffic) => {
-            append(wire, part.len() + ADDED.min(part.len() / 256 + 64), |space| {
+            write_from(wire, start, part.len() + ADDED.min(part.len() / 256 + 64), |space| {
                 traffic.encrypt(part, space).map_err(|error| match error {
                     EncryptError::InsufficientSize(size) => Some(size),
                     EncryptError::EncryptExhausted => None,
@@ -504,7 +508,7 @@ fn seal<Side>(
 fn say_end<Side>(conn: &mut impl Records<Side>, rest: &mut [u8], wire: &mut Vec<u8>) {
     // Without the notice the peer sees the same end, only less sure.
     if let Ok(ConnectionState::WriteTraffic(mut traffic)) = conn.process(rest).state {
-        let _ = append(wire, 64, |space| {
+        let _ = write_from(wire, wire.len(), 64, |space| {
             traffic.queue_close_notify(space).map_err(|error| match error {
                 EncryptError::InsufficientSize(size) => Some(size),
                 EncryptError::EncryptExhausted => None,
@@ -513,13 +517,14 @@ fn say_end<Side>(conn: &mut impl Records<Side>, rest: &mut [u8], wire: &mut Vec<
     }
 }
 
-/// Appends what `write` writes. It says how much room it needs if `room` is too little; `None` if nothing helps.
-fn append(
+/// Replaces all behind `start` by what `write` writes. It says how much room it needs if `room` is too little; `None`
+/// if nothing helps.
+fn write_from(
     out: &mut Vec<u8>,
+    start: usize,
     mut room: usize,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,
 ) -> Option<()> {
-    let start = out.len();
     loop {
         out.resize(start + room, 0);
         match write(&mut out[start..]) {
@@ -572,7 +577,9 @@ mod tests {
     fn output(from: &mut Tls) -> Vec<u8> {
         let mut wire = Vec::new();
         while from.has_output() {
-            from.next(&mut wire).unwrap();
+            let mut part = b"sent before".repeat(500);
+            from.next(&mut part).unwrap();
+            wire.append(&mut part);
         }
         wire
     }
