@@ -342,7 +342,7 @@ pub struct Journal {
 }
 
 /// Receives collected records in the middle of a turn.
-type Spill = Box<dyn FnMut(&[u8])>;
+type Spill = Box<dyn FnMut(&mut Vec<u8>)>;
 
 impl std::fmt::Debug for Journal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -352,7 +352,7 @@ impl std::fmt::Debug for Journal {
 
 impl Journal {
     /// Starts collecting. `spill` receives the records whenever there are many, in the middle of a turn.
-    pub fn keep_with(&mut self, spill: impl FnMut(&[u8]) + 'static) {
+    pub fn keep_with(&mut self, spill: impl FnMut(&mut Vec<u8>) + 'static) {
         self.on = true;
         self.spill = Some(Box::new(spill));
     }
@@ -368,12 +368,12 @@ impl Journal {
         self.records.is_empty()
     }
 
-    /// Passes the records collected since the last call to `keep`, if there are any, and clears them.
-    pub fn take(&mut self, keep: impl FnOnce(&[u8])) {
+    /// Passes the records collected since the last call to `keep`, if there are any, and clears them. `keep`
+    /// may exchange their buffer.
+    pub fn take(&mut self, keep: impl FnOnce(&mut Vec<u8>)) {
         if !self.records.is_empty() {
-            keep(&self.records);
+            keep(&mut self.records);
             self.records.clear();
-            self.records.shrink_to(MUCH);
         }
     }
 

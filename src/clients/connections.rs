@@ -253,6 +253,8 @@ struct ConnectionTable {
     stalled: Vec<ConnId>,
     /// Connections whose output waits for the gate.
     waiting: Vec<ConnId>,
+    /// Connections that are not read until the disk has caught up with the log.
+    held_back: Vec<ConnId>,
     /// Connections whose replies wait for more of them, and since when the first one does.
     early: Vec<ConnId>,
     early_since: Millis,
@@ -335,6 +337,7 @@ impl Connections {
             marked: Vec::new(),
             stalled: Vec::new(),
             waiting: Vec::new(),
+            held_back: Vec::new(),
             early: Vec::new(),
             early_since: 0,
             safe: 0,
@@ -498,6 +501,13 @@ impl Connections {
         let Connections { ring, table, .. } = self;
         let gate = core.state.borrow().gate;
         table.look_at_gate(&gate);
+        while !gate.is_congested()
+            && let Some(id) = table.held_back.pop()
+        {
+            if live(&mut table.conns, id).is_some_and(|conn| !conn.paused) {
+                ring.port().resume_reads(id);
+            }
+        }
         let work = !table.marked.is_empty();
         let mut marked = std::mem::take(&mut table.marked);
         for conn in marked.drain(..) {
@@ -538,6 +548,7 @@ impl Connections {
     pub(crate) fn end_all(&mut self) -> bool {
         let Connections { ring, table, .. } = self;
         table.resp.iter().for_each(|door| ring.unlisten(door.id));
+        table.held_back.clear();
         let mut waits = false;
         for conn in table.conns.iter_mut().flatten() {
             match &mut conn.kind {
@@ -1066,6 +1077,10 @@ impl ConnectionTable {
         }
         settle(&mut self.held, conn);
         mark(&mut self.marked, conn);
+        if state.gate.is_congested() && !conn.page {
+            port.pause_reads(id);
+            self.held_back.push(id);
+        }
         if conn.stalled {
             let now = state.now;
             self.regulate(port, id, now);

@@ -13,8 +13,10 @@ use gridkv_engine::store::{Store, StoreError};
 
 use crate::commands::{Answered, Refused, SYNTAX};
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
+use crate::cores::gather::{all_logged, each_core};
 use crate::data::flush::NO_FLUSH;
+
+const STOPPING: &str = "ERR this node is stopping; some keys may be left";
 
 /// Entries that a core examines between two turns.
 const SLICE: usize = 500;
@@ -47,7 +49,7 @@ pub(crate) async fn flush(core: &CoreRc, database: Database, args: &[&[u8]], out
         })
         .await;
         if done.len() < core.topology.cores() {
-            return Err("ERR this node is stopping; some keys may be left".into());
+            return Err(STOPPING.into());
         }
         rests = done.into_iter().collect::<Result<_, _>>()?;
         if rests.iter().all(Option::is_none) {
@@ -56,8 +58,9 @@ pub(crate) async fn flush(core: &CoreRc, database: Database, args: &[&[u8]], out
         // This core answers at once, so let it serve others between two slices.
         futures_lite::future::yield_now().await;
     }
-    // The logs must have the deletions before the client gets its reply.
-    each_core(core, |core| core.keep()).await;
+    if !all_logged(core).await {
+        return Err(STOPPING.into());
+    }
     out.ok();
     Ok(())
 }

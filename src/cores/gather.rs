@@ -32,6 +32,15 @@ pub(crate) async fn each_core<T: Send + 'static>(
     answers
 }
 
+/// Waits until the logs of all cores have all changes so far. `false`: the node stops, and some may be missing.
+pub(crate) async fn all_logged(core: &CoreRc) -> bool {
+    let mut logged = 0;
+    for log in each_core(core, |core| core.logged()).await {
+        logged += usize::from(log.await);
+    }
+    logged == core.topology.cores()
+}
+
 /// Runs `f` on core `to`, which may be this core; `None` if that core is gone.
 pub(crate) async fn on_core<T: Send + 'static>(
     core: &CoreRc,

@@ -89,6 +89,23 @@ impl Core {
         }
     }
 
+    /// Ends when the log has all changes so far, as a reply would; at once without a log. `false`: the core has ended.
+    pub(crate) fn logged(&self) -> impl Future<Output = bool> + Send + use<> {
+        let state = &mut *self.state.borrow_mut();
+        let logged = state.kept.is_some().then(|| {
+            let (tell, told) = oneshot::channel();
+            state.logging.push(tell);
+            self.signal.post();
+            told
+        });
+        async move {
+            match logged {
+                Some(told) => told.await.is_ok(),
+                None => true,
+            }
+        }
+    }
+
     /// A copy of the metrics, with the present sizes filled in.
     pub(crate) fn metrics(&self) -> CoreMetrics {
         let state = &mut *self.state.borrow_mut();
@@ -130,6 +147,7 @@ impl Drop for Counted {
 }
 
 /// Spawns a task of application code on this core. If it panics, only this task fails, with [`Error::Panicked`].
+/// Its result waits for the log, like a reply.
 pub(crate) fn spawn_guarded<T: 'static>(
     core: &CoreRc,
     work: impl Future<Output = T> + 'static,
@@ -137,8 +155,10 @@ pub(crate) fn spawn_guarded<T: 'static>(
 ) {
     let counted = Counted::new(core);
     executor::spawn(async move {
-        let _counted = counted;
         let result = AssertUnwindSafe(work).catch_unwind().await.map_err(|_| Error::Panicked);
-        let _ = done.send(result);
+        if counted.0.logged().await {
+            let _ = done.send(result);
+        }
+        drop(counted);
     });
 }

@@ -1,7 +1,7 @@
 //! Holds the output of a core until the changes that it may reveal are on disk.
 //!
 //! A core that writes a log does not wait for the disk. It notes the log position that its output must wait for,
-//! goes on, and releases the output after a sync has passed that position.
+//! goes on, and releases the output when the log is safe up to there: appended, or with `fsync = always` synced.
 //!
 //! ```text
 //!                        safe             noted
@@ -16,6 +16,9 @@
 //! Pure code. Not here: the log and its syncing; replies to siblings, which the mesh holds by the same positions.
 
 use std::collections::VecDeque;
+
+/// From this many bytes of the log that are not safe yet, a core takes no further requests.
+const CONGESTED: u64 = 8 << 20;
 
 /// The log position that new output must wait for, and how far the log is on disk.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,6 +60,12 @@ impl Gate {
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.passes(self.noted)
+    }
+
+    /// Whether the disk is so far behind that further requests should wait where they are.
+    #[inline]
+    pub(crate) fn is_congested(&self) -> bool {
+        self.noted.saturating_sub(self.safe) >= CONGESTED
     }
 
     /// Whether this gate can ever shut.

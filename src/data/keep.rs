@@ -1,8 +1,8 @@
 //! A core's data on disk: appends changes to the log in every turn, and takes a snapshot when the log has become long.
 //!
-//! At the end of each turn, before any output leaves the core, [`CoreLog::keep`] appends the turn's changes to the
-//! log. So a killed process loses nothing that it has acknowledged. With `fsync = always`, the [`Gate`] also holds
-//! the output until a sync has passed. Otherwise a task syncs at intervals, or never.
+//! At the end of each turn [`CoreLog::keep`] passes the turn's changes to the log's thread, and the [`Gate`] holds the
+//! core's output until they are appended. So a killed process loses nothing that it has acknowledged. With
+//! `fsync = always` the gate waits for a sync, too. Otherwise a task syncs at intervals, or never.
 //!
 //! **If the disk fails**, the node stops without sending its pending output, because it cannot know what is on
 //! disk. To avoid a full disk, writes are refused when free space falls below a reserve; deletes go on.
@@ -78,9 +78,26 @@ pub(crate) const SCHEDULED: &str = "auto-";
 /// A moment, and who wants to know how long the log was then.
 struct WantedCut {
     after: Instant,
-    /// Where the log was at the end of the last turn before now.
+    /// Where the log was at the end of the last turn before that moment.
     last: LogCut,
     answer: flume::Sender<LogCut>,
+}
+
+impl WantedCut {
+    /// Call it at the end of each turn. Answers when the moment is over, and the file has everything before it.
+    #[cold]
+    fn is_answered(&mut self, log: &Log) -> bool {
+        if Instant::now() < self.after {
+            self.last = log.cut();
+            return false;
+        }
+        let is_there = log.has_reached(&self.last);
+        if is_there {
+            // The backup may have been given up.
+            let _ = self.answer.try_send(self.last);
+        }
+        is_there
+    }
 }
 
 impl CoreLog {
@@ -133,30 +150,20 @@ impl CoreLog {
     /// is on disk.
     #[inline]
     pub(crate) fn keep(&mut self, store: &mut Store, gate: &mut Gate, node: &Lifecycle) {
-        if self.cut.is_none() {
-            return self.append(store, gate, node);
-        }
-        self.answer_cut();
-        self.append(store, gate, node);
-        if let Some(cut) = &mut self.cut {
-            cut.last = self.log.borrow().cut();
-        }
-    }
-
-    #[inline]
-    fn append(&mut self, store: &mut Store, gate: &mut Gate, node: &Lifecycle) {
         let hlc = store.last_hlc();
         let Some(journal) = store.journal() else { return };
-        // Even without new changes, the log may have grown or failed during the turn.
-        if journal.is_empty() && gate.is_open() && self.fsync != Fsync::Always && !self.log.borrow().has_failed() {
-            return;
-        }
         let log = &mut *self.log.borrow_mut();
+        // Even without new changes, the log may have grown or failed during the turn.
         journal.take(|records| log.append(records, hlc));
+        if self.cut.as_mut().is_some_and(|cut| cut.is_answered(log)) {
+            self.cut = None;
+        }
+        gate.note(log.written());
         if self.fsync == Fsync::Always {
-            gate.note(log.written());
             gate.release(log.synced());
             log.sync();
+        } else {
+            gate.release(log.appended());
         }
         if let Some(why) = log.failure() {
             gate.close();
@@ -173,14 +180,6 @@ impl CoreLog {
         let last = self.log.borrow().cut();
         self.cut = Some(WantedCut { after, last, answer });
         Instant::now() < after
-    }
-
-    #[cold]
-    fn answer_cut(&mut self) {
-        if let Some(WantedCut { last, answer, .. }) = self.cut.take_if(|cut| Instant::now() >= cut.after) {
-            // The backup may have been given up.
-            let _ = answer.try_send(last);
-        }
     }
 
     /// The last call: when it returns, everything appended is on disk.

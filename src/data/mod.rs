@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use cold::ColdRequests;
 use flush::Flushes;
+use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
@@ -60,6 +61,8 @@ pub(crate) struct CoreState {
     pub(crate) gate: Gate,
     /// Replies to foreign threads that have not left yet.
     pub(crate) foreign: GatedQueue<(Batch, ReplyTo)>,
+    /// Tasks that wait until the log has their changes.
+    pub(crate) logging: GatedQueue<oneshot::Sender<()>>,
     pub(crate) waiters: Waiters,
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
@@ -108,7 +111,13 @@ impl CoreState {
         self.store.is_tiered() && self.cold.must_wait(&mut self.store, hash, request)
     }
 
-    /// Keeps such a request. Its reply comes like that of a sibling.
+    /// Whether so much waits for the disk that further requests should stay where they are.
+    #[inline]
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        self.cold.is_full() || self.gate.is_congested()
+    }
+
+    /// Keeps a request that [`CoreState::waits`]. Its reply comes like that of a sibling.
     pub(crate) fn wait_here(&mut self, head: FrameHead, request: Request<'_>) {
         self.cold.keep(&mut self.store, self.mesh.here(), head, request);
     }

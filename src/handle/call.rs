@@ -319,7 +319,6 @@ impl CoreHandle {
         let (words, mut out): (Vec<&[u8]>, _) = (words.iter().map(Vec::as_slice).collect(), Vec::new());
         let reply = &mut RespReply::new(PROTOCOL, &mut out);
         let count = self.core().state.borrow_mut().runner().command(spec, &words, Asker::APPLICATION, reply);
-        self.core().keep();
         if merge == Merge::Concat && !out.starts_with(b"-") {
             // A part is written without its list head.
             out.splice(..0, format!("*{count}\r\n").into_bytes());

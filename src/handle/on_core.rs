@@ -388,7 +388,7 @@ impl CoreHandle {
         }
         let _all = flushes.part();
         let done = gather::each_core(&self.core, |core| CoreHandle::new(core.clone()).clear()).await;
-        if done.len() < self.cores() {
+        if done.len() < self.cores() || !gather::all_logged(&self.core).await {
             return Err(Error::Closed);
         }
         done.into_iter().collect()
@@ -400,10 +400,7 @@ impl CoreHandle {
             return Err(Error::Reply(NO_FLUSH.into()));
         }
         let now = state.now;
-        let cleared = state.store.clear(now).map_err(Error::from);
-        drop(state);
-        self.core.keep();
-        cleared
+        Ok(state.store.clear(now)?)
     }
 
     /// A copy of this core's metrics.

@@ -622,7 +622,7 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     page.both("longest_turn_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.longest_turn.as_secs_f64());
     });
-    let help = "The longest time for which the kernel has held up a core that appended to its log.";
+    let help = "The longest time that one append to a log has taken. Replies wait for it.";
     page.both("log_longest_append_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.disk.log.longest_append.as_secs_f64());
     });

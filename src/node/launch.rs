@@ -170,6 +170,7 @@ fn build(mut start: CoreStart) -> Result<Rc<Core>, Error> {
             gate: if kept.is_some() { Gate::default() } else { Gate::open() },
             kept,
             foreign: GatedQueue::default(),
+            logging: GatedQueue::default(),
             waiters: Waiters::new(),
             cold: ColdRequests::default(),
             metrics: CoreMetrics::new(),

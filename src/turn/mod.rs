@@ -123,6 +123,11 @@ impl Core {
             work = true;
             to.send(replies);
         }
+        state.logging.seal(gate.position());
+        while let Some(task) = state.logging.pop(&gate) {
+            work = true;
+            let _ = task.send(());
+        }
         let (batches, wakes) = state.mesh.hand_over(gate.position(), gate.safe(), wake);
         work |= batches > 0;
         state.metrics.record_turn(work, batches, wakes);
@@ -219,7 +224,7 @@ impl Core {
         let state = &mut *self.state.borrow_mut();
         for from in (0..self.topology.cores() as u16).map(CoreId).filter(|&c| c != self.id) {
             for _ in 0..BATCHES_PER_TURN {
-                if state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.cold.is_full() {
+                if state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
                     break;
                 }
                 let (requests, mark) = match state.unfinished[from.index()].take() {

@@ -210,6 +210,15 @@ pub(crate) struct ChildServer {
 impl ChildServer {
     /// Starts the server on `cores`. Returns when it answers.
     pub(crate) fn start(recipe: &ServerRecipe, cores: &[usize]) -> Result<ChildServer, RunFailure> {
+        ChildServer::start_within(recipe, cores, cores)
+    }
+
+    /// The same, but threads that the server does not pin may use all `allowed` CPUs.
+    pub(crate) fn start_within(
+        recipe: &ServerRecipe,
+        cores: &[usize],
+        allowed: &[usize],
+    ) -> Result<ChildServer, RunFailure> {
         let (port, port2) = (free_port()?, free_port()?);
         let said = unnamed_file().map_err(RunFailure::io("making a file for what a server says"))?;
         let copy = || said.try_clone().map_err(RunFailure::io("sharing a server's file"));
@@ -225,7 +234,7 @@ impl ChildServer {
         // It gets its own process group. So Ctrl-C in the terminal ends only this program, which prints its
         // results and then ends the server.
         command.stdin(Stdio::null()).stdout(copy()?).stderr(copy()?).process_group(0);
-        let child = pin::while_on(cores, || command.spawn())?.map_err(|error| RunFailure::Program {
+        let child = pin::while_on(allowed, || command.spawn())?.map_err(|error| RunFailure::Program {
             program: recipe.program.display().to_string(),
             what: error.to_string(),
         })?;

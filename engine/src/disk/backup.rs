@@ -35,6 +35,8 @@ const MAX_NAME: usize = 100;
 pub struct LogCut {
     pub(super) name: Name,
     pub(super) length: u64,
+    /// [`Log::written`](super::Log::written) at that moment.
+    pub(super) written: u64,
 }
 
 /// A finished backup, or one that was restored.

@@ -1,24 +1,29 @@
-//! The log that a core appends to, and the thread that syncs it.
+//! The log of a core: its frames, its files, and how far it has come.
+//!
+//! ```text
+//!   ──────────── synced ──────────── appended ──────────── written ──▶ bytes since the start
+//!    survives a power failure │ survives the process │ waits for the log's thread
+//! ```
+//!
+//! Not here: the threads that do the work (`writers.rs`).
 
 use std::cell::RefCell;
-use std::fs::File;
-use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
 use super::names::{FileKind, Name};
 use super::read::{self, Restored};
-use super::{DataDirectory, DiskError, HEAD, device};
+use super::writers::{LogFile, LogWriters, QueuedFrame, SyncState, Wake};
+use super::{DataDirectory, DiskError, HEAD};
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, JournalChange, JournalFrame};
+use crate::journal::{FRAME_HEAD, JournalChange};
 use crate::store::Store;
+
+/// Most bytes that wait for the log's thread, besides the last frame.
+const MOST_QUEUED: u64 = 64 << 20;
 
 /// Counters of a core's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,7 +34,7 @@ pub struct LogStats {
     pub synced: u64,
     /// Times that the log was synced.
     pub syncs: u64,
-    /// The longest time for which an append has held up the core.
+    /// The longest time that an append has taken. Replies wait for it.
     pub longest_append: Duration,
     /// Bytes of logs that the next start has to read.
     pub since_snapshot: u64,
@@ -48,11 +53,10 @@ pub struct Log {
     file: OpenLog,
     /// The previous file, whose end may not be on disk while another thread has it. The last owner of a removed file
     /// waits until the disk has freed it, so that must not be the core.
-    last: Weak<File>,
-    syncer: Syncer,
+    last: Weak<LogFile>,
+    writers: LogWriters,
     /// How far a sync was requested.
     asked: u64,
-    failure: Option<String>,
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
@@ -62,8 +66,7 @@ pub struct Log {
 #[derive(Debug)]
 pub(super) struct OpenLog {
     pub(super) name: Name,
-    pub(super) file: Arc<File>,
-    pub(super) salt: u64,
+    file: Arc<LogFile>,
     /// Its length in bytes.
     position: u64,
     /// Bytes appended to all earlier files. The total of appended bytes is at most this plus `position`.
@@ -75,24 +78,15 @@ impl OpenLog {
     pub(super) fn create(place: &DataDirectory, name: Name) -> Result<OpenLog, DiskError> {
         let (file, salt) = place.begin(&name)?;
         place.finish(&file, &name)?;
-        Ok(OpenLog { name, file: Arc::new(file), salt, position: HEAD as u64, before: 0 })
-    }
-
-    fn append(&mut self, records: &[u8], synced: u64, hlc: Hlc) -> io::Result<u64> {
-        // How much of this file is known to be on disk.
-        let synced = synced.saturating_sub(self.before).saturating_add(HEAD as u64).min(self.position);
-        let frame = JournalFrame::new(records, self.position, synced, hlc, self.salt);
-        device::append(&self.file, &frame.to_bytes(), records)?;
-        let grown = (FRAME_HEAD + records.len()) as u64;
-        self.position += grown;
-        Ok(grown)
+        let file = Arc::new(LogFile { file, path: place.path(&name), salt });
+        Ok(OpenLog { name, file, position: HEAD as u64, before: 0 })
     }
 }
 
 impl Log {
     /// Restores the store's shards from the directory into the store, which must be empty, and begins a new log
     /// for them. From now on, append what the store changes. `wake` is called from another thread when more is
-    /// synced or when syncing has failed.
+    /// appended or synced, or when the log has failed.
     ///
     /// # Errors
     /// [`DiskError`]; the store must not be used then.
@@ -101,12 +95,12 @@ impl Log {
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<(Log, Restored), DiskError> {
-        let (owned, wake) = (store.owned(), Arc::new(wake));
-        let syncer =
-            Syncer::start(owned.start, wake.clone()).map_err(DiskError::io("starting a thread for", place.dir()))?;
+        let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
+        let writers = LogWriters::start(place, owned.start, &wake)
+            .map_err(DiskError::io("starting a thread for", place.dir()))?;
         let mut cold = None;
         if store.is_tiered() {
-            let files = ColdFiles::open(place, owned.clone(), syncer.shared.clone(), wake)?;
+            let files = ColdFiles::open(place, owned.clone(), writers.shared.clone(), wake)?;
             let files = cold.insert(Rc::new(RefCell::new(files)));
             store.keep_cold_in(Box::new(files.clone()));
         } else if has_cold_files(place.dir())? {
@@ -117,43 +111,55 @@ impl Log {
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };
-        let log = Log { place: place.clone(), file, last: Weak::new(), syncer, asked: 0, failure: None, cold, stats };
+        let log = Log { place: place.clone(), file, last: Weak::new(), writers, asked: 0, cold, stats };
         Ok((log, restored))
     }
 
-    /// Appends records as one frame. They go into the operating system's memory, so they survive this process.
-    /// After an error nothing more is appended, because the state of the file's end is unknown.
-    pub fn append(&mut self, records: &[u8], hlc: Hlc) {
-        if self.failure.is_some() || records.is_empty() {
-            return;
+    /// Takes the records, and has them appended as one frame. [`Log::appended`] tells when that is done.
+    ///
+    /// It waits only if 64 MiB are queued already. A caller that must not wait holds its writers back before.
+    pub fn append(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
+        if self.written() - self.appended() >= MOST_QUEUED {
+            self.wait_for_appends();
         }
-        let began = Instant::now();
-        let appended = self.file.append(records, self.synced(), hlc);
-        self.stats.longest_append = self.stats.longest_append.max(began.elapsed());
-        match appended {
-            Ok(grown) => {
-                if let Some(bytes) = device::due_for_write_back(self.file.position - grown..self.file.position) {
-                    self.syncer.write_back(self.file.file.clone(), bytes);
-                }
-                self.stats.written += grown;
-                self.stats.since_snapshot += grown;
-            }
-            Err(error) => self.failure = Some(format!("writing {}: {error}", self.path().display())),
+        if !records.is_empty() {
+            let records = std::mem::replace(records, self.writers.buffer());
+            self.stats.since_snapshot += self.queue(records, hlc);
         }
     }
 
-    fn path(&self) -> PathBuf {
-        self.place.path(&self.file.name)
+    /// Passes a frame to the thread. Returns its length.
+    fn queue(&mut self, records: Vec<u8>, hlc: Hlc) -> u64 {
+        let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
+        // How much of this file is known to be on disk.
+        let synced = self.synced().saturating_sub(self.file.before).saturating_add(HEAD as u64).min(position);
+        self.writers.append(QueuedFrame { to: self.file(), records, position, synced, hlc });
+        self.file.position += grown;
+        self.stats.written += grown;
+        grown
     }
 
-    /// Bytes appended.
+    /// Waits until all frames are appended, or the log has failed.
+    pub fn wait_for_appends(&self) {
+        self.writers.wait();
+    }
+
+    /// Bytes of all frames since the start.
+    #[inline]
     pub fn written(&self) -> u64 {
         self.stats.written
     }
 
-    /// Appended bytes that are on disk.
+    /// Of these, the bytes that the operating system has. They survive this process.
+    #[inline]
+    pub fn appended(&self) -> u64 {
+        self.writers.shared.appended()
+    }
+
+    /// Of these, the bytes that are on disk.
+    #[inline]
     pub fn synced(&self) -> u64 {
-        self.syncer.shared.synced.load(Ordering::Acquire)
+        self.writers.shared.synced()
     }
 
     /// Starts a sync of everything appended. Does nothing while another sync runs: call it again when that has
@@ -164,7 +170,7 @@ impl Log {
         }
         self.asked = self.stats.written;
         self.stats.syncs += 1;
-        self.syncer.ask(self.file.file.clone(), self.asked);
+        self.writers.sync(self.file());
     }
 
     /// Syncs everything appended, and waits for it.
@@ -172,13 +178,14 @@ impl Log {
     /// # Errors
     /// The failure, of this call or an earlier one.
     pub fn sync_now(&mut self) -> Result<(), String> {
+        self.wait_for_appends();
         let mut files = self.last.upgrade().into_iter().chain([self.file()]);
-        let synced = files.try_for_each(|file| self.syncer.shared.sync(&file));
+        let synced = files.try_for_each(|log| self.writers.shared.sync(&log.file));
         debug_assert!(synced.is_ok() || self.has_failed());
         if let Some(failure) = self.failure() {
             return Err(failure);
         }
-        self.syncer.shared.synced.fetch_max(self.stats.written, Ordering::AcqRel);
+        self.writers.shared.note_synced(self.stats.written);
         Ok(())
     }
 
@@ -192,31 +199,35 @@ impl Log {
         if self.stats.written == 0 {
             return Ok(());
         }
-        let end = self.file.append(&[], self.synced(), hlc);
-        self.stats.written += end.map_err(|error| format!("writing {}: {error}", self.path().display()))?;
+        self.queue(Vec::new(), hlc);
         self.sync_now()?;
         self.place.list(&self.file.name, self.file.position).map_err(|error| error.to_string())
     }
 
     /// Where the log is now, for a backup.
     pub fn cut(&self) -> LogCut {
-        LogCut { name: self.file.name, length: self.file.position }
+        LogCut { name: self.file.name, length: self.file.position, written: self.written() }
+    }
+
+    /// Whether the file of a cut has everything before it.
+    pub fn has_reached(&self, cut: &LogCut) -> bool {
+        self.appended() >= cut.written
     }
 
     /// Whether the log has failed and cannot be used any more.
     #[inline]
     pub fn has_failed(&self) -> bool {
-        self.failure.is_some() || self.syncer.shared.failure.get().is_some()
+        self.writers.shared.failure().is_some()
     }
 
     /// Why the log has failed, if it has. Data appended since the last sync may be lost.
     pub fn failure(&self) -> Option<String> {
-        self.failure.clone().or_else(|| self.syncer.shared.failure.get().cloned())
+        self.writers.shared.failure().cloned()
     }
 
     /// Counters.
     pub fn stats(&self) -> LogStats {
-        LogStats { synced: self.synced(), ..self.stats }
+        LogStats { synced: self.synced(), longest_append: self.writers.shared.longest_append(), ..self.stats }
     }
 
     /// The node's data directory.
@@ -231,11 +242,11 @@ impl Log {
 
     /// State for other threads that sync this log.
     pub(super) fn shared(&self) -> Arc<SyncState> {
-        self.syncer.shared.clone()
+        self.writers.shared.clone()
     }
 
     /// The file that is appended to.
-    pub(super) fn file(&self) -> Arc<File> {
+    pub(super) fn file(&self) -> Arc<LogFile> {
         self.file.file.clone()
     }
 
@@ -248,9 +259,9 @@ impl Log {
         self.asked = self.stats.written;
         // Sync the old file first, then the new one that follows it. A sync that is already running knows only the
         // old file, and ends before.
-        self.syncer.ask(old.file.clone(), self.stats.written);
         self.last = Arc::downgrade(&old.file);
-        self.append(&records, hlc);
+        self.writers.sync(old.file);
+        self.append(&mut records, hlc);
     }
 }
 
@@ -259,110 +270,7 @@ impl Drop for Log {
     /// would leave a file each time.
     fn drop(&mut self) {
         if self.stats.written == 0 && self.place.take_off_list(&self.file.name).is_ok() {
-            let _ = std::fs::remove_file(self.path());
-        }
-    }
-}
-
-/// A thread that syncs files. The operating system may take seconds for it.
-#[derive(Debug)]
-struct Syncer {
-    jobs: Option<SyncSender<SyncJob>>,
-    shared: Arc<SyncState>,
-    thread: Option<JoinHandle<()>>,
-}
-
-#[derive(Debug)]
-enum SyncJob {
-    /// Afterwards the log is on disk up to there.
-    Sync {
-        file: Arc<File>,
-        upto: u64,
-    },
-    WriteBack {
-        file: Arc<File>,
-        bytes: u64,
-    },
-}
-
-/// State shared by a core and the threads that sync its log.
-#[derive(Debug, Default)]
-pub(super) struct SyncState {
-    synced: AtomicU64,
-    failure: OnceLock<String>,
-    /// A [`SyncJob::WriteBack`] is queued.
-    writes_back: AtomicBool,
-    /// Held while a file is synced: the operating system reports an error only once, to the first caller.
-    syncing: Mutex<()>,
-}
-
-impl SyncState {
-    /// Ends the log, because something that it needs has failed.
-    pub(super) fn fail(&self, why: String) {
-        let _ = self.failure.set(why);
-    }
-
-    /// Syncs a file of the log. An error ends the log: the data may be lost, and a later successful sync would not
-    /// report it.
-    pub(super) fn sync(&self, file: &File) -> io::Result<()> {
-        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(why) = self.failure.get() {
-            return Err(io::Error::other(why.clone()));
-        }
-        device::sync(file).inspect_err(|error| {
-            let _ = self.failure.set(format!("syncing the log: {error}"));
-        })
-    }
-}
-
-/// Limit of queued jobs: one sync, one write-back, and the syncs of switches, which are rare.
-const JOBS: usize = 5;
-
-impl Syncer {
-    fn start(core: u16, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Syncer> {
-        let shared = Arc::new(SyncState::default());
-        let (jobs, todo) = sync_channel(JOBS);
-        let theirs = shared.clone();
-        let thread = std::thread::Builder::new().name(format!("gridkv-sync-{core}"));
-        let thread = thread.spawn(move || run(&todo, &theirs, &*wake))?;
-        Ok(Syncer { jobs: Some(jobs), shared, thread: Some(thread) })
-    }
-
-    fn ask(&self, file: Arc<File>, upto: u64) {
-        if let Some(jobs) = &self.jobs {
-            let _ = jobs.send(SyncJob::Sync { file, upto });
-        }
-    }
-
-    /// Does nothing while the last such job waits: the next one covers these bytes, too.
-    fn write_back(&self, file: Arc<File>, bytes: u64) {
-        if let Some(jobs) = self.jobs.as_ref().filter(|_| !self.shared.writes_back.swap(true, Ordering::Relaxed)) {
-            let _ = jobs.send(SyncJob::WriteBack { file, bytes });
-        }
-    }
-}
-
-fn run(todo: &Receiver<SyncJob>, shared: &SyncState, wake: &dyn Fn()) {
-    for job in todo {
-        match job {
-            SyncJob::Sync { file, .. } if shared.sync(&file).is_err() => return wake(),
-            SyncJob::Sync { upto, .. } => {
-                shared.synced.fetch_max(upto, Ordering::AcqRel);
-                wake();
-            }
-            SyncJob::WriteBack { file, bytes } => {
-                shared.writes_back.store(false, Ordering::Relaxed);
-                device::write_back(&file, bytes);
-            }
-        }
-    }
-}
-
-impl Drop for Syncer {
-    fn drop(&mut self) {
-        self.jobs = None;
-        if let Some(thread) = self.thread.take() {
-            let _ = thread.join();
+            let _ = std::fs::remove_file(&self.file.file.path);
         }
     }
 }

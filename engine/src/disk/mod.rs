@@ -11,9 +11,9 @@
 //!   <dir>/*.new       not finished; removed at the next start
 //! ```
 //!
-//! Unlike the rest of the crate, this module blocks and has threads. A core itself only calls [`Log::append`],
-//! which writes into the page cache. So all answered writes survive a killed process. Syncing and snapshots run on
-//! other threads. To answer only when a write survives a power failure too, wait for [`Log::synced`].
+//! Unlike the rest of the crate, this module blocks and has threads. They do all the writing for a running
+//! core. Answer a write when [`Log::appended`] has passed it, and it survives a killed process. Wait for
+//! [`Log::synced`], and it survives a power failure too.
 //!
 //! **Snapshots**: the core walks its entries in slices between its turns, while entries change. A new log is begun
 //! before the first slice. Since records are absolute, the snapshot and the new log together give the state at any
@@ -42,12 +42,15 @@ mod scratch;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod writers;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
 
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
@@ -170,6 +173,8 @@ pub struct DataDirectory {
     cold: ColdNumbers,
     /// Whether its files are removed at the end.
     is_scratch: bool,
+    /// The CPUs of the thread that opened it.
+    cpus: Option<CpuSet>,
     /// Keeps the directory locked. The kernel releases the lock however the process ends.
     _lock: File,
 }
@@ -232,6 +237,7 @@ impl DataDirectory {
             listed,
             cold,
             is_scratch: false,
+            cpus: sched_getaffinity(None).ok(),
             _lock: lock,
         };
         place.start = place.names()?.iter().map(|name| name.start).max().unwrap_or(0) + 1;
@@ -247,6 +253,17 @@ impl DataDirectory {
     /// The directory.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Starts a thread that works for a core. It does not inherit the core's pin: where another CPU is free, it takes
+    /// no time from the core's clients.
+    fn spawn(&self, name: String, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+        let cpus = self.cpus;
+        thread::Builder::new().name(name).spawn(move || {
+            // If that fails, the thread shares the CPU of its core.
+            cpus.iter().for_each(|cpus| _ = sched_setaffinity(None, cpus));
+            work();
+        })
     }
 
     /// The names of all data files, in order.

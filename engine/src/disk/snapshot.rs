@@ -13,13 +13,15 @@
 
 use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TryRecvError, TrySendError, channel, sync_channel};
 use std::thread::JoinHandle;
 
 use super::cold::{ColdCensus, PresentPieces};
-use super::log::{Log, OpenLog, SyncState};
+use super::log::{Log, OpenLog};
 use super::names::{FileKind, Name};
+use super::writers::{LogFile, SyncState};
 use super::{DataDirectory, DiskError, HEAD, device};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
@@ -46,6 +48,8 @@ pub struct Snapshot {
     entries: u64,
     /// Bytes of the logs that it replaces.
     covers: u64,
+    /// [`Log::written`] at its last slice of entries.
+    needs: u64,
     /// A slice for which the queue had no room.
     waiting: Option<Slice>,
     /// The cold files that it refers to.
@@ -70,8 +74,8 @@ enum Slice {
     Last {
         entries: u64,
         hlc: Hlc,
-        log: Arc<File>,
-        cold: Option<(Vec<Arc<File>>, PresentPieces)>,
+        log: Arc<LogFile>,
+        cold: Option<(Vec<PathBuf>, PresentPieces)>,
     },
 }
 
@@ -91,9 +95,8 @@ impl Snapshot {
         let (place, old, shared, log) = (log.place.clone(), log.file(), log.shared(), log.next_name());
         let (slices, todo) = sync_channel(SLICES);
         let (says, said) = channel();
-        let thread = std::thread::Builder::new().name(format!("gridkv-snap-{}", log.first));
-        let thread = thread.spawn(move || {
-            let end = match write(&place, log, &|log| sync(&place, &shared, log), &old, &todo, &says) {
+        let thread = place.clone().spawn(format!("gridkv-snap-{}", log.first), move || {
+            let end = match write(&place, log, &|log| sync(&place, &shared, log), &old.file, &todo, &says) {
                 Ok(Some(bytes)) => Said::Done(bytes),
                 Ok(None) => return,
                 Err(error) => Said::Failed(error),
@@ -111,6 +114,7 @@ impl Snapshot {
             limit: 1,
             entries: 0,
             covers: 0,
+            needs: 0,
             waiting: None,
             census: ColdCensus::default(),
         })
@@ -154,8 +158,11 @@ impl Snapshot {
         }
         let (Some((shard, from)), Some(_)) = (self.at, &self.slices) else { return Ok(SnapshotStep::Wait) };
         if shard.0 == store.owned().end {
-            let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync()).transpose();
-            let cold = cold.map_err(DiskError::io("opening a cold file in", log.place().dir()))?;
+            // The sync at the end covers only what the files have. It fails if the log has.
+            if log.appended() < self.needs && !log.has_failed() {
+                return Ok(SnapshotStep::Wait);
+            }
+            let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
             let last = Slice::Last { entries: self.entries, hlc: store.last_hlc(), log: log.file(), cold };
             return Ok(self.send(last));
         }
@@ -168,7 +175,7 @@ impl Snapshot {
                 self.census.add(place, key, len as usize);
             }
         });
-        self.entries += entries;
+        (self.entries, self.needs) = (self.entries + entries, log.written());
         self.limit = match records.len() {
             much if much > SLICE_BYTES => (self.limit / 2).max(1),
             little if little < SLICE_BYTES / 4 => (self.limit * 2).min(SLICE_ENTRIES),
@@ -270,12 +277,14 @@ fn write_entries(
                 // The snapshot refers to them, and the logs that have the same values are removed.
                 if let Some((files, pieces)) = cold {
                     pieces.wait().map_err(DiskError::io("writing cold files in", place.dir()))?;
-                    files.iter().try_for_each(|file| sync(file))?;
+                    for path in files {
+                        sync(&File::open(&path).map_err(DiskError::io("opening", &path))?)?;
+                    }
                 }
                 place.sync()?;
                 // Entries may be newer than the start of the new log, so that log must be on disk before the
                 // snapshot counts.
-                sync(old).and_then(|()| sync(&log))?;
+                sync(old).and_then(|()| sync(&log.file))?;
                 let mut end = Vec::new();
                 JournalChange::End { entries }.write(&mut end);
                 let bytes = append(&end, hlc).map_err(DiskError::io("writing", &path))?;

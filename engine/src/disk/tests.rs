@@ -79,6 +79,7 @@ impl Core {
     fn keep(&mut self) {
         let hlc = self.store.last_hlc();
         self.store.journal().unwrap().take(|records| self.log.borrow_mut().append(records, hlc));
+        self.log.borrow().wait_for_appends();
         assert_eq!(self.log.borrow().failure(), None);
     }
 
@@ -720,6 +721,7 @@ fn a_disk_that_fails_at_any_moment_takes_nothing_that_was_synced() {
                 }
                 let hlc = core.store.last_hlc();
                 core.store.journal().unwrap().take(|records| core.log.borrow_mut().append(records, hlc));
+                core.log.borrow().wait_for_appends();
                 let step = core.snapshot.as_mut().map(|snap| snap.step(&mut core.log.borrow_mut(), &mut core.store));
                 match step {
                     Some(Ok(SnapshotStep::Done(_))) => core.snapshot = None,

@@ -143,6 +143,11 @@ impl StorageArgs {
         self.data_bytes() / DATA_TO_MEMORY
     }
 
+    /// The CPUs for the background threads of every store: the server's and the client's.
+    fn cpus(&self) -> Vec<usize> {
+        [&self.place.server_core.0[..], &self.place.client_core.0].concat()
+    }
+
     /// Connections that ask for the first `keys` keys.
     fn fleet(&self, server: &ChildServer, keys: u64) -> Result<LoadFleet, RunFailure> {
         let sizes =
@@ -154,7 +159,7 @@ impl StorageArgs {
 
     /// Starts a server and writes all keys.
     fn load(&self, recipe: &ServerRecipe) -> Result<(LoadedStore, LoadRow), RunFailure> {
-        let server = ChildServer::start(recipe, &self.place.server_core.0)?;
+        let server = ChildServer::start_within(recipe, &self.place.server_core.0, &self.cpus())?;
         let mut fleet = self.fleet(&server, self.keys)?;
         let cpu = server.cpu_time()?;
         let report = fleet.load(1, self.rounds.progress())?;
@@ -297,8 +302,7 @@ impl StorageArgs {
             true => {
                 let folder = scratch.folder("rocksdb")?;
                 let store = RocksDb::new(&self.db_bench, &folder, self.keys, self.value_size, self.max_memory())?;
-                let cores = [&self.place.server_core.0[..], &self.place.client_core.0].concat();
-                let loaded = pin::while_on(&cores, || store.load())??;
+                let loaded = pin::while_on(&self.cpus(), || store.load())??;
                 figures.load.push(LoadRow {
                     store: "rocksdb".into(),
                     per_second: loaded.rate,

@@ -20,14 +20,15 @@ mod gather;
 mod pieces;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::log::{Log, SyncState};
+use super::log::Log;
+use super::writers::{SyncState, Wake};
 use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::{COLD_HEAD, ColdError, ColdPlace, ColdValues, LeavingValue};
 use fetch::Fetches;
@@ -124,7 +125,6 @@ struct ColdFile {
 #[derive(Debug)]
 struct ColdTail {
     name: ColdName,
-    file: Arc<File>,
     /// Bytes handed over.
     written: u64,
     /// Bytes behind them.
@@ -178,7 +178,7 @@ impl ColdFiles {
         place: &Arc<DataDirectory>,
         owned: Range<u16>,
         sync: Arc<SyncState>,
-        wake: Arc<dyn Fn() + Send + Sync>,
+        wake: Wake,
     ) -> Result<ColdFiles, DiskError> {
         let mut files = BTreeMap::new();
         for name in cold_names(place.dir())?.into_iter().filter(|name| shared(*name, &owned) > 0) {
@@ -202,7 +202,7 @@ impl ColdFiles {
                 },
             );
         }
-        let pieces = PieceWriter::start(sync.clone(), wake);
+        let pieces = PieceWriter::start(place, sync.clone(), wake);
         Ok(ColdFiles {
             place: place.clone(),
             owned,
@@ -256,20 +256,16 @@ impl ColdFiles {
         len / u64::from(name.end - name.first) * u64::from(shared(*name, &self.owned))
     }
 
-    /// Begins a new file.
-    fn begin(&mut self) -> io::Result<()> {
+    /// Begins a new file. The thread creates it with its first piece.
+    fn begin(&mut self) {
         let number = self.place.cold.next.fetch_add(1, Ordering::Relaxed);
         let name = ColdName { number, first: self.owned.start, end: self.owned.end };
-        let file = File::options().create_new(true).read(true).write(true).open(self.path(name))?;
-        self.place.cold.lock().insert(name, 0);
-        let file = Arc::new(file);
         let salt = name.salt(self.place.keyspace());
         let begun = ColdFile { name, salt, len: HEAD as u64, opened: None, is_synced: false, is_stuck: false };
         self.files.insert(number, begun);
         let mut buffer = self.pieces.buffer();
         buffer.extend_from_slice(&name.head(self.place.keyspace()));
-        self.tail = Some(ColdTail { name, file, written: 0, buffer });
-        Ok(())
+        self.tail = Some(ColdTail { name, written: 0, buffer });
     }
 
     fn keep_open(&mut self, number: u64, file: BlockFile) {
@@ -287,16 +283,18 @@ impl ColdFiles {
     fn flush(&mut self) {
         let Some(tail) = self.tail.as_mut().filter(|tail| !tail.buffer.is_empty()) else { return };
         let bytes = Arc::new(std::mem::replace(&mut tail.buffer, self.pieces.buffer()));
-        let (number, offset) = (tail.name.number, tail.written);
+        let (name, offset) = (tail.name, tail.written);
         tail.written += bytes.len() as u64;
-        self.pieces.write(ColdPiece { number, file: tail.file.clone(), offset, bytes });
+        self.pieces.write(ColdPiece { name, offset, bytes });
     }
 
     /// Appends no more to the present file.
     fn end_tail(&mut self) {
         self.flush();
-        if let Some(tail) = self.tail.take() {
-            self.pieces.finish(tail.file);
+        if let Some(full) = self.tail.take().and_then(|tail| self.files.get_mut(&tail.name.number)) {
+            // It is opened again, for direct reads.
+            self.open -= usize::from(full.opened.take().is_some());
+            self.pieces.finish();
         }
     }
 
@@ -310,7 +308,7 @@ impl ColdFiles {
         self.pieces.wait_for_room()?;
         if self.tail.as_ref().is_none_or(|tail| tail.end() + size as u64 > FILE_BYTES) {
             self.end_tail();
-            self.begin()?;
+            self.begin();
         }
         let Some(tail) = &mut self.tail else { unreachable!("begun above") };
         let offset = tail.end();
@@ -335,17 +333,16 @@ impl ColdFiles {
     }
 
     fn file(&mut self, number: u64) -> Result<BlockFile, ColdError> {
-        if let Some(tail) = self.tail.as_ref().filter(|tail| tail.name.number == number) {
-            // A direct read would wait until the kernel has written what it has in memory anyway.
-            return Ok(BlockFile::cached(tail.file.clone()));
-        }
         let known = self.files.get(&number).ok_or_else(|| ColdError(format!("the cold file {number} is missing")))?;
         let name = known.name;
         if let Some(file) = &known.opened {
             return Ok(file.clone());
         }
         let path = self.path(name);
-        let file = BlockFile::open(&path).map_err(|error| ColdError(format!("opening {}: {error}", path.display())))?;
+        // A direct read of the newest file would wait until the kernel has written what it has in memory anyway.
+        let open =
+            if self.tail.as_ref().is_some_and(|tail| tail.name == name) { BlockFile::cached } else { BlockFile::open };
+        let file = open(&path).map_err(|error| ColdError(format!("opening {}: {error}", path.display())))?;
         self.keep_open(number, file.clone());
         Ok(file)
     }
@@ -399,6 +396,10 @@ impl ColdFiles {
         self.pieces.collect();
         while let Some((place, asked)) = self.fetches.next() {
             let len = size(place, &asked.key, asked.len);
+            if let Some(bytes) = self.unwritten(place).map(|bytes| bytes[..len.min(bytes.len())].to_vec()) {
+                self.on_value(place, Ok(&bytes));
+                continue;
+            }
             match self.file(place.file()) {
                 Ok(file) => return Some((file.read(place.offset(), len), place.to_bits())),
                 Err(error) => self.fetches.done(place, Err(error)),
@@ -433,12 +434,11 @@ impl ColdFiles {
 
     /// Called when a snapshot has all its entries. Returns the files to sync before it is valid, after the pieces of
     /// them that are being written.
-    pub(super) fn files_to_sync(&mut self) -> io::Result<(Vec<Arc<File>>, PresentPieces)> {
+    pub(super) fn files_to_sync(&mut self) -> (Vec<PathBuf>, PresentPieces) {
         self.flush();
         self.syncing = self.tail.as_ref().map_or(self.next_number(), |tail| tail.name.number);
-        let unsynced: Vec<u64> = self.files.values().filter(|file| !file.is_synced).map(|f| f.name.number).collect();
-        let files = unsynced.into_iter().map(|number| self.file(number).map(|opened| opened.file));
-        Ok((files.collect::<Result<_, _>>().map_err(io::Error::other)?, self.pieces.present_pieces()))
+        let unsynced = self.files.values().filter(|file| !file.is_synced).map(|file| self.path(file.name));
+        (unsynced.collect(), self.pieces.present_pieces())
     }
 
     /// Called when a snapshot is finished: removes the files that nobody refers to, and begins to empty those that are
@@ -511,9 +511,7 @@ impl ColdValues for std::rc::Rc<std::cell::RefCell<ColdFiles>> {
     }
 
     fn ask(&mut self, place: ColdPlace, key: &[u8], len: usize, ticket: u64) -> bool {
-        let files = &mut *self.borrow_mut();
-        // A value that is not written yet will be in the operating system's memory.
-        files.unwritten(place).is_none() && files.fetches.ask(place, key, len, ticket)
+        self.borrow_mut().fetches.ask(place, key, len, ticket)
     }
 
     fn arrived(&mut self, look: &mut dyn FnMut(u64)) {

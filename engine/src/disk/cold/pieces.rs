@@ -1,8 +1,8 @@
-//! The thread that writes cold files, so that their core does not wait for the disk. It also syncs and removes them.
+//! The thread that writes cold files, so that their core does not wait for the disk. It also makes and removes them.
 //!
 //! ```text
 //!   core                                              thread
-//!     values that leave memory ─▶ a piece is full ──▶ writes it; syncs each full file
+//!     values that leave memory ─▶ a piece is full ──▶ writes it
 //!     reads values in it here                            │
 //!     lets go of it  ◀────────── written ────────────────┘
 //! ```
@@ -23,9 +23,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use super::format::ColdName;
 use crate::cold::ColdPlace;
-use crate::disk::device;
-use crate::disk::log::SyncState;
+use crate::disk::writers::{SyncState, Wake};
+use crate::disk::{DataDirectory, device};
 
 /// From this many bytes on, the disk is behind.
 const MANY_BYTES: usize = 8 << 20;
@@ -37,9 +38,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A part of a cold file.
 #[derive(Clone, Debug)]
 pub(super) struct ColdPiece {
-    /// The number of the file.
-    pub(super) number: u64,
-    pub(super) file: Arc<File>,
+    pub(super) name: ColdName,
     pub(super) offset: u64,
     pub(super) bytes: Arc<Vec<u8>>,
 }
@@ -47,8 +46,8 @@ pub(super) struct ColdPiece {
 #[derive(Debug)]
 enum PieceJob {
     Write(ColdPiece),
-    /// Syncs a file that is full, and takes it out of the page cache.
-    Finish(Arc<File>),
+    /// The present file is full.
+    Finish,
     Remove(Vec<PathBuf>),
     /// Tells when everything before is written.
     Tell(Sender<()>),
@@ -80,12 +79,11 @@ pub(super) struct PieceWriter {
 
 impl PieceWriter {
     /// `wake` is called when a piece was written.
-    pub(super) fn start(sync: Arc<SyncState>, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<PieceWriter> {
+    pub(super) fn start(place: &Arc<DataDirectory>, sync: Arc<SyncState>, wake: Wake) -> io::Result<PieceWriter> {
         let ((jobs, todo), (says, written)) = (channel(), channel());
         let state = Arc::new(WriterState::default());
-        let theirs = state.clone();
-        let thread = std::thread::Builder::new().name("gridkv-cold".to_owned());
-        let thread = thread.spawn(move || run(&todo, &theirs, &sync, &says, &*wake))?;
+        let (theirs, dir) = (state.clone(), place.clone());
+        let thread = place.spawn("gridkv-cold".to_owned(), move || run(&dir, &todo, &theirs, &sync, &says, &*wake))?;
         let (jobs, thread) = (Some(jobs), Some(thread));
         Ok(PieceWriter { jobs, written, pieces: VecDeque::new(), bytes: 0, spare: Vec::new(), state, thread })
     }
@@ -162,14 +160,14 @@ impl PieceWriter {
     /// The bytes from a place on, if they are not written yet.
     pub(super) fn held(&self, place: ColdPlace) -> Option<&[u8]> {
         let at = (place.file(), place.offset());
-        let behind = self.pieces.partition_point(|piece| (piece.number, piece.offset) <= at);
-        let piece = self.pieces.get(behind.checked_sub(1)?).filter(|piece| piece.number == at.0)?;
+        let behind = self.pieces.partition_point(|piece| (piece.name.number, piece.offset) <= at);
+        let piece = self.pieces.get(behind.checked_sub(1)?).filter(|piece| piece.name.number == at.0)?;
         piece.bytes.get((at.1 - piece.offset) as usize..).filter(|bytes| !bytes.is_empty())
     }
 
-    /// No further piece of this file follows.
-    pub(super) fn finish(&self, file: Arc<File>) {
-        self.ask(PieceJob::Finish(file));
+    /// No further piece of the present file follows.
+    pub(super) fn finish(&self) {
+        self.ask(PieceJob::Finish);
     }
 
     /// Removes files.
@@ -226,19 +224,38 @@ fn ended() -> io::Error {
     io::Error::other("the thread that writes cold files has ended")
 }
 
+/// Writes a piece to the present `file`, which is created if there is none.
+fn write_piece(place: &DataDirectory, file: &mut Option<File>, piece: &ColdPiece) -> io::Result<()> {
+    let file = match file {
+        Some(file) => file,
+        None => {
+            let made = File::create_new(place.dir().join(piece.name.to_string()))?;
+            place.cold.lock().insert(piece.name, 0);
+            file.insert(made)
+        }
+    };
+    device::write_at(file, &piece.bytes, piece.offset)?;
+    if let Some(bytes) = device::due_for_write_back(piece.offset..piece.offset + piece.bytes.len() as u64) {
+        device::write_back(file, bytes);
+    }
+    Ok(())
+}
+
 fn run(
+    place: &DataDirectory,
     todo: &Receiver<PieceJob>,
     state: &WriterState,
     sync: &SyncState,
     says: &Sender<()>,
     wake: &(dyn Fn() + Send + Sync),
 ) {
+    let mut file = None;
     for job in todo {
         let is_closing = || state.is_closing.load(Ordering::Acquire);
         match job {
-            PieceJob::Write(_) | PieceJob::Finish(_) if is_closing() => {}
-            PieceJob::Write(ColdPiece { file, offset, bytes, .. }) => {
-                while let Err(error) = device::write_at(&file, &bytes, offset) {
+            PieceJob::Write(_) | PieceJob::Finish if is_closing() => {}
+            PieceJob::Write(piece) => {
+                while let Err(error) = write_piece(place, &mut file, &piece) {
                     if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
                         sync.fail(format!("writing a cold file: {error}"));
                         return wake();
@@ -250,20 +267,11 @@ fn run(
                     std::thread::sleep(PAUSE);
                 }
                 state.is_full.store(false, Ordering::Release);
-                let end = offset + bytes.len() as u64;
-                drop(bytes);
+                drop(piece);
                 let _ = says.send(());
                 wake();
-                if let Some(bytes) = device::due_for_write_back(offset..end) {
-                    device::write_back(&file, bytes);
-                }
             }
-            PieceJob::Finish(file) => {
-                if sync.sync(&file).is_err() {
-                    return wake();
-                }
-                device::write_back(&file, 0);
-            }
+            PieceJob::Finish => file.take().iter().for_each(|full| device::write_back(full, 0)),
             PieceJob::Remove(paths) => {
                 // A file that stays is removed after a later start.
                 paths.iter().for_each(|path| _ = fs::remove_file(path));

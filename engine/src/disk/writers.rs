@@ -1,0 +1,237 @@
+//! The two threads that write a core's log, so that the core never waits for the disk.
+//!
+//! ```text
+//!   core ── frames ──▶ log thread: checksum, write ──▶ `appended` grows: these frames survive the process
+//!        ── sync! ───▶     │ after the frames before it
+//!                          └──▶ sync thread: fdatasync ──▶ `synced` grows: they survive a power failure
+//! ```
+//!
+//! Even a write into the page cache may take long: it waits for the journal of the file system, and for the disk when
+//! many pages are dirty. Syncs have a thread of their own, so that frames are written meanwhile.
+//!
+//! The first error ends both threads for good. Not here: what waits for the two positions (the driver's gate).
+
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use super::{DataDirectory, device};
+use crate::hlc::Hlc;
+use crate::journal::{FRAME_HEAD, JournalFrame};
+
+/// Buffers of written frames that are kept for the next ones, and the most bytes of each.
+const SPARES: usize = 3;
+const SPARE_BYTES: usize = 2 << 20;
+
+/// Tells a core that one of its threads has news.
+pub(super) type Wake = Arc<dyn Fn() + Send + Sync>;
+
+/// A file of a log.
+#[derive(Debug)]
+pub(super) struct LogFile {
+    pub(super) file: File,
+    pub(super) path: PathBuf,
+    /// The seed of its checksums.
+    pub(super) salt: u64,
+}
+
+/// A frame on its way to a file. See [`JournalFrame`] for the fields.
+#[derive(Debug)]
+pub(super) struct QueuedFrame {
+    pub(super) to: Arc<LogFile>,
+    pub(super) records: Vec<u8>,
+    pub(super) position: u64,
+    pub(super) synced: u64,
+    pub(super) hlc: Hlc,
+}
+
+#[derive(Debug)]
+enum LogJob {
+    Append(QueuedFrame),
+    Sync(Arc<LogFile>),
+    /// Dropped when everything before is appended.
+    Tell(Sender<()>),
+}
+
+#[derive(Debug)]
+enum SyncJob {
+    /// Afterwards the log is on disk up to there.
+    Sync {
+        log: Arc<LogFile>,
+        upto: u64,
+    },
+    WriteBack {
+        log: Arc<LogFile>,
+        bytes: u64,
+    },
+}
+
+/// State shared by a core and the threads that write its files. Positions count bytes since the core's start.
+#[derive(Debug, Default)]
+pub(super) struct SyncState {
+    appended: AtomicU64,
+    synced: AtomicU64,
+    longest_append_us: AtomicU64,
+    failure: OnceLock<String>,
+    /// A [`SyncJob::WriteBack`] is queued.
+    writes_back: AtomicBool,
+    /// Held while a file is synced: the operating system reports an error only once, to the first caller.
+    syncing: Mutex<()>,
+}
+
+impl SyncState {
+    #[inline]
+    pub(super) fn appended(&self) -> u64 {
+        self.appended.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(super) fn synced(&self) -> u64 {
+        self.synced.load(Ordering::Acquire)
+    }
+
+    pub(super) fn note_synced(&self, upto: u64) {
+        self.synced.fetch_max(upto, Ordering::AcqRel);
+    }
+
+    pub(super) fn longest_append(&self) -> Duration {
+        Duration::from_micros(self.longest_append_us.load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub(super) fn failure(&self) -> Option<&String> {
+        self.failure.get()
+    }
+
+    /// Ends the log, because something that it needs has failed.
+    pub(super) fn fail(&self, why: String) {
+        let _ = self.failure.set(why);
+    }
+
+    /// Syncs a file of the log. An error ends the log: the data may be lost, and a later successful sync would not
+    /// report it.
+    pub(super) fn sync(&self, file: &File) -> io::Result<()> {
+        let _one = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(why) = self.failure() {
+            return Err(io::Error::other(why.clone()));
+        }
+        device::sync(file).inspect_err(|error| self.fail(format!("syncing the log: {error}")))
+    }
+}
+
+/// The core's end of both threads. Dropping it waits until they have done all jobs. The log bounds what it queues.
+#[derive(Debug)]
+pub(super) struct LogWriters {
+    jobs: Option<Sender<LogJob>>,
+    spares: Receiver<Vec<u8>>,
+    pub(super) shared: Arc<SyncState>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl LogWriters {
+    /// Starts the threads of the core whose first shard is `first`.
+    pub(super) fn start(place: &DataDirectory, first: u16, wake: &Wake) -> io::Result<LogWriters> {
+        let shared = Arc::new(SyncState::default());
+        let ((jobs, to_append), (syncs, to_sync), (emptied, spares)) = (channel(), channel(), sync_channel(SPARES));
+        let (state, woken) = (shared.clone(), wake.clone());
+        let syncing = place.spawn(format!("gridkv-sync-{first}"), move || sync_all(&to_sync, &state, &*woken))?;
+        let (state, woken) = (shared.clone(), wake.clone());
+        let append = move || append_all(&to_append, &syncs, &emptied, &state, &*woken);
+        // It stays on the core's CPU. The frames are in that cache, and waking another CPU costs more than an append.
+        let appending = std::thread::Builder::new().name(format!("gridkv-log-{first}")).spawn(append)?;
+        Ok(LogWriters { jobs: Some(jobs), spares, shared, threads: vec![appending, syncing] })
+    }
+
+    fn ask(&self, job: LogJob) {
+        if let Some(jobs) = &self.jobs {
+            // A thread that has ended has noted its failure.
+            let _ = jobs.send(job);
+        }
+    }
+
+    /// An empty buffer for the next records.
+    pub(super) fn buffer(&self) -> Vec<u8> {
+        self.spares.try_recv().unwrap_or_default()
+    }
+
+    pub(super) fn append(&self, frame: QueuedFrame) {
+        self.ask(LogJob::Append(frame));
+    }
+
+    /// Syncs a file when all frames so far are appended. All earlier files must be synced, or asked to be.
+    pub(super) fn sync(&self, log: Arc<LogFile>) {
+        self.ask(LogJob::Sync(log));
+    }
+
+    /// Waits until all frames so far are appended, or the log has failed.
+    pub(super) fn wait(&self) {
+        let (says, said) = channel();
+        self.ask(LogJob::Tell(says));
+        let _ = said.recv();
+    }
+}
+
+impl Drop for LogWriters {
+    fn drop(&mut self) {
+        self.jobs = None;
+        self.threads.drain(..).for_each(|thread| _ = thread.join());
+    }
+}
+
+fn append_all(
+    jobs: &Receiver<LogJob>,
+    syncs: &Sender<SyncJob>,
+    emptied: &SyncSender<Vec<u8>>,
+    shared: &SyncState,
+    wake: &dyn Fn(),
+) {
+    for job in jobs {
+        match job {
+            LogJob::Append(QueuedFrame { to, mut records, position, synced, hlc }) => {
+                let (frame, began) = (JournalFrame::new(&records, position, synced, hlc, to.salt), Instant::now());
+                if let Err(error) = device::append(&to.file, &frame.to_bytes(), &records) {
+                    // Nothing more is appended, because the state of the file's end is unknown.
+                    shared.fail(format!("writing {}: {error}", to.path.display()));
+                    return wake();
+                }
+                let grown = (FRAME_HEAD + records.len()) as u64;
+                shared.longest_append_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+                shared.appended.fetch_add(grown, Ordering::AcqRel);
+                wake();
+                if records.capacity() <= SPARE_BYTES {
+                    records.clear();
+                    let _ = emptied.try_send(records);
+                }
+                // While the last such job waits there is no need for another: the next one covers these bytes, too.
+                if let Some(bytes) = device::due_for_write_back(position..position + grown)
+                    && !shared.writes_back.swap(true, Ordering::Relaxed)
+                {
+                    let _ = syncs.send(SyncJob::WriteBack { log: to, bytes });
+                }
+            }
+            LogJob::Sync(log) => _ = syncs.send(SyncJob::Sync { log, upto: shared.appended() }),
+            LogJob::Tell(says) => drop(says),
+        }
+    }
+}
+
+fn sync_all(jobs: &Receiver<SyncJob>, shared: &SyncState, wake: &dyn Fn()) {
+    for job in jobs {
+        match job {
+            SyncJob::Sync { log, .. } if shared.sync(&log.file).is_err() => return wake(),
+            SyncJob::Sync { upto, .. } => {
+                shared.note_synced(upto);
+                wake();
+            }
+            SyncJob::WriteBack { log, bytes } => {
+                shared.writes_back.store(false, Ordering::Relaxed);
+                device::write_back(&log.file, bytes);
+            }
+        }
+    }
+}
