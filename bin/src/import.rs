@@ -1,18 +1,24 @@
-//! `gridkv-node import`: sends the strings of an RDB file to a running node.
+//! `gridkv-node import`: sends the strings of an RDB file, or the data of a GridKV directory, to a running node.
 //!
 //! It is a client that writes without waiting for replies, so it works with any node, alone or in a cluster, and with
 //! clients that use the node meanwhile. What is not a string is counted and named at the end.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
-use gridkv::engine::rdb::{RdbError, RdbFormat, RdbReader};
+use gridkv::engine::database::Database;
+use gridkv::engine::disk::read_entries;
+use gridkv::engine::hash::{KeyHash, ShardId};
+use gridkv::engine::rdb::{RdbError, RdbFormat, RdbItem, RdbReader};
+use gridkv::engine::store::Store;
 use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, RdbLoad, read_reply, refuses_all};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
+use crate::offline;
 use crate::refusal::Refusal;
 
 /// Bytes that are read from the file at once.
@@ -32,7 +38,7 @@ pub(crate) struct Import {
 /// Defines the command line of `import`.
 pub(crate) fn command() -> Command {
     Command::new("import")
-        .about("Sends the strings of a Redis or Valkey snapshot (RDB file) to a running node")
+        .about("Sends the strings of a Redis or Valkey snapshot (RDB file), or a backup, to a running node")
         .after_help(
             "Keys keep their databases and expiries, and replace keys of the same name. Without a file:\n\n  \
              redis-cli -h OLD --rdb - | gridkv-node import -",
@@ -41,7 +47,7 @@ pub(crate) fn command() -> Command {
             Arg::new("file")
                 .value_name("FILE")
                 .required(true)
-                .help("The file, such as dump.rdb; `-` reads standard input"),
+                .help("A file such as dump.rdb, `-` for standard input, a backup, or the --dir of a stopped node"),
         )
         .args(client::options("into"))
 }
@@ -57,6 +63,9 @@ pub(crate) fn import(matches: &ArgMatches) -> Import {
 /// # Errors
 /// The file cannot be read, the node cannot be reached, or it refuses keys.
 pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
+    if Path::new(&import.file).is_dir() {
+        return run_directory(import);
+    }
     let (file, size): (Box<dyn Read>, u64) = match import.file.as_str() {
         "-" => (Box::new(io::stdin()), 0),
         path => {
@@ -66,12 +75,55 @@ pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
         }
     };
     // The node is not asked for anything before the file turns out to be one of Redis.
-    let reader = RdbReader::new(BufReader::with_capacity(BUFFER, file)).map_err(|error| unreadable(import, &error))?;
+    let mut reader =
+        RdbReader::new(BufReader::with_capacity(BUFFER, file)).map_err(|error| unreadable(import, &error))?;
     let format = reader.format();
     let began = Instant::now();
-    let counts = send(import, reader, size)?;
+    let next = || {
+        Some(
+            reader
+                .next_item()
+                .transpose()?
+                .map(|item| (item, reader.position()))
+                .map_err(|error| unreadable(import, &error)),
+        )
+    };
+    let counts = send(import, std::iter::from_fn(next), size)?;
     let took = began.elapsed().as_secs_f64();
     Ok(summary(&import.file, format, &counts, took))
+}
+
+/// Imports a backup, or the directory of a stopped node.
+fn run_directory(import: &Import) -> Result<String, Refusal> {
+    let (dir, began) = (Path::new(&import.file), Instant::now());
+    let store = read_entries(&offline::data_of(dir)).map_err(offline::refused)?;
+    let counts = send(import, strings_of(store).map(|item| Ok((item, 0))), 0)?;
+    let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
+    Ok(format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file))
+}
+
+/// All entries of a store, a buffer's worth at a time.
+fn strings_of(mut store: Store) -> impl Iterator<Item = RdbItem> {
+    let (mut shards, mut next) = (store.owned().map(ShardId), None);
+    let page = move || {
+        let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        let rest = store.stream(shard, from, &mut |_, entry| {
+            let (database, key) = Database::of(entry.key);
+            let (database, key, value) = (database.index() as u64, key.to_vec(), entry.value.to_vec());
+            bytes += key.len() + value.len();
+            items.extend((!entry.tombstone).then_some(RdbItem::String {
+                database,
+                key,
+                value,
+                expires_at: entry.expires_at,
+            }));
+            bytes < BUFFER
+        });
+        next = rest.map(|from| (shard, from));
+        Some(items)
+    };
+    std::iter::from_fn(page).flatten()
 }
 
 fn summary(file: &str, format: RdbFormat, counts: &LoadCounts, seconds: f64) -> String {
@@ -103,8 +155,12 @@ fn unreadable(import: &Import, error: &RdbError) -> Refusal {
 /// A key that the node refused, and its error.
 type Refused = (String, String);
 
-/// Connects to the node and sends all strings.
-fn send(import: &Import, mut reader: RdbReader<impl Read>, size: u64) -> Result<LoadCounts, Refusal> {
+/// Connects to the node and sends all strings. Each comes with its position in a file of `size` bytes.
+fn send(
+    import: &Import,
+    mut items: impl Iterator<Item = Result<(RdbItem, u64), Refusal>>,
+    size: u64,
+) -> Result<LoadCounts, Refusal> {
     let failed = |error: io::Error| import.into.unreachable(error);
     let mut node = import.into.connect()?;
     let max_value = longest_value(&mut node).map_err(failed)?;
@@ -123,12 +179,12 @@ fn send(import: &Import, mut reader: RdbReader<impl Read>, size: u64) -> Result<
     let mut refusals = Refusals::default();
     let about = |key: &[u8]| Box::from(&key[..key.len().min(SHOWN)]);
     let end = loop {
-        match reader.next_item() {
-            Ok(Some(item)) => load.send(&item, now(), &mut feed, about).map_err(failed)?,
-            Ok(None) => break None,
-            Err(error) => break Some(error),
-        }
-        progress.show(reader.position(), load.counts.strings);
+        let (item, position) = match items.next() {
+            Some(Ok(next)) => next,
+            end => break end.and_then(Result::err),
+        };
+        load.send(&item, now(), &mut feed, about).map_err(failed)?;
+        progress.show(position, load.counts.strings);
         if refusals.take(&refused) {
             break None;
         }
@@ -138,8 +194,7 @@ fn send(import: &Import, mut reader: RdbReader<impl Read>, size: u64) -> Result<
     progress.end();
     load.counts.strings -= refusals.count.min(load.counts.strings);
     let done = load.counts.strings;
-    if let Some(error) = end {
-        let mut refusal = unreadable(import, &error);
+    if let Some(mut refusal) = end {
         refusal.message += &format!("; {done} strings before that were imported");
         return Err(refusal);
     }

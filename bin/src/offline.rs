@@ -108,13 +108,13 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                 }
                 error => refused(error),
             })?;
-            let (bytes, dir) = (restored.bytes, dir.display());
             let backend = backend_for(&restored.path);
             let backend = if backend == TIERED_BACKEND { "tiered --maxmemory SIZE" } else { backend };
-            Ok(format!(
-                "{bytes} bytes were restored, as of {}\nstart a node with: --backend {backend} --peer-listen none --dir {dir}\n",
-                written(restored.made)
-            ))
+            let next = match dir.join("identity").exists() {
+                true => "start the node as before".to_owned(),
+                false => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),
+            };
+            Ok(format!("{} bytes were restored, as of {}\n{next}\n", restored.bytes, written(restored.made)))
         }
     }
 }
@@ -125,12 +125,12 @@ pub(crate) fn backend_for(data: &Path) -> &'static str {
 }
 
 /// The folder with the data: in the directory of a node, or the directory itself.
-fn data_of(dir: &Path) -> PathBuf {
+pub(crate) fn data_of(dir: &Path) -> PathBuf {
     let inner = dir.join(DATA);
     if inner.is_dir() { inner } else { dir.to_owned() }
 }
 
-fn refused(error: DiskError) -> Refusal {
+pub(crate) fn refused(error: DiskError) -> Refusal {
     let refusal = Refusal::new(error.to_string());
     match error {
         DiskError::TooNew { since } => refusal

@@ -330,7 +330,7 @@ fn data(told: &ProcessConfig) -> Result<Option<DataConfig>, Refusal> {
         if let Some(dir) = dir.filter(|dir| std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some())) {
             let problem = format!("{} holds data, which the backend {backend:?} does not read", dir.display());
             return Err(Refusal::new(problem).with_hint(format!(
-                "start with `--backend {} --peer-listen none` to use the data, or choose another directory",
+                "start with `--backend {}` to use the data, or choose another directory",
                 offline::backend_for(&dir)
             )));
         }
@@ -623,7 +623,7 @@ mod tests {
                 "dir: the backend `file` needs",
                 "set `dir`",
             ),
-            (&["--backend", "file", "--dir", "d"], "backend: `file` does not work in a cluster yet", "`none`"),
+            (&["--backend", "file", "--dir", "d"], "backend: `file` does not work with several copies", "`none`"),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "1ms"], "fsync: 1ms", "`always`"),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "2h"], "fsync: 7200s", "`never`"),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "4000s"], "fsync: 4000s", "`1s`"),

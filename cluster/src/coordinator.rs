@@ -24,8 +24,9 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
-use gridkv_engine::store::Merged;
+use gridkv_engine::store::{Merged, StoreError};
 
+use crate::cold::DiskWaiter;
 use crate::ids::NodeNo;
 use crate::map::{Placement, Stage};
 use crate::outbox::{Changed, Class, Failure, Found, Outcome, Value};
@@ -127,8 +128,9 @@ struct Op {
     begun: bool,
     /// Replicas that refused its version as too far in the future.
     ahead: usize,
-    /// Replicas that refused it because their memory is full.
+    /// Replicas that refused it because they have no room, and whether one of them lacks it on disk.
     full: usize,
+    is_disk_full: bool,
     /// To how many it was sent as a write at first.
     asked: usize,
     /// How often it was sent out as a write.
@@ -155,6 +157,11 @@ impl Op {
                 cx.hints.keep(cx.now, node, shard, &stored);
             }
         }
+    }
+
+    /// Why it was refused for lack of room.
+    fn no_room(&self, cx: &Context<'_>) -> Failure {
+        if self.is_disk_full { Failure::DiskFull { shard: cx.view.shard(self.hash).0 } } else { Failure::Full }
     }
 
     /// Bytes of the key and of the value that it holds.
@@ -418,6 +425,7 @@ impl Coordinator {
             begun: false,
             ahead: 0,
             full: 0,
+            is_disk_full: false,
             asked: 0,
             sent: 0,
             ordered,
@@ -456,9 +464,14 @@ impl Coordinator {
             return self.refuse(cx, number);
         }
         // Merging has headroom that clients have not.
-        let admits = |cx: &mut Context<'_>| cx.store.admit(op.hash, &op.key, held.value.len(), cx.now.wall).is_ok();
-        if first && !held.tombstone && placement.names(cx.view.me) && !admits(cx) {
-            return self.end(cx, number, Outcome::Failed(Failure::Full));
+        if first
+            && !held.tombstone
+            && placement.names(cx.view.me)
+            && let Err(error) = cx.store.admit(op.hash, &op.key, held.value.len(), cx.now.wall)
+        {
+            op.is_disk_full = error == StoreError::DiskFull;
+            let failure = op.no_room(cx);
+            return self.end(cx, number, Outcome::Failed(failure));
         }
         // The next command that this node orders must see it; and when nobody else can have it, this copy is the one.
         if op.ordered || to.is_empty() {
@@ -517,9 +530,10 @@ impl Coordinator {
             // twice to a clock that is set in between may be refused the one time and stored the other.
             let nowhere = op.ahead + op.full >= op.asked && op.sent <= 1;
             let (ahead, full, need) = (op.ahead > 0, op.full > 0, op.tally.need());
+            let no_room = op.no_room(cx);
             match () {
                 _ if nowhere && ahead => return self.end(cx, number, Outcome::Failed(Failure::Clock)),
-                _ if nowhere && full => return self.end(cx, number, Outcome::Failed(Failure::Full)),
+                _ if nowhere && full => return self.end(cx, number, Outcome::Failed(no_room)),
                 _ if ahead => return self.end(cx, number, Outcome::Unknown { have: 0, need }),
                 _ => {}
             }
@@ -647,6 +661,7 @@ impl Coordinator {
             begun: false,
             ahead: 0,
             full: 0,
+            is_disk_full: false,
             asked: 0,
             sent: 0,
             ordered: false,
@@ -669,6 +684,14 @@ impl Coordinator {
         let mut to = Vec::new();
         let counted = op.tally.counted();
         if counted.contains(&me) && !op.tally.has(me) {
+            match replica::is_at_hand(cx, op.hash, &op.key, || DiskWaiter::Operation(number)) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(_) => {
+                    let shard = cx.view.shard(op.hash).0;
+                    return self.end(cx, number, Outcome::Failed(Failure::Unreadable { shard }));
+                }
+            }
             let entry = cx.store.raw_used(op.hash, &op.key);
             versions.push((me, entry.map_or(Version::ZERO, |entry| entry.version)));
             *best = entry.map(|entry| Held::of(&entry));
@@ -706,6 +729,13 @@ impl Coordinator {
         }
     }
 
+    /// The value that a read needs of this core's own copy has come from disk.
+    pub(crate) fn on_value(&mut self, cx: &mut Context<'_>, number: u64) {
+        if self.place(number).is_some_and(|op| matches!(op.phase, Phase::Collect { .. })) {
+            self.send_read(cx, number, false);
+        }
+    }
+
     /// Sends a request to the orderer of its shard.
     pub(crate) fn forward(
         &mut self,
@@ -734,6 +764,7 @@ impl Coordinator {
             begun: true,
             ahead: 0,
             full: 0,
+            is_disk_full: false,
             asked: 0,
             sent: 0,
             ordered: false,
@@ -830,6 +861,8 @@ impl Coordinator {
             Why::Stale if newer => {}
             // A command has run without what this one wrote.
             Why::NotHere if op.heir == Some(Heir { node: from, has_it: false }) => self.end_unknown(cx, ask.op),
+            // Values lie on disk only where a shard has one copy.
+            Why::Unreadable => self.end(cx, ask.op, Outcome::Failed(Failure::Unreadable { shard: ask.shard.0 })),
             // It will have adopted the map in a moment.
             Why::Behind | Why::Stale => op.again = op.again.min(cx.now.mono + BEHIND_MS),
             _ => {
@@ -838,7 +871,8 @@ impl Coordinator {
                 }
                 let first = !op.tally.has_failed(from);
                 op.ahead += usize::from(why == Why::Ahead && first);
-                op.full += usize::from(why == Why::Full && first);
+                op.full += usize::from(matches!(why, Why::Full | Why::DiskFull) && first);
+                op.is_disk_full |= why == Why::DiskFull;
                 op.tally.fail(from);
                 if matches!(op.phase, Phase::Collect { .. }) {
                     return self.send_read(cx, ask.op, true);

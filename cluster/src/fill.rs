@@ -189,6 +189,10 @@ impl Fill {
     pub(crate) fn on_map(&mut self, cx: &mut Context<'_>) {
         let me = cx.view.me;
         self.bits = cx.view.keyspace().shards.bits();
+        if me == NodeNo(0) && cx.view.map.is_on_disk() {
+            // Between two lives. The next one inherits the copies.
+            return self.shards.clear();
+        }
         for shard in cx.view.owned.clone().map(ShardId) {
             let placement = cx.view.map.placement(shard);
             let holds = cx.store.digest(shard).count > 0 || cx.store.tombstone_floor(shard) > Default::default();

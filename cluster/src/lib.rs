@@ -38,6 +38,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cold;
 pub mod control;
 pub mod coordinator;
 pub mod fill;

@@ -16,6 +16,9 @@
 //! Szekeres, "Recovering Shared Objects Without Stable Storage", DISC 2017. Epochs do here what crash vectors do
 //! there.
 //!
+//! **On disk** ([`Map::is_on_disk`]) a node forgets nothing, and each shard has one copy. A new life then takes every
+//! role of the former one as it is: `docs/protocols/disks.md`.
+//!
 //! Invariants, checked by [`Map::check`]: numbers grow and are never reused; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
 //! to the epoch.
@@ -63,6 +66,29 @@ pub struct Candidate {
     pub zone: String,
     /// Its share of the shards, relative to the others'; 100 is normal.
     pub weight: u16,
+    /// Where it keeps its data.
+    pub storage: NodeStorage,
+}
+
+/// Where a node keeps its data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum NodeStorage {
+    /// In memory.
+    #[default]
+    Memory,
+    /// In memory, and in files that end with its process.
+    Scratch,
+    /// In files that outlast its process, and that were empty when this life began.
+    EmptyDisk,
+    /// In such files, with data from before this life.
+    UsedDisk,
+}
+
+impl NodeStorage {
+    /// Whether the data outlasts the process.
+    pub fn lasts(self) -> bool {
+        matches!(self, NodeStorage::EmptyDisk | NodeStorage::UsedDisk)
+    }
 }
 
 /// The state of a member.
@@ -400,6 +426,11 @@ impl Map {
         }
     }
 
+    /// Whether the members keep their data over restarts. All of them do, or none.
+    pub fn is_on_disk(&self) -> bool {
+        self.members.first().is_some_and(|member| member.about.storage.lasts())
+    }
+
     /// The life with that number.
     pub fn member(&self, no: NodeNo) -> Option<&Member> {
         self.members.binary_search_by_key(&no, |m| m.no).ok().map(|at| &self.members[at])
@@ -447,6 +478,11 @@ impl Map {
     /// Members whose life has not ended: up or draining.
     pub fn present(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|m| !m.is_over())
+    }
+
+    /// Members that may still have their data: the present ones, and on disk those that are away.
+    pub fn remembering(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|m| !m.is_over() || m.standing == Standing::Away && self.is_on_disk())
     }
 
     /// The lives that hold a complete copy of some shard. If any other life ends, no data is lost.
@@ -550,10 +586,15 @@ impl Map {
         {
             return Err(MapRefusal::Duplicate { id: candidate.id, boot: former.about.boot });
         }
-        if self.present().any(|m| m.about.id != candidate.id && m.about.peer == candidate.peer) {
-            let gone = self.present().find(|m| m.about.peer == candidate.peer).map(|m| m.no);
-            // Two nodes cannot listen on one address, so the member that is listed there has ended.
-            gone.into_iter().for_each(|no| self.lose(no));
+        let inherits = self.is_on_disk() && former.as_ref().is_some_and(|former| former.standing != Standing::Lost);
+        self.check_storage(candidate.storage, inherits)?;
+        // Two nodes cannot listen on one address, so the member that is listed there has ended.
+        let gone = self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no);
+        match gone {
+            // It may return with its data at another address.
+            Some(no) if self.is_on_disk() => self.known(no)?.standing = Standing::Away,
+            Some(no) => self.lose(no),
+            None => {}
         }
         if self.members.len() >= MAX_MEMBERS {
             return Err(MapRefusal::Full);
@@ -567,6 +608,9 @@ impl Map {
         };
         self.members.push(Member { no, seat, about: candidate.clone(), standing });
         if let Some(former) = former {
+            if inherits {
+                self.pass_on(former.no, no);
+            }
             self.lose(former.no);
             for shard in 0..self.placements.len() {
                 let held = self.placements[shard].replicas.iter().any(|r| r.node == former.no);
@@ -576,6 +620,37 @@ impl Map {
             }
         }
         Ok(())
+    }
+
+    /// Checks whether a node's storage fits the cluster's. `inherits`: it returns to its own shards.
+    fn check_storage(&self, storage: NodeStorage, inherits: bool) -> Result<(), MapRefusal> {
+        Err(invalid(match storage {
+            _ if self.is_on_disk() && !storage.lasts() => {
+                "the cluster keeps its data on disk, and this node does not: start it with --backend file or tiered, \
+                 --dir and --replicas 1"
+            }
+            _ if !self.is_on_disk() && storage.lasts() => {
+                "the cluster keeps its data in memory, and this node on disk: start it with a backend in memory"
+            }
+            NodeStorage::Scratch if self.quorums.n > 1 => {
+                "the cluster keeps several copies, and values on disk need --replicas 1: choose a backend in memory"
+            }
+            NodeStorage::UsedDisk if !inherits => {
+                "this node has data on disk but is no member, so joining would delete that data: start it with an \
+                 empty --dir; `gridkv-node import OLD_DIR` sends the data to the cluster"
+            }
+            _ => return Ok(()),
+        }))
+    }
+
+    /// Gives every role of a life to the next one, which has all its data.
+    fn pass_on(&mut self, former: NodeNo, next: NodeNo) {
+        for placement in &mut self.placements {
+            let slots = placement.replicas.iter_mut().map(|replica| &mut replica.node);
+            for role in slots.chain(&mut placement.joining).chain(&mut placement.leaving).filter(|no| **no == former) {
+                (*role, placement.epoch) = (next, self.epoch);
+            }
+        }
     }
 
     fn lose(&mut self, no: NodeNo) {
@@ -826,6 +901,7 @@ pub(crate) mod testing {
             cores: 1,
             zone: String::new(),
             weight: NORMAL_WEIGHT,
+            storage: NodeStorage::Memory,
         }
     }
 

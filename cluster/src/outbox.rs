@@ -153,6 +153,20 @@ pub enum Failure {
     /// A replica has no memory left for it.
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
     Full,
+    /// The disk of a replica is nearly full.
+    #[error(
+        "MISCONF the disk of the node that holds shard {shard} is nearly full; writes are refused until there is room"
+    )]
+    DiskFull {
+        /// The shard.
+        shard: u16,
+    },
+    /// The value lies on the disk of a replica, and cannot be read there.
+    #[error("ERR the node that holds shard {shard} cannot read the value from its disk; its log names the file")]
+    Unreadable {
+        /// The shard.
+        shard: u16,
+    },
     /// This node's clock is too far off.
     #[error(
         "CLOCK the clock of this node is too far from those of the others; nothing was written: correct its clock (NTP), or write through another node"

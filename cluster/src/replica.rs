@@ -1,18 +1,20 @@
 //! What a replica does with a question about one of its shards.
 //!
 //! It answers from its store or refuses, at once and alone: it waits for nobody and remembers nothing of the question,
-//! but for the fence of a purge.
+//! but for the fence of a purge. A question that needs the disk is asked again later ([`crate::cold`]).
 //!
 //! Contract: a question is served only in the shard epoch that this node has adopted, so all answers of a quorum belong
 //! to one epoch. A replica that is being filled stores what it is sent and answers no read: what it lacks would be read
 //! as absence. Answers are bounded ([`Pages`]), whatever was asked for.
 
 use gridkv_engine::Millis;
+use gridkv_engine::cold::{AwaitedValues, ColdError, WantedEntries};
 use gridkv_engine::digest::LEAVES;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Merged, StoreError};
 
+use crate::cold::DiskWaiter;
 use crate::ids::NodeNo;
 use crate::outbox::Class;
 use crate::planted::Bug;
@@ -96,6 +98,66 @@ pub(crate) fn serve(
         return true;
     }
     match *message {
+        Message::Read(_, hash, key, _) => match is_at_hand(cx, hash, key, || DiskWaiter::peer(from, message)) {
+            Ok(true) => answer(cx, stats, fences, from, message),
+            Ok(false) => {}
+            Err(_) => refuse(cx, from, ask, Why::Unreadable, ask.epoch),
+        },
+        Message::Fetch(..) | Message::Stream(..) if cx.store.is_tiered() => {
+            let Some(ticket) = cx.cold.ticket() else { return true };
+            match ask_for_page(cx, message, ticket) {
+                Ok(AwaitedValues { values: 0, .. }) => answer(cx, stats, fences, from, message),
+                Ok(awaited) => {
+                    cx.cold.keep_read(ticket, DiskWaiter::peer(from, message), awaited);
+                    return true;
+                }
+                Err(_) => refuse(cx, from, ask, Why::Unreadable, ask.epoch),
+            }
+            cx.store.release(ticket);
+        }
+        _ => answer(cx, stats, fences, from, message),
+    }
+    true
+}
+
+/// Whether the value of a key can be read now. If not, the disk reads it for `waiter`.
+pub(crate) fn is_at_hand(
+    cx: &mut Context<'_>,
+    hash: KeyHash,
+    key: &[u8],
+    waiter: impl FnOnce() -> DiskWaiter,
+) -> Result<bool, ColdError> {
+    let is_at_hand = cx.store.is_at_hand(hash, key)?;
+    if !is_at_hand
+        && let Some(ticket) = cx.cold.ticket()
+        && let Some(bytes) = cx.store.ask(hash, key, ticket)
+    {
+        cx.cold.keep_read(ticket, waiter(), AwaitedValues { values: 1, bytes });
+    }
+    Ok(is_at_hand)
+}
+
+/// Has the disk read the values that the answer to a `Fetch` or a `Stream` holds.
+fn ask_for_page(cx: &mut Context<'_>, message: &Message<'_>, ticket: u64) -> Result<AwaitedValues, ColdError> {
+    match *message {
+        Message::Fetch(ask, hashes) => {
+            let hashes: Vec<_> =
+                hashes.iter().take(ANSWER_ENTRIES).filter(|hash| cx.view.shard(*hash) == ask.shard).collect();
+            cx.store.ask_for_entries(WantedEntries::Hashes(&hashes), cx.pages.bytes, ticket)
+        }
+        Message::Stream(ask, at, busy) => cx.store.ask_for_entries(
+            WantedEntries::From(ask.shard, at, cx.pages.entries),
+            stream_bytes(cx, busy),
+            ticket,
+        ),
+        _ => Ok(AwaitedValues::default()),
+    }
+}
+
+/// Answers a question that was admitted, and whose values are at hand.
+fn answer(cx: &mut Context<'_>, stats: &mut ReplicaStats, fences: &mut Fences, from: NodeNo, message: &Message<'_>) {
+    let ask = message.ask();
+    match *message {
         Message::Write(_, stored) => {
             let lets_in = ask.op & MACHINES == PURGE && fences.lets_in(from, &ask);
             let stored = match lets_in {
@@ -137,9 +199,8 @@ pub(crate) fn serve(
         Message::Stream(_, at, busy) => stream(cx, stats, from, ask, at, busy),
         Message::Fence(_, until, raise) => _ = fences.compare(cx, from, &ask, until, raise),
         Message::Purge(_, until) => _ = fences.purge(cx, from, &ask, until),
-        _ => unreachable!("looked at above"),
+        _ => unreachable!("only questions are admitted"),
     }
-    true
 }
 
 /// Stores an entry in this node's copy of its shard: a peer's, or one that this core coordinates.
@@ -165,7 +226,7 @@ fn has_expired(entry: &Entry<'_>, now: Millis) -> bool {
 /// Whether something as new is held for that key.
 fn is_known(cx: &mut Context<'_>, entry: &Entry<'_>) -> bool {
     let hash = cx.store.locate(entry.key);
-    cx.store.raw(hash, entry.key).is_some_and(|held| held.version >= entry.version)
+    cx.store.newest(hash, entry.key) >= entry.version
 }
 
 /// Whether this node may answer now; if not, why, and its own epoch of the shard.
@@ -212,6 +273,7 @@ fn refuse(cx: &mut Context<'_>, from: NodeNo, ask: Ask, why: Why, epoch: u64) {
 pub(crate) fn why_not(error: &StoreError) -> Why {
     match error {
         StoreError::OutOfMemory => Why::Full,
+        StoreError::DiskFull => Why::DiskFull,
         StoreError::Clock(_) => Why::Ahead,
         _ => Why::Broken,
     }
@@ -225,19 +287,23 @@ pub(crate) fn leaf_of(keyspace: Keyspace, hash: KeyHash) -> usize {
 fn list(cx: &mut Context<'_>, from: NodeNo, ask: Ask, at: KeyHash, leaves: u16) {
     let mut bytes = Vec::new();
     let keyspace = cx.view.keyspace();
-    let next = cx.store.snapshot(ask.shard, at, cx.pages.entries, &mut |entry| {
-        let hash = keyspace.locate(entry.key);
+    let next = cx.store.versions(ask.shard, at, cx.pages.entries, &mut |hash, version| {
         if leaves >> leaf_of(keyspace, hash) & 1 == 1 {
-            pack_item(&mut bytes, Item { hash, version: entry.version });
+            pack_item(&mut bytes, Item { hash, version });
         }
     });
     cx.out.send(&[from], Class::Bulk, &Message::Listed(ask, next, cx.busy, Message::items(&bytes)));
 }
 
+/// Bytes of entries in one answer to a `Stream`, whose asker may be `busy` with clients.
+fn stream_bytes(cx: &Context<'_>, busy: bool) -> usize {
+    if busy || cx.busy { cx.pages.bytes } else { IDLE_ANSWER * cx.pages.bytes }
+}
+
 /// Sends entries from a place on, in one pass over the table: each is copied from its record into the message.
 fn stream(cx: &mut Context<'_>, stats: &mut ReplicaStats, from: NodeNo, ask: Ask, at: KeyHash, busy: bool) {
+    let most = stream_bytes(cx, busy);
     let Context { store, pages, out, .. } = cx;
-    let most = if busy || cx.busy { pages.bytes } else { IDLE_ANSWER * pages.bytes };
     let mut looked = 0;
     stats.sent_bytes += out.send_entries(from, ask, cx.busy, |packing| {
         // The entry that crosses the bound is still in, whatever its size, and no more: the answer fits into a frame.

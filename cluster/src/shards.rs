@@ -22,6 +22,7 @@ use gridkv_engine::record::Entry;
 use gridkv_engine::store::Store;
 use rkyv::util::AlignedVec;
 
+use crate::cold::{ColdQuestions, DiskWaiter};
 use crate::coordinator::{self, Coordinator, CoordinatorStats};
 use crate::fill::{self, FILL, Fill, FillStats};
 use crate::hints::{self, HINT, HintStats, Hints};
@@ -83,6 +84,7 @@ pub(crate) struct Context<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) view: &'a View,
     pub(crate) hints: &'a mut Hints,
+    pub(crate) cold: &'a mut ColdQuestions,
     pub(crate) planted: Planted,
     pub(crate) pages: Pages,
     /// Clients work with the shards of this core.
@@ -212,6 +214,7 @@ pub struct Shards {
     view: View,
     coordinator: Coordinator,
     hints: Hints,
+    cold: ColdQuestions,
     fill: Fill,
     repair: Repair,
     purge: Purge,
@@ -231,7 +234,7 @@ pub struct Shards {
 struct EarlyMessage {
     from: NodeNo,
     at: Millis,
-    bytes: Vec<u8>,
+    bytes: AlignedVec,
 }
 
 /// Splits the hub into a machine and what it is lent.
@@ -242,6 +245,7 @@ macro_rules! lend {
             store: $store,
             view: &$self.view,
             hints: &mut $self.hints,
+            cold: &mut $self.cold,
             planted: $self.planted,
             pages: $self.pages,
             busy: $self.served_at.is_some_and(|at| $now.mono < at + RESTING_MS),
@@ -277,6 +281,7 @@ impl Shards {
             view: View { me: NodeNo(0), map, alive: BTreeSet::new(), owned, isolated: false, quarantined: false },
             coordinator: Coordinator::new(limits.coordinator),
             hints: Hints::new(limits.hints),
+            cold: ColdQuestions::default(),
             fill: Fill::new(limits.fill),
             repair: Repair::new(limits.repair),
             purge: Purge::new(limits.purge),
@@ -376,7 +381,10 @@ impl Shards {
     /// all that ran before it.
     pub fn freshest(&self, now: Now, store: &mut Store, found: &mut [Found]) {
         for Found { hash, key, value, newest, .. } in found {
-            let Some(entry) = store.raw(*hash, key).filter(|entry| entry.version > *newest) else { continue };
+            if store.newest(*hash, key) <= *newest {
+                continue;
+            }
+            let Some(entry) = store.raw(*hash, key) else { continue };
             *newest = entry.version;
             let live = !entry.tombstone && (entry.expires_at == 0 || entry.expires_at > now.wall);
             let Entry { value: bytes, version, expires_at, .. } = entry;
@@ -405,6 +413,9 @@ impl Shards {
             if self.is_early(message) {
                 return self.keep_early(now, from, message, out);
             }
+        }
+        if matches!(message, Message::Write(..) | Message::Inherit(..)) && store.is_disk_behind() {
+            return self.cold.keep_write(now.mono, DiskWaiter::peer(from, message));
         }
         let message = &match *message {
             Message::Inherit(ask, _) if !self.successions.takes(from, ask.shard) => {
@@ -475,21 +486,45 @@ impl Shards {
     fn keep_early(&mut self, now: Now, from: NodeNo, message: &Message<'_>, out: &mut Outbox) {
         out.want_map(message.ask().epoch);
         self.early.retain(|early| now.mono < early.at + EARLY_MS);
-        let mut bytes = Vec::new();
-        message.write(&mut bytes);
-        self.early.push(EarlyMessage { from, at: now.mono, bytes });
+        self.early.push(EarlyMessage { from, at: now.mono, bytes: message.to_aligned() });
     }
 
     /// Takes what has waited for a map.
     fn take_early(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
         for EarlyMessage { from, at, bytes } in std::mem::take(&mut self.early) {
-            let mut aligned = AlignedVec::<16>::with_capacity(bytes.len());
-            aligned.extend_from_slice(&bytes);
             if now.mono < at + EARLY_MS
-                && let Ok(message) = Message::read(&aligned)
+                && let Ok(message) = Message::read(&bytes)
             {
                 self.on_message(now, store, from, &message, out);
             }
+        }
+    }
+
+    /// Whether writes of peers wait for the disk. Call [`Shards::on_disk`] in each turn then.
+    pub fn holds_writes(&self) -> bool {
+        self.cold.has_writes()
+    }
+
+    /// The disk has made progress. `arrived` are the tickets of [`Store::arrived`] that have the mark
+    /// [`CLUSTER_TICKET`](crate::cold::CLUSTER_TICKET).
+    pub fn on_disk(&mut self, now: Now, store: &mut Store, arrived: &[u64], out: &mut Outbox) {
+        for &ticket in arrived {
+            if let Some(waiter) = self.cold.on_value(ticket) {
+                self.ask_again(now, store, waiter, out);
+                store.release(ticket);
+            }
+        }
+        while let Some(waiter) = self.cold.next_write(now.mono, store) {
+            self.ask_again(now, store, waiter, out);
+        }
+    }
+
+    fn ask_again(&mut self, now: Now, store: &mut Store, waiter: DiskWaiter, out: &mut Outbox) {
+        match waiter {
+            DiskWaiter::Peer(from, bytes) => {
+                self.on_message(now, store, from, &Message::read(&bytes).expect("it was read before"), out);
+            }
+            DiskWaiter::Operation(number) => self.coordinator.on_value(&mut lend!(self, now, store, out), number),
         }
     }
 

@@ -35,6 +35,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::record::{Entry, MAX_VALUE_LEN};
 use rkyv::rancor::Error as Failure;
+use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
 /// The fixed part of a message; see the drawing above.
@@ -93,11 +94,15 @@ pub enum Why {
     Busy = 8,
     /// Something failed inside.
     Broken = 9,
+    /// Its disk is nearly full.
+    DiskFull = 10,
+    /// A value on its disk cannot be read.
+    Unreadable = 11,
 }
 
 impl Why {
     fn from_u8(n: u8) -> Option<Why> {
-        const ALL: [Why; 9] = [
+        const ALL: [Why; 11] = [
             Why::Stale,
             Why::Behind,
             Why::Filling,
@@ -107,6 +112,8 @@ impl Why {
             Why::BelowFloor,
             Why::Busy,
             Why::Broken,
+            Why::DiskFull,
+            Why::Unreadable,
         ];
         ALL.into_iter().find(|why| *why as u8 == n)
     }
@@ -448,6 +455,14 @@ impl<'a> Message<'a> {
         head.write(out);
         out.extend_from_slice(key);
         out.extend_from_slice(rest);
+    }
+
+    /// A copy that [`Message::read`] can read later.
+    pub(crate) fn to_aligned(self) -> AlignedVec {
+        let (mut bytes, mut aligned) = (Vec::new(), AlignedVec::new());
+        self.write(&mut bytes);
+        aligned.extend_from_slice(&bytes);
+        aligned
     }
 
     /// Reads a message in place.

@@ -12,6 +12,7 @@
 //! Pure. Not here: files ([`crate::disk`]), and which values leave memory ([`crate::evict`]).
 
 use crate::Millis;
+use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 
 /// Values shorter than this stay in memory, because a record without its value would hardly be smaller.
@@ -90,6 +91,24 @@ impl ColdPlace {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ColdError(pub String);
+
+/// The values that are being read for a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AwaitedValues {
+    /// Their number. The request's ticket arrives once for each.
+    pub values: usize,
+    /// Their bytes.
+    pub bytes: usize,
+}
+
+/// The entries whose values a peer wants.
+#[derive(Clone, Copy, Debug)]
+pub enum WantedEntries<'a> {
+    /// Those of these hashes, in this order.
+    Hashes(&'a [KeyHash]),
+    /// Those of a shard in hash order from a position on, at most so many.
+    From(ShardId, KeyHash, usize),
+}
 
 /// An entry whose value goes to disk.
 #[derive(Clone, Copy, Debug)]

@@ -154,6 +154,7 @@ impl World {
             cores: 1,
             zone: String::new(),
             weight: NORMAL_WEIGHT,
+            storage: Default::default(),
         };
         let new = NewCluster { cluster, seed: 1, shards: 32, quorums: Quorums { n: 3, w: 2, r: 2 } };
         let settings = ControlSettings {

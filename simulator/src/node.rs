@@ -156,6 +156,7 @@ impl Node {
             cores: cores as u16,
             zone: String::new(),
             weight: NORMAL_WEIGHT,
+            storage: Default::default(),
         }
     }
 

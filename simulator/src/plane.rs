@@ -131,7 +131,17 @@ pub fn no_map(options: &Options) -> Arc<Map> {
 fn candidate(id: NodeId, boot: u64, index: usize, cores: usize) -> Candidate {
     let peer = address(index);
     let client = SocketAddr::new(peer.ip(), 7379);
-    Candidate { id, boot, peer, client, core_ports: 0, cores: cores as u16, zone: String::new(), weight: NORMAL_WEIGHT }
+    Candidate {
+        id,
+        boot,
+        peer,
+        client,
+        core_ports: 0,
+        cores: cores as u16,
+        zone: String::new(),
+        weight: NORMAL_WEIGHT,
+        storage: Default::default(),
+    }
 }
 
 impl Plane {

@@ -168,6 +168,7 @@ pub(crate) fn no_map(store: &StoreConfig) -> Arc<Map> {
         cores: 1,
         zone: String::new(),
         weight: 1,
+        storage: Default::default(),
     };
     let keyspace = store.keyspace;
     let mut map = Map::create(0, keyspace.seed, keyspace.shards.get(), Quorums { n: 1, w: 1, r: 1 }, nobody);
@@ -462,6 +463,8 @@ impl ControlDriver {
             ClusterEvent::Refused(text) => {
                 if let Some(verdict) = self.verdict.take() {
                     let _ = verdict.send(Err(StartError::refused(text).into()));
+                } else if self.admitted.is_some() {
+                    lifecycle.fail("it was removed from its cluster, and is not admitted again; the log says why");
                 }
             }
             ClusterEvent::Released => lifecycle.stop(),
@@ -647,6 +650,10 @@ fn tell(event: &ClusterEvent, control: &Control) {
         ClusterEvent::Orphaned(voter) => tracing::error!(
             %voter,
             "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is replaced"
+        ),
+        ClusterEvent::Released if control.about().storage.lasts() => tracing::info!(
+            shards = control.needing(),
+            "this node keeps its shards on disk, and nobody serves them until it is back; to remove a node, drain it first"
         ),
         ClusterEvent::Released => tracing::info!("the other nodes no longer need this one"),
         ClusterEvent::Expelled => {

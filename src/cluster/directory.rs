@@ -528,6 +528,7 @@ mod tests {
             cores: 1,
             zone: String::new(),
             weight: 100,
+            storage: Default::default(),
         };
         Map::create(cluster, 7, 32, Quorums { n: 3, w: 2, r: 2 }, about)
     }

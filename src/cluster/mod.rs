@@ -18,6 +18,7 @@
 //! | `control` | input and output of the control plane |
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `seeds` | the addresses that a new node asks |
+//! | `unlogged` | answers and reports that wait for the log on disk |
 //! | `view` | the cluster as one node sees it |
 //!
 //! Not here: the turns that run all this on the cores (`turn/`).
@@ -31,6 +32,7 @@ pub(crate) mod door;
 pub(crate) mod part;
 pub(crate) mod requests;
 pub(crate) mod seeds;
+mod unlogged;
 pub(crate) mod view;
 
 pub use gridkv_cluster::control::ClusterEvent;

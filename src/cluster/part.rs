@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::coordinator;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::Stage;
-use gridkv_cluster::outbox::{Class, Failure, Outbox};
+use gridkv_cluster::outbox::{Class, Failure, Outbox, Send};
 use gridkv_cluster::repair::SweepStats;
 use gridkv_cluster::shards::{Limits, Shards};
 use gridkv_cluster::wire::{Ask, Message, Why};
@@ -30,9 +30,11 @@ use crate::Error;
 use crate::clock::{unix_ms, unix_us};
 use crate::cluster::control::{self, ControlInput, ControlNews};
 use crate::cluster::requests::{self, EndedRequests, Origin, RequestContext, Requests};
+use crate::cluster::unlogged::Unlogged;
 use crate::cluster::{DATA, Level, Map, Placement, prefix};
 use crate::config::Config;
 use crate::data::CoreState;
+use crate::data::gate::Gate;
 use crate::data::owners::{Owners, shards_of};
 use crate::data::serve;
 use crate::data::waiters::ReplyTo;
@@ -52,6 +54,9 @@ struct BegunBatch {
 pub(crate) struct ClusterPart {
     shards: Shards,
     out: Outbox,
+    unlogged: Unlogged,
+    /// Whether sessions must wait, because the disk is behind.
+    is_disk_behind: bool,
     requests: Requests,
     /// Requests of foreign threads that wait for room.
     waiting: VecDeque<BegunBatch>,
@@ -109,6 +114,8 @@ impl ClusterPart {
         Ok(ClusterPart {
             shards: Shards::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
             out: Outbox::new(),
+            unlogged: Unlogged::default(),
+            is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             waiting: VecDeque::new(),
             config,
@@ -172,6 +179,15 @@ impl ClusterPart {
         }
     }
 
+    /// Begins the requests of a batch from `mark` on.
+    pub(crate) fn begin_all(&mut self, state: &mut CoreState, batch: Batch, mark: Mark, origin: Origin) {
+        let batch = batch.flat(mark);
+        for frame in batch.frames() {
+            self.begin(state, &frame.expect("batches inside a node are whole"), origin);
+        }
+        state.mesh.recycle(batch);
+    }
+
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.
     pub(crate) fn begin_group(&mut self, state: &mut CoreState, batch: Batch, to: ReplyTo) {
         if batch.is_empty() {
@@ -211,7 +227,7 @@ impl ClusterPart {
 
     /// Whether a session of this core may send one more request.
     pub(crate) fn has_room(&self) -> bool {
-        self.requests.has_room()
+        self.requests.has_room() && !self.is_disk_behind
     }
 
     /// How many requests a task of this core may begin at once.
@@ -233,6 +249,11 @@ impl ClusterPart {
                 work = true;
             }
         }
+        if !state.cold.for_cluster.is_empty() || self.shards.holds_writes() {
+            self.shards.on_disk(self.now(), &mut state.store, &state.cold.for_cluster, &mut self.out);
+            work |= state.cold.for_cluster.drain(..).len() > 0;
+        }
+        self.is_disk_behind = state.store.is_disk_behind();
         if !self.held_up.is_empty() {
             let now = self.now();
             for op in std::mem::take(&mut self.held_up) {
@@ -257,11 +278,14 @@ impl ClusterPart {
         }
     }
 
-    /// Takes this core's input for the control plane.
-    pub(crate) fn take_reports(&mut self) -> impl Iterator<Item = ControlInput> + use<> {
+    /// Takes this core's input for the control plane. The log must have got all changes.
+    pub(crate) fn take_reports(&mut self, state: &CoreState) -> impl Iterator<Item = ControlInput> + use<> {
         let wanted = Some(self.out.take_wanted()).filter(|epoch| *epoch > 0).map(ControlInput::Wanted);
-        let filled = self.out.take_filled().into_iter();
-        filled.map(|(shard, epoch)| ControlInput::Filled(shard, epoch)).chain(wanted)
+        let mut filled = self.out.take_filled();
+        if let Some(kept) = &state.kept {
+            filled = self.unlogged.synced(&mut kept.log.borrow_mut(), filled);
+        }
+        filled.into_iter().map(|(shard, epoch)| ControlInput::Filled(shard, epoch)).chain(wanted)
     }
 
     /// Takes the requests that have ended since the last call.
@@ -310,11 +334,14 @@ impl ClusterPart {
     /// tables place entries by hash. Happens only before the first map: a cluster's seed never changes, and
     /// clients come later.
     fn reseed(&mut self, state: &mut CoreState, keyspace: Keyspace) -> Result<(), Error> {
-        assert!(state.store.is_empty(), "a node that knows its cluster's seed keeps it");
+        if !state.store.is_empty() {
+            return Err(Error::Failed("it read its data without the cluster's map, which it has now: start it again"));
+        }
         let config = StoreConfig { keyspace, ..state.store.config().clone() };
         self.requests.set_scratch(scratch(&config)?);
         let backend = self.config.new_backend(&config)?;
-        state.store = Store::new(config, backend);
+        let mut old = std::mem::replace(&mut state.store, Store::new(config, backend));
+        state.store.take_files_of(&mut old);
         Ok(())
     }
 
@@ -436,56 +463,61 @@ impl ClusterPart {
         }
     }
 
-    /// Passes messages to the links.
-    pub(crate) fn send(&mut self, links: &mut Links) {
+    /// Passes messages to the links; answers as far as the gate lets them pass.
+    pub(crate) fn send(&mut self, links: &mut Links, gate: &Gate) {
         if !self.departed.is_empty() {
             self.leave_departed(links);
         }
-        let me = self.shards.view().me;
-        for (send, bytes) in self.out.sends() {
-            debug_assert_ne!(send.to, me, "a core does not write to its own node");
-            let Some(&(_, cores)) = self.peers.get(&send.to) else {
-                self.unsent += 1;
-                continue;
-            };
-            let core = owner(send.shard.0, cores, self.shard_count);
-            let sent = match self.links.get(&(send.to, core)) {
-                Some(&link) => {
-                    let priority = match send.class {
-                        Class::Answer => Priority::Answer,
-                        Class::Request => Priority::Request,
-                        Class::Background | Class::Bulk => Priority::Background,
-                    };
-                    let sent = links.send(link, priority, &[&prefix(DATA), bytes]);
-                    if sent == Err(SendError::TooLong) {
-                        let (to, bytes) = (send.to.0, bytes.len());
-                        tracing::error!(
-                            to,
-                            bytes,
-                            "a message to another node is too long to send; its operation ends with an unknown result"
-                        );
-                    }
-                    sent.is_ok()
-                }
-                None => false,
-            };
-            self.unsent += u64::from(!sent);
+        while let Some((send, bytes)) = self.unlogged.next_answer(gate) {
+            self.send_one(links, send, &bytes);
+        }
+        if self.out.sends().next().is_none() {
+            return;
+        }
+        let out = std::mem::take(&mut self.out);
+        for (send, bytes) in out.sends() {
             match send.class {
-                _ if sent => {}
-                Class::Request | Class::Background => self.held_up.push(send.op),
-                Class::Bulk => {
-                    let ask = Ask { op: send.op, shard: send.shard, epoch: 0, left_ms: 0 };
-                    let mut busy = Vec::new();
-                    Message::Refused(ask, Why::Busy).write(&mut busy);
-                    if let Some(&link) = self.links.get(&(send.to, core)) {
-                        // If this fails too, the link is down, and the peer knows that.
-                        let _ = links.send(link, Priority::Answer, &[&prefix(DATA), &busy]);
-                    }
-                }
-                Class::Answer => {}
+                Class::Answer | Class::Bulk if !gate.is_open() => self.unlogged.keep_answer(gate, send, bytes),
+                _ => self.send_one(links, send, bytes),
             }
         }
+        self.out = out;
         self.out.clear_sends();
+    }
+
+    fn send_one(&mut self, links: &mut Links, send: Send, bytes: &[u8]) {
+        debug_assert_ne!(send.to, self.shards.view().me, "a core does not write to its own node");
+        let Some(&(_, cores)) = self.peers.get(&send.to) else {
+            self.unsent += 1;
+            return;
+        };
+        let link = self.links.get(&(send.to, owner(send.shard.0, cores, self.shard_count))).copied();
+        let priority = match send.class {
+            Class::Answer => Priority::Answer,
+            Class::Request => Priority::Request,
+            Class::Background | Class::Bulk => Priority::Background,
+        };
+        match link.map(|link| links.send(link, priority, &[&prefix(DATA), bytes])) {
+            Some(Ok(())) => return,
+            Some(Err(SendError::TooLong)) => tracing::error!(
+                to = send.to.0,
+                bytes = bytes.len(),
+                "a message to another node is too long to send; its operation ends with an unknown result"
+            ),
+            _ => {}
+        }
+        self.unsent += 1;
+        match (send.class, link) {
+            (Class::Request | Class::Background, _) => self.held_up.push(send.op),
+            (Class::Bulk, Some(link)) => {
+                let ask = Ask { op: send.op, shard: send.shard, epoch: 0, left_ms: 0 };
+                let mut busy = Vec::new();
+                Message::Refused(ask, Why::Busy).write(&mut busy);
+                // If this fails too, the link is down, and the peer knows that.
+                let _ = links.send(link, Priority::Answer, &[&prefix(DATA), &busy]);
+            }
+            (Class::Bulk | Class::Answer, _) => {}
+        }
     }
 
     /// The least number of replicas that have a write acknowledged at this level.

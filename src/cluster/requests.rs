@@ -154,6 +154,8 @@ pub(crate) struct EndedRequests {
     pub(crate) here: Vec<RoutedReply>,
     /// Replies for siblings.
     pub(crate) siblings: Vec<(CoreId, RoutedReply)>,
+    /// Replies for foreign threads.
+    pub(crate) foreign: Vec<(Batch, ReplyTo)>,
     /// For the slow log and the latency monitor.
     pub(crate) slow: Vec<SlowRequest>,
 }
@@ -653,7 +655,7 @@ impl Requests {
             for RoutedReply { head, status, aux, bytes } in group.replies.iter().flatten() {
                 batch.push_reply(head, *status, *aux, bytes);
             }
-            group.to.send(batch);
+            self.ended.foreign.push((batch, group.to));
         }
     }
 }

@@ -191,7 +191,7 @@ fn order(view: &ClusterView, what: &[u8], id: &[u8]) -> Result<MapChange, Refuse
     if view.alive.contains(&no) && held > 0 {
         return refuse(format!("member {no} is alive and holds copies of {held} shards: DRAIN it first, or stop it"));
     }
-    if view.map.present().count() == 1 {
+    if view.map.present().all(|other| other.no == no) {
         return refuse(format!("member {no} is the only one and cannot be removed"));
     }
     Ok(MapChange::Lose(no))
@@ -213,7 +213,7 @@ fn accept_loss(view: &ClusterView, which: &[u8]) -> Result<Vec<ShardStep>, Refus
     if blocked.is_empty() {
         return Err("ERR nothing is lost: these shards have their quorums".into());
     }
-    let away = map.present().find(|member| {
+    let away = map.remembering().find(|member| {
         !view.alive.contains(&member.no) && blocked.iter().any(|&shard| map.placements[shard].names(member.no))
     });
     if let Some(member) = away {

@@ -20,7 +20,7 @@ const FULL: &str = "this node's memory is full, and it refuses writes: raise max
 pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     let map = &view.map;
     let is_away = |member: &&Member| !view.alive.contains(&member.no);
-    let away: Vec<&Member> = map.present().filter(is_away).collect();
+    let away: Vec<&Member> = map.remembering().filter(is_away).collect();
     let start = || format!("start {} again", list(away.iter().map(|member| member.about.peer)));
     let shards = shard_counts(view);
     let missing = usize::from(map.quorums.n).saturating_sub(map.present().count());
@@ -42,11 +42,15 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             match gone.as_slice() {
                 [] => accept.to_owned(),
                 gone => format!(
-                    "{}; if its memory is gone for good: `gridkv-node admin remove {}`, then {accept}",
+                    "{}; if its {} is gone for good: `gridkv-node admin remove {}`, then {accept}",
                     start(),
+                    if map.is_on_disk() { "disk" } else { "memory" },
                     gone.join("`, `gridkv-node admin remove ")
                 ),
             }
+        }
+        () if !away.is_empty() && map.is_on_disk() => {
+            format!("{}, or `gridkv-node admin remove {}`", start(), away[0].no)
         }
         () if !away.is_empty() => format!("{}, or another node in its place", start()),
         () if view.memory_full => FULL.to_owned(),

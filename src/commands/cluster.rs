@@ -112,6 +112,7 @@ fn alone(config: &Config, keyspace: Keyspace, cores: u16, listen: Option<SocketA
         cores,
         zone: String::new(),
         weight: NORMAL_WEIGHT,
+        storage: Default::default(),
     };
     let quorums = Quorums { n: 1, w: 1, r: 1 };
     ClusterView {
@@ -380,6 +381,7 @@ pub(crate) mod tests {
             cores: 2,
             zone: format!("zone \"{n}\""),
             weight: 100,
+            storage: Default::default(),
         }
     }
 

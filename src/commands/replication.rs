@@ -13,8 +13,8 @@ use crate::cores::gather::{each_core, on_core};
 use crate::follow::{Following, LinkStart, LinkState, PrimaryLink};
 
 const STOPPING: &str = "ERR the node is stopping";
-const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold copies of it: send it to a \
-                      node that stands alone, and let others join after REPLICAOF NO ONE";
+const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
+                      node that is alone, and let others join after REPLICAOF NO ONE";
 const NO_PORT: &str = "ERR this node has no port for clients, which REPLICAOF needs: set `listen`";
 
 /// `REPLICAOF host port` and `REPLICAOF NO ONE`.

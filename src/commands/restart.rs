@@ -2,7 +2,7 @@
 //!
 //! A pure function of this node's view. The answer is yes if every copy is complete and reachable and each shard
 //! has at least two: whichever node stops next, another one holds all of its data. A script that restarts nodes in
-//! turn asks any running node before each restart.
+//! turn asks any running node before each restart. On disk one copy is enough.
 
 use gridkv_cluster::map::Standing;
 
@@ -23,7 +23,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
         () if view.me.0 == 0 => "this node is not a member yet".into(),
         () if view.isolated => "this node is cut off from the others".into(),
         () if view.quarantined => "this node's clock is wrong".into(),
-        () if present < 2 => "no other node has copies of this node's data".into(),
+        () if present < 2 && !map.is_on_disk() => "no other node has copies of this node's data".into(),
         () if away.is_some() => {
             let peer = away.map(|member| member.about.peer.to_string()).unwrap_or_default();
             format!("{peer} is away ({in_reach} of {present} nodes are in reach)")
@@ -32,7 +32,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
             format!("{} of {} shards lack a complete copy", shards.degraded, shards.total)
         }
         () if shards.moving > 0 => format!("{} of {} shards are moving", shards.moving, shards.total),
-        () if map.placements.iter().any(|placement| placement.replicas.len() < 2) => {
+        () if !map.is_on_disk() && map.placements.iter().any(|placement| placement.replicas.len() < 2) => {
             "some shards have one copy only (--replicas 1, or the cluster is growing)".into()
         }
         () => return Ok(()),

@@ -554,9 +554,13 @@ impl Config {
                 Err(ConfigError::new("fsync", format!("the backend {:?} keeps nothing on disk", self.backend))
                     .with_hint("choose the backend `file`"))
             }
-            Some(_) if self.cluster.is_some() => {
-                Err(ConfigError::new("backend", format!("`{}` does not work in a cluster yet", self.backend))
-                    .with_hint("set `peer_listen` to `none`, or choose another backend"))
+            Some(_) if self.cluster.as_ref().is_some_and(|cluster| cluster.replicas > 1) => {
+                Err(ConfigError::new("backend", format!("`{}` does not work with several copies yet", self.backend))
+                    .with_hint("set `peer_listen` to `none` for one node, or `replicas` to 1 for a cluster on disk"))
+            }
+            Some(_) if self.cluster.as_ref().is_some_and(|cluster| cluster.dir.is_none()) => {
+                Err(ConfigError::new("dir", "a node with data on disk must keep its identity in its cluster, too")
+                    .with_hint("set `dir` to a directory that no other node uses"))
             }
             Some(_) if self.is_tiered() && self.max_memory == 0 => {
                 let why = "needs a memory limit: without one no value goes to disk";

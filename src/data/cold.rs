@@ -18,6 +18,7 @@
 
 use std::collections::VecDeque;
 
+use gridkv_cluster::cold::CLUSTER_TICKET;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{Store, StoreError};
@@ -66,6 +67,8 @@ pub(crate) struct ColdRequests {
     candidates: VecDeque<u64>,
     /// Writes that only wait for the disk to catch up.
     held_back: Vec<u64>,
+    /// Tickets of values that have arrived for the cluster's machines.
+    pub(crate) for_cluster: Vec<u64>,
     /// Whether values were asked for that the kernel does not know yet.
     is_fresh: bool,
     bytes: usize,
@@ -167,7 +170,9 @@ impl ColdRequests {
     /// read what was asked for.
     pub(crate) fn next(&mut self, store: &mut Store) -> Option<(u64, WaitingRequest)> {
         store.arrived(&mut |id| {
-            if let Some(request) = self.waiting.get_mut(&id) {
+            if id & CLUSTER_TICKET != 0 {
+                self.for_cluster.push(id);
+            } else if let Some(request) = self.waiting.get_mut(&id) {
                 request.missing -= 1;
                 if request.missing == 0 {
                     self.candidates.push_back(id);

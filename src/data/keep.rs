@@ -165,6 +165,7 @@ impl CoreLog {
         } else {
             gate.release(log.appended());
         }
+        store.set_log_behind(gate.is_congested());
         if let Some(why) = log.failure() {
             gate.close();
             fail(&mut self.failed, &why, node);

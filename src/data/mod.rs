@@ -113,8 +113,8 @@ impl CoreState {
 
     /// Whether so much waits for the disk that further requests should stay where they are.
     #[inline]
-    pub(crate) fn waits_for_disk(&self) -> bool {
-        self.cold.is_full() || self.gate.is_congested()
+    pub(crate) fn waits_for_disk(&mut self) -> bool {
+        self.cold.is_full() || self.gate.is_congested() || !self.solo && self.store.is_disk_behind()
     }
 
     /// Keeps a request that [`CoreState::waits`]. Its reply comes like that of a sibling.

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
-use gridkv_cluster::map::Candidate;
+use gridkv_cluster::map::{Candidate, NodeStorage};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::Ballot;
 use gridkv_net::peer::PeerIdentity;
 
-use crate::clock::{self, unix_ms};
+use crate::clock;
 use crate::cluster::control::{self, EVENTS, Opening};
-use crate::cluster::directory::Directory;
+use crate::cluster::directory::Opened;
 use crate::cluster::seeds::Seeds;
 use crate::config::Config;
 use crate::node::platform::Patience;
@@ -31,20 +31,19 @@ pub(crate) struct Prepared {
     pub(crate) events: flume::Receiver<ClusterEvent>,
 }
 
-/// Reads the directory and collects what the control plane needs.
+/// Collects what the control plane needs.
 ///
 /// # Errors
 /// [`Error::Start`] and [`Error::Config`], each with what to do.
 pub(crate) fn prepare(
     config: &Config,
     patience: &Patience,
+    member: Option<(Opened, NodeStorage)>,
     client: Option<SocketAddr>,
     cores: usize,
     seed: u64,
 ) -> Result<Option<Prepared>, Error> {
-    let Some(cluster) = &config.cluster else { return Ok(None) };
-    let random = u128::from(clock::random_seed()) << 64 | u128::from(clock::random_seed());
-    let opened = patience.wait_for(|| Directory::open(cluster.dir.as_deref(), unix_ms(), random))?;
+    let (Some(cluster), Some((opened, storage))) = (&config.cluster, member) else { return Ok(None) };
     let peer = patience.peer_port(cluster.peer_listen)?;
     let advertised = cluster.advertise.unwrap_or(peer);
     if advertised.ip().is_unspecified() {
@@ -53,8 +52,20 @@ pub(crate) fn prepare(
             .into());
     }
     let shards = config.shards.get();
-    let remembered = opened.remembered.if_founded(cluster.expect_nodes.into(), opened.id);
+    let has_data = storage == NodeStorage::UsedDisk;
+    let remembered = opened.remembered.if_founded(if has_data { 0 } else { cluster.expect_nodes.into() }, opened.id);
     let known = remembered.known();
+    if has_data && known.is_none() && cluster.expect_nodes > 0 {
+        let why = "it has data on disk, which only the founder of a cluster may bring along".to_owned();
+        let hint = "start it once without --seed and --expect-nodes, before the others".to_owned();
+        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+    }
+    if known.as_ref().is_some_and(|map| map.is_on_disk() != storage.lasts()) {
+        let there = if storage.lasts() { "in memory" } else { "on disk" };
+        let why = format!("its directory belongs to a cluster that keeps its data {there}");
+        let hint = format!("start it with a backend {there}, or choose another --dir");
+        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+    }
     if known.is_none() && remembered.voter.promised != Ballot::default() && cluster.seeds.is_empty() {
         let text = "its directory holds a vote, but not the cluster's map, and it has no seeds to ask".to_owned();
         let hint = "set --seed to nodes of that cluster, or choose another --dir".to_owned();
@@ -86,6 +97,7 @@ pub(crate) fn prepare(
         cores: cores as u16,
         zone: cluster.zone.clone(),
         weight: cluster.weight,
+        storage,
     };
     let identity = PeerIdentity {
         cluster: known.as_ref().map_or(0, |map| map.cluster),

@@ -1,6 +1,7 @@
 //! A running node: starts and stops its cores.
 
 pub(crate) mod admission;
+mod files;
 pub(crate) mod keys;
 pub(crate) mod launch;
 pub(crate) mod platform;
@@ -12,7 +13,6 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use gridkv_cluster::control::ClusterEvent;
-use gridkv_engine::disk::DataDirectory;
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::mesh::Mesh;
@@ -22,11 +22,12 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
+use crate::config::LinkProtection;
 use crate::config::settings::Facts;
-use crate::config::{DataConfig, LinkProtection, SCRATCH_BACKEND};
 use crate::cores::inbox::{CoreInbox, CoreMessage, INBOX_MESSAGES, Listen};
 use crate::cores::topology::Topology;
 use crate::data::owners::shards_of;
+use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
 use crate::node::launch::{ClusterStart, CoreStart};
 use crate::node::platform::{Patience, SmallPages};
@@ -120,16 +121,10 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
     core_addresses.iter().try_for_each(|addr| patience.port(*addr).map(drop))?;
     let seed = config.seed.unwrap_or_else(clock::random_seed);
-    let open = |data: &DataConfig| {
-        let open = match config.backend.as_str() {
-            SCRATCH_BACKEND => DataDirectory::open_scratch,
-            _ => DataDirectory::open,
-        };
-        patience.wait_for(|| open(&data.dir, config.shards, config.seed, seed).map_err(Error::from))
-    };
-    let place = config.data.as_ref().map(open).transpose()?.map(Arc::new);
+    let NodeFiles { member, place } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
-    let mut cluster = admission::prepare(&config, &patience, resp, cpus.len(), seed)?;
+    let mut cluster = admission::prepare(&config, &patience, member, resp, cpus.len(), seed)?;
+    // Files need not have the cluster's seed: a key's shard is the same with any.
     let seed = cluster.as_ref().and_then(|cluster| cluster.seed).unwrap_or(seed);
     // In a cluster or with core ports, shards follow the slots of Redis Cluster. Other nodes save that cost.
     let by_slots =

@@ -191,6 +191,20 @@ impl Core {
                 let state = &mut *self.state.borrow_mut();
                 let Some((id, request)) = state.cold.next(&mut state.store) else { return any };
                 any = true;
+                if !state.solo
+                    && let Some(part) = &mut *self.cluster_part.borrow_mut()
+                {
+                    // The core has begun to share its shards meanwhile.
+                    state.cold.done(&mut state.store, id, &request);
+                    match request.way {
+                        ReplyWay::Core(from) => {
+                            let origin = if from == self.id { Origin::Here } else { Origin::Sibling(from) };
+                            part.begin_all(state, request.requests, Mark::default(), origin);
+                        }
+                        ReplyWay::Thread(to) => part.begin_group(state, request.requests, to),
+                    }
+                    continue;
+                }
                 let from = match request.way {
                     ReplyWay::Core(from) => Some(from),
                     ReplyWay::Thread(_) => None,
@@ -242,12 +256,7 @@ impl Core {
                     let mut part = self.cluster_part.borrow_mut();
                     let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
                     // The batch may have been started when this core did not share its shards yet.
-                    let requests = requests.flat(mark);
-                    for frame in requests.frames() {
-                        let frame = frame.expect("batches inside a node are whole");
-                        part.begin(state, &frame, Origin::Sibling(from));
-                    }
-                    state.mesh.recycle(requests);
+                    part.begin_all(state, requests, mark, Origin::Sibling(from));
                     continue;
                 }
                 // Taken out while it is written, so that the rest of the state can be borrowed.

@@ -127,14 +127,14 @@ pub(crate) fn on_news(core: &Core, news: ControlNews) {
 /// a timer makes sure that it does.
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     let mut work = control::turn(core, clock_due);
-    let EndedRequests { here, siblings, slow } = {
+    let EndedRequests { here, siblings, foreign, slow } = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return work };
         work |= part.pump(&mut core.state.borrow_mut(), clock_due);
-        part.take_reports().for_each(|report| core.topology.tell_control(report));
         part.take_ended()
     };
     slow.into_iter().for_each(|slow| commands::note_later(core, slow));
+    foreign.into_iter().for_each(|replies| core.state.borrow_mut().foreign.push(replies));
     if !siblings.is_empty() {
         work = true;
         let state = &mut *core.state.borrow_mut();
@@ -153,12 +153,14 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     work
 }
 
-/// Passes the cluster's output to the links. Call it when the ring can be used.
+/// Passes the cluster's output to the links and the control plane. Call it when the log has got the turn's changes.
 pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clock_due: bool) {
     let now = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return };
-        part.send(links);
+        let state = core.state.borrow();
+        part.take_reports(&state).for_each(|report| core.topology.tell_control(report));
+        part.send(links, &state.gate);
         if let Some(control) = &mut *core.control.borrow_mut() {
             control.send(links);
         }

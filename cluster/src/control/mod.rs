@@ -43,7 +43,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::founding::{self, Founding, FoundingHello, Instance};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, Map, MapChange, MapRefusal, Standing};
+use crate::map::{Candidate, Map, MapChange, MapRefusal, NodeStorage, Standing};
 use crate::membership::{self, Identity, Membership};
 use crate::planner::{self, Planner};
 use crate::planted::{Bug, Planted};
@@ -207,7 +207,7 @@ pub enum ClusterEvent {
     /// The only voter of the cluster, at that address, has been unreachable for a while. Without it the map cannot
     /// change: no node is admitted, and no copy is replaced. Reported once.
     Orphaned(SocketAddr),
-    /// This node was told to stop ([`Control::stop`]) and now may: the others have its data.
+    /// This node was told to stop ([`Control::stop`]) and now may: the others have its data, or its disk has.
     Released,
 }
 
@@ -400,6 +400,9 @@ pub struct Control {
     away_since: BTreeMap<NodeNo, Millis>,
     /// Since when each reachable member is reachable.
     there_since: BTreeMap<NodeNo, Millis>,
+    /// The boot and address of former members that ask to be admitted again. If all nodes start at new addresses, this
+    /// is the only way to their votes.
+    returning: BTreeMap<NodeId, (u64, SocketAddr)>,
     /// When a map was last sent to each address.
     map_sent: BTreeMap<SocketAddr, Millis>,
     next_seed: usize,
@@ -452,6 +455,11 @@ fn life(about: &Candidate, seed: u64) -> u64 {
 /// it does not have.
 fn following(boot: u64, seed: u64) -> u64 {
     boot.saturating_add(2 + (seed & 0xf_ffff))
+}
+
+/// Whether the map knows a former life of this node, and not yet this one.
+fn is_returning(map: &Map, id: NodeId, boot: u64) -> bool {
+    map.last_life_of(id).is_some_and(|last| last.about.boot < boot)
 }
 
 impl Control {
@@ -523,6 +531,7 @@ impl Control {
             orphaned: false,
             away_since: BTreeMap::new(),
             there_since: BTreeMap::new(),
+            returning: BTreeMap::new(),
             map_sent: BTreeMap::new(),
             next_seed: 0,
             join_at: Some(0),
@@ -848,7 +857,10 @@ impl Control {
                     let at = match &self.map {
                         // A returning voter may have another address than the one in the map.
                         Some(_) if self.seat() == Some(to) => Some(self.settings.about.peer),
-                        Some(map) => map.members.iter().rev().find(|m| m.seat == to).map(|m| m.about.peer),
+                        Some(map) => map.members.iter().rev().find(|m| m.seat == to).map(|m| {
+                            let returning = self.returning.get(&m.about.id).filter(|_| !self.alive.contains(&m.no));
+                            returning.map_or(m.about.peer, |(_, peer)| *peer)
+                        }),
                         None => Some(self.settings.about.peer),
                     };
                     if let Some(at) = at {
@@ -975,6 +987,9 @@ impl Control {
     }
 
     fn on_join(&mut self, now: Now, candidate: Candidate, ticket: Option<Ticket>, out: &mut ControlOutput) {
+        if self.map.as_ref().is_some_and(|map| is_returning(map, candidate.id, candidate.boot)) {
+            self.returning.insert(candidate.id, (candidate.boot, candidate.peer));
+        }
         let Some(map) = self.map.as_ref().filter(|_| self.me != NodeNo(0)) else { return };
         let admitted =
             map.life_of(candidate.id).is_some_and(|m| m.about.boot == candidate.boot && m.about == candidate);
@@ -1064,8 +1079,10 @@ impl Control {
                 out.events.push(ClusterEvent::Moved { epoch: map.epoch, copies });
             }
         }
-        if self.me != NodeNo(0) || self.leaving.is_none() {
-            // A node that was released keeps its last map until it ends: its links still carry this map.
+        // A node that was released keeps its last map until it ends: its links still carry this map. And no map touches
+        // data on disk before it names the node.
+        let is_stranger = before == NodeNo(0) && self.settings.about.storage.lasts();
+        if self.me != NodeNo(0) || self.leaving.is_none() && !is_stranger {
             out.adopt = Some((map.clone(), self.me));
         }
         self.proposer.set_node(self.seat().unwrap_or(NodeNo(0)));
@@ -1092,6 +1109,7 @@ impl Control {
             out.events.push(ClusterEvent::Admitted(self.me));
         }
         // The statuses of lives that are gone no longer matter.
+        self.returning.retain(|id, (boot, _)| is_returning(&map, *id, *boot));
         self.statuses.retain(|no, _| map.member(*no).is_some());
         self.filled.retain(|(shard, epoch)| map.placements[usize::from(*shard)].epoch == *epoch);
         if let Some(membership) = &mut self.membership {
@@ -1157,9 +1175,12 @@ impl Control {
         }
     }
 
-    /// Starts another life, without data, because this one was given up.
+    /// Starts another life, because this one was given up.
     fn reborn(&mut self, now: Now, out: &mut ControlOutput) {
         self.settings.about.boot = now.wall.max(following(self.settings.about.boot, self.seed));
+        if self.settings.about.storage.lasts() {
+            self.settings.about.storage = NodeStorage::UsedDisk;
+        }
         self.membership = None;
         self.adopted = 0;
         self.filled.clear();
@@ -1587,6 +1608,10 @@ impl Control {
     pub fn stop(&mut self, now: Now, returns: bool, out: &mut ControlOutput) {
         if self.leaving.is_some() {
             return;
+        }
+        if self.settings.about.storage.lasts() {
+            // Its shards wait for it on its disk.
+            return out.events.push(ClusterEvent::Released);
         }
         self.leaving = Some(returns);
         if self.me == NodeNo(0) || self.is_alone() {

@@ -23,6 +23,7 @@
 //!   longer if a shard could not be completed any more without its copy ([`MERCY`]). `docs/protocols/leaving.md`
 //!   has the rules, and why they are safe.
 //! - Data is given up only when no complete copy is left anywhere. All other cases wait for an operator.
+//! - A cluster on disk gives up neither nodes nor data by itself: each node has the only copy, and returns with it.
 //! - If the view stays the same, the planner comes to rest.
 //!
 //! Not here: agreeing on a change (the register), finding out which nodes are alive (membership), filling a
@@ -178,6 +179,9 @@ impl Planner {
 
     /// Finds a life to give up.
     fn lose(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<NodeNo> {
+        if map.is_on_disk() {
+            return None;
+        }
         let holders = map.holders();
         let is_down = |m: &&Member| !view.alive.contains(&m.no) && view.down_since.contains_key(&m.no);
         // Lives without complete copies are not needed.
@@ -483,7 +487,7 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             {
                 return Some(Transition::Filled { node });
             }
-            let nobody_serves = filling().count() == copies;
+            let nobody_serves = filling().count() == copies && !map.is_on_disk();
             (nobody_serves && filling().any(|node| view.alive.contains(&node) && !is_lost(map, node)))
                 .then_some(Transition::AcceptLoss)
         }

@@ -88,6 +88,7 @@ impl Replica {
         act(
             &mut self.fences,
             &mut Context {
+                cold: &mut Default::default(),
                 now,
                 store,
                 view,

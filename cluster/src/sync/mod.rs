@@ -240,7 +240,8 @@ impl Session {
                 }
             }
             let to = [self.peer];
-            if self.step != Step::Digest && self.step != Step::Over && !shared.bucket.ready(cx.now.mono) {
+            let moves = self.step != Step::Digest && self.step != Step::Over;
+            if moves && (cx.store.is_disk_behind() || !shared.bucket.ready(cx.now.mono)) {
                 self.pause = shared.bucket.ready_at().max(cx.now.mono + 1);
                 return Progress::Going;
             }
@@ -510,7 +511,7 @@ impl Session {
                     shared.stats.below_floor += 1;
                     self.uneven = true;
                 }
-                Err(StoreError::OutOfMemory | StoreError::Clock(_))
+                Err(StoreError::OutOfMemory | StoreError::DiskFull | StoreError::Clock(_))
                     if matches!(self.kind, Kind::Fill | Kind::Merge) =>
                 {
                     // A copy with a hole is none: it asks for the same again, until there is room.
@@ -537,10 +538,9 @@ impl Session {
     fn compare(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, from: KeyHash) -> Option<KeyHash> {
         let (keyspace, leaves, end) = (cx.view.keyspace(), self.leaves, self.page_end);
         let mut own: Vec<Item> = Vec::with_capacity(cx.pages.compared);
-        let next = cx.store.snapshot(self.shard, from, cx.pages.compared, &mut |entry| {
-            let hash = keyspace.locate(entry.key);
+        let next = cx.store.versions(self.shard, from, cx.pages.compared, &mut |hash, version| {
             if leaves >> leaf_of(keyspace, hash) & 1 == 1 && end.is_none_or(|end| hash < end) {
-                own.push(Item { hash, version: entry.version });
+                own.push(Item { hash, version });
             }
         });
         let until = match (next, end) {

@@ -3,8 +3,8 @@
 //! A record keeps its key, version and expiry, and the place of its value ([`crate::cold`]). Callers that read a value
 //! bring it into memory first. Not here: which values leave memory (`store/eviction.rs`).
 
-use super::{InMemory, place};
-use crate::cold::{ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue};
+use super::{InMemory, place, walk};
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue, WantedEntries};
 use crate::hash::KeyHash;
 use crate::record::{MAX_VALUE_LEN, Meta, Record};
 
@@ -145,6 +145,50 @@ impl InMemory {
     pub(crate) fn ask(&mut self, hash: KeyHash, key: &[u8], ticket: u64) -> Option<usize> {
         let (place, len, _) = self.cold_value(hash, key)?;
         self.keeper()?.ask(place, key, len, ticket).then_some(len)
+    }
+
+    /// See [`Store::ask_for_entries`](crate::store::Store::ask_for_entries).
+    pub(crate) fn ask_for_entries(
+        &mut self,
+        wanted: WantedEntries<'_>,
+        bytes: usize,
+        ticket: u64,
+    ) -> Result<AwaitedValues, ColdError> {
+        let InMemory { tables, tier, keyspace, bits, first, .. } = self;
+        let keeper = tier.as_mut().and_then(|tier| tier.keeper.as_mut()).ok_or_else(no_keeper)?;
+        let (mut awaited, mut failed, mut seen) = (AwaitedValues::default(), None, 0);
+        let mut ask = |record: &Record| {
+            let (key, len) = (record.key(), record.value_len());
+            match record.place().filter(|_| record.is_cold()) {
+                Some(place) if keeper.ask(place, key, len, ticket) => {
+                    awaited = AwaitedValues { values: awaited.values + 1, bytes: awaited.bytes + len };
+                }
+                Some(place) => failed = keeper.load_at_once(place, key, len).and_then(Result::err).or(failed.take()),
+                None => {}
+            }
+            seen += key.len() + len;
+            seen < bytes
+        };
+        match wanted {
+            WantedEntries::Hashes(hashes) => {
+                let (mut hashes, mut more) = (hashes.iter(), true);
+                while more && let Some(&hash) = hashes.next() {
+                    tables[place(hash, *bits, *first)].by_hash(hash, &mut |record| more = ask(record));
+                }
+            }
+            WantedEntries::From(shard, from, mut left) => {
+                walk(tables, (*keyspace, *bits, *first), shard, from, false, &mut |_, record| {
+                    left = left.saturating_sub(1);
+                    ask(record) && left > 0
+                });
+            }
+        }
+        failed.filter(|_| awaited.values == 0).map_or(Ok(awaited), Err)
+    }
+
+    /// Takes the keeper away, for other tables.
+    pub(crate) fn take_keeper(&mut self) -> Option<Box<dyn ColdValues>> {
+        self.tier.as_mut()?.keeper.take()
     }
 
     /// Moves a value to disk, if that frees memory. Returns whether it did.

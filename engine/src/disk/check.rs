@@ -124,7 +124,7 @@ impl ColdCheck {
 }
 
 /// Reads the values that are not in memory.
-fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdFiles>>, DiskError> {
+pub(super) fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdFiles>>, DiskError> {
     let files = ColdFiles::open(place, 0..place.keyspace().shards.get(), Arc::default(), Arc::new(|| {}))?;
     Ok(Rc::new(RefCell::new(files)))
 }

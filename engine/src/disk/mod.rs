@@ -34,6 +34,7 @@ mod check;
 mod cold;
 mod device;
 mod direct;
+mod entries;
 mod list;
 mod log;
 mod names;
@@ -57,6 +58,7 @@ pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
 pub use self::cold::has_cold_files;
 pub use self::direct::{BlockFile, FileRead};
+pub use self::entries::read_entries;
 pub use self::log::{Log, LogStats};
 pub use self::read::Restored;
 pub use self::snapshot::{Snapshot, SnapshotStep};
@@ -66,6 +68,7 @@ use self::list::FileList;
 use self::names::{FileKind, Name, Newest};
 use crate::Millis;
 use crate::hash::{Keyspace, ShardCount};
+use crate::journal::FRAME_HEAD;
 
 /// Number of the format of all files.
 const FORMAT: u32 = 1;
@@ -253,6 +256,22 @@ impl DataDirectory {
     /// The directory.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Whether a node has ever opened a data directory at `dir`.
+    pub fn exists(dir: &Path) -> bool {
+        dir.join("layout").exists()
+    }
+
+    /// Whether anything was ever written to the store that is kept here.
+    ///
+    /// # Errors
+    /// [`DiskError`] if the directory cannot be read.
+    pub fn has_changes(&self) -> Result<bool, DiskError> {
+        // A start ends the log of a killed process with an empty frame.
+        let is_empty = |name| fs::metadata(self.path(name)).is_ok_and(|file| file.len() <= (HEAD + FRAME_HEAD) as u64);
+        let names = self.names()?;
+        Ok(!names.iter().all(is_empty))
     }
 
     /// Starts a thread that works for a core. It does not inherit the core's pin: where another CPU is free, it takes

@@ -139,9 +139,10 @@ impl Store {
 
     /// Sets which shards have copies on other nodes. These are left alone. By default no shard has copies.
     pub fn set_shared(&mut self, is_shared: impl Fn(ShardId) -> bool) {
-        let first = self.config.owned.start;
+        // Moving a value to disk changes nothing for other nodes.
+        let (first, is_tiered) = (self.config.owned.start, self.is_tiered());
         for (at, shard) in (first..).zip(&mut self.shards) {
-            shard.is_shared = is_shared(ShardId(at));
+            shard.is_shared = !is_tiered && is_shared(ShardId(at));
         }
         self.eviction.shared = self.shards.iter().filter(|shard| shard.is_shared).count();
         self.switch_eviction();

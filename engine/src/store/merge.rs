@@ -11,6 +11,7 @@ use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::Backend;
 use crate::hash::{KeyHash, ShardId};
+use crate::hlc::Version;
 use crate::record::Entry;
 
 /// What [`Store::merge`] did.
@@ -50,6 +51,11 @@ impl Store {
     pub fn fill(&mut self, hash: KeyHash, entry: Entry<'_>, now: Millis) -> Result<Merged, StoreError> {
         debug_assert_eq!(hash, self.locate(entry.key), "the caller has located the key");
         self.apply(hash, entry, now, false)
+    }
+
+    /// The version that is stored under a key, be it that of a tombstone; zero if there is none. Reads no disk.
+    pub fn newest(&mut self, hash: KeyHash, key: &[u8]) -> Version {
+        self.backend.describe(self.shard_of(hash), hash, key).map_or(Version::ZERO, |known| known.meta.version)
     }
 
     /// A hint that about so many entries will come for a shard. If it has none yet, its table gets room for them at

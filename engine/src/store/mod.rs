@@ -210,6 +210,7 @@ pub struct Store {
     reads: ReadCounts,
     /// Writes that need room on disk are refused.
     disk_full: bool,
+    log_behind: bool,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
     /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
@@ -254,6 +255,7 @@ impl Store {
             eviction: Eviction::default(),
             reads: ReadCounts::default(),
             disk_full: false,
+            log_behind: false,
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
         };

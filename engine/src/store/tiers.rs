@@ -9,7 +9,7 @@
 
 use super::{Store, StoreError};
 use crate::backend::{BackendError, Chosen, InMemory, Warmed};
-use crate::cold::{ColdError, ColdPlace, ColdValues};
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, WantedEntries};
 use crate::hash::KeyHash;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
@@ -100,6 +100,36 @@ impl Store {
         self.tiered()?.ask(hash, key, ticket)
     }
 
+    /// As [`Store::ask`], for the first `wanted` entries, up to the one with which keys and values reach `bytes`. If
+    /// nothing is awaited, a walk finds all their values without waiting, and leaves them out of memory. Call
+    /// [`Store::release`] after it.
+    ///
+    /// # Errors
+    /// [`ColdError`]: nothing is awaited any more, and one of the values cannot be read.
+    pub fn ask_for_entries(
+        &mut self,
+        wanted: WantedEntries<'_>,
+        bytes: usize,
+        ticket: u64,
+    ) -> Result<AwaitedValues, ColdError> {
+        self.tiered().map_or(Ok(AwaitedValues::default()), |tables| tables.ask_for_entries(wanted, bytes, ticket))
+    }
+
+    /// Takes over the log and the cold files of an empty store that this one replaces.
+    pub fn take_files_of(&mut self, old: &mut Store) {
+        if let (Some(ours), Some(theirs)) = (self.journal(), old.journal()) {
+            std::mem::swap(ours, theirs);
+        }
+        if let Some(keeper) = old.tiered().and_then(InMemory::take_keeper) {
+            self.keep_cold_in(keeper);
+        }
+    }
+
+    /// Sets whether changes come faster than the log takes them.
+    pub fn set_log_behind(&mut self, is_behind: bool) {
+        self.log_behind = is_behind;
+    }
+
     /// Calls `look` with the ticket of each value that has been read since the last call.
     pub fn arrived(&mut self, look: &mut dyn FnMut(u64)) {
         if let Some(keeper) = self.tiered().and_then(InMemory::keeper) {
@@ -114,10 +144,10 @@ impl Store {
         }
     }
 
-    /// Whether writes should wait, because values leave memory faster than the disk takes them.
+    /// Whether writes should wait, because the disk is behind with the log or with the values that leave memory.
     #[inline]
     pub fn is_disk_behind(&mut self) -> bool {
-        self.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
+        self.log_behind || self.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
     }
 
     /// Bytes that the values on disk take there.

@@ -158,6 +158,17 @@ impl Store {
         self.backend.visit(shard, from, limit, &mut |_, entry| look(entry))
     }
 
+    /// As [`Store::snapshot`], with hashes and versions only. Values on disk stay there.
+    pub fn versions(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        limit: usize,
+        look: &mut dyn FnMut(KeyHash, Version),
+    ) -> Option<KeyHash> {
+        self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry.version))
+    }
+
     /// As [`Store::snapshot`], with the hashes, until `look` returns false. Entries with the hash of that last one are
     /// still visited, so `look` may be called again.
     pub fn stream(
