@@ -43,6 +43,11 @@ const RECORD_HEAD: usize = 5;
 const MOST_GREETING: usize = 34 << 10;
 /// Plain bytes that are sealed at once: the kernel sends them while nothing else of the buffer is copied.
 const PART: usize = 64 << 10;
+/// The library copies plain bytes to five bytes behind the start of a new allocation. Long allocations tend to begin
+/// where a page does, and `rep movsb` of AMD Zen 3 moves 3 GB/s instead of 55 if the target lies 1 to 31 bytes further
+/// in its page than the source. So a longer part begins with a record of [`LEAD`] bytes, which shifts the source.
+const LONG_COPY: usize = 6 << 10;
+const LEAD: usize = 64;
 /// What sealing adds to a part, at most: 32 bytes for each record of 16 KiB, and a change of keys.
 const ADDED: usize = 32 * (PART / (16 << 10) + 1) + 64;
 
@@ -344,7 +349,7 @@ impl Tls {
     /// # Errors
     /// The connection must end.
     pub(super) fn next(&mut self, wire: &mut Vec<u8>) -> Result<(), TlsFault> {
-        let start = self.own.len();
+        let mut start = self.own.len();
         // Otherwise sealing writes over the old bytes, which saves zeroing the room for it.
         if start > 0 || !self.up || self.sealed == self.plain.len() {
             wire.clone_from(&std::mem::take(&mut self.own));
@@ -355,8 +360,9 @@ impl Tls {
         }
         let Tls { side, rest, plain, sealed, .. } = self;
         let part = &plain[*sealed..plain.len().min(*sealed + PART)];
-        if !part.is_empty() {
-            match side {
+        let (lead, body) = part.split_at(if part.len() > LONG_COPY { LEAD } else { 0 });
+        for part in [lead, body].into_iter().filter(|part| !part.is_empty()) {
+            start = match side {
                 TlsSide::Client(conn) => seal(&mut **conn, rest, part, wire, start),
                 TlsSide::Server(conn) => seal(&mut **conn, rest, part, wire, start),
                 TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
@@ -364,6 +370,7 @@ impl Tls {
             .map_err(explain)?;
             *sealed += part.len();
         }
+        wire.truncate(start);
         if self.ending && self.sealed == self.plain.len() {
             self.ending = false;
             let Tls { side, rest, .. } = self;
@@ -459,7 +466,7 @@ fn drive<Side>(
                 }
             }
             Ok(ConnectionState::EncodeTlsData(mut data)) => {
-                write_from(own, own.len(), 0, |space| match data.encode(space) {
+                write_behind(own, 0, |space| match data.encode(space) {
                     Ok(written) => Ok(written),
                     Err(EncodeError::InsufficientSize(size)) => Err(Some(size)),
                     Err(EncodeError::AlreadyEncoded) => Ok(0),
@@ -483,14 +490,14 @@ fn drive<Side>(
     }
 }
 
-/// Seals `part` behind the first `start` bytes of `wire`.
+/// Seals `part` behind the first `start` bytes of `wire`. Returns where it ends; `wire` may be longer.
 fn seal<Side>(
     conn: &mut impl Records<Side>,
     rest: &mut [u8],
     part: &[u8],
     wire: &mut Vec<u8>,
     start: usize,
-) -> Result<(), TlsLibraryError> {
+) -> Result<usize, TlsLibraryError> {
     match conn.process(rest).state? {
         ConnectionState::WriteTraffic(mut traffic) => {
             write_from(wire, start, part.len() + ADDED.min(part.len() / 256 + 64), |space| {
@@ -508,7 +515,7 @@ fn seal<Side>(
 fn say_end<Side>(conn: &mut impl Records<Side>, rest: &mut [u8], wire: &mut Vec<u8>) {
     // Without the notice the peer sees the same end, only less sure.
     if let Ok(ConnectionState::WriteTraffic(mut traffic)) = conn.process(rest).state {
-        let _ = write_from(wire, wire.len(), 64, |space| {
+        let _ = write_behind(wire, 64, |space| {
             traffic.queue_close_notify(space).map_err(|error| match error {
                 EncryptError::InsufficientSize(size) => Some(size),
                 EncryptError::EncryptExhausted => None,
@@ -517,26 +524,32 @@ fn say_end<Side>(conn: &mut impl Records<Side>, rest: &mut [u8], wire: &mut Vec<
     }
 }
 
-/// Replaces all behind `start` by what `write` writes. It says how much room it needs if `room` is too little; `None`
-/// if nothing helps.
+/// Appends what `write` writes; see [`write_from`].
+fn write_behind(
+    out: &mut Vec<u8>,
+    room: usize,
+    write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,
+) -> Option<()> {
+    let start = out.len();
+    let end = write_from(out, start, room, write);
+    out.truncate(end.unwrap_or(start));
+    end.map(drop)
+}
+
+/// Lets `write` write from `start` on, and returns where that ends. It says how much room it needs if `room` is too
+/// little; `None` if nothing helps.
 fn write_from(
     out: &mut Vec<u8>,
     start: usize,
     mut room: usize,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,
-) -> Option<()> {
+) -> Option<usize> {
     loop {
-        out.resize(start + room, 0);
+        out.resize(out.len().max(start + room), 0);
         match write(&mut out[start..]) {
-            Ok(written) => {
-                out.truncate(start + written);
-                return Some(());
-            }
+            Ok(written) => return Some(start + written),
             Err(Some(size)) if size.required_size > room => room = size.required_size,
-            Err(_) => {
-                out.truncate(start);
-                return None;
-            }
+            Err(_) => return None,
         }
     }
 }
