@@ -101,6 +101,13 @@ pub struct AwaitedValues {
     pub bytes: usize,
 }
 
+impl AwaitedValues {
+    /// Counts one more value of `len` bytes.
+    pub fn add(&mut self, len: usize) {
+        (self.values, self.bytes) = (self.values + 1, self.bytes + len);
+    }
+}
+
 /// The entries whose values a peer wants.
 #[derive(Clone, Copy, Debug)]
 pub enum WantedEntries<'a> {

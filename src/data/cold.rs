@@ -19,6 +19,7 @@
 use std::collections::VecDeque;
 
 use gridkv_cluster::cold::CLUSTER_TICKET;
+use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{Store, StoreError};
@@ -96,13 +97,15 @@ impl ColdRequests {
     /// Whether a request has to wait: for a value on disk, or for an earlier request with the same key.
     #[inline(never)]
     pub(crate) fn must_wait(&self, store: &mut Store, hash: KeyHash, request: &Request<'_>) -> bool {
+        if let Request::Get(key) = request {
+            return !self.is_empty() && self.queues.contains_key(&hash) || store.is_cold(hash, key);
+        }
         let keyspace = store.keyspace();
         let mut waits = takes_room(request) && store.is_disk_behind();
         each_key(keyspace, hash, request, &mut |hash, key, needs_value| {
-            // An error is the reply, and needs no waiting.
             waits = waits
                 || (!self.is_empty() && self.queues.contains_key(&hash))
-                || (needs_value && !store.is_at_hand(hash, key).unwrap_or(true));
+                || (needs_value && store.is_cold(hash, key));
         });
         waits
     }
@@ -132,27 +135,9 @@ impl ColdRequests {
     /// As [`ColdRequests::keep`], for requests that run together.
     pub(crate) fn keep_all(&mut self, store: &mut Store, requests: Batch, way: ReplyWay) {
         self.last += 1;
-        let (id, keyspace) = (self.last, store.keyspace());
-        let (mut keys, mut missing, mut writes, mut args) = (Vec::new(), 0, false, Vec::new());
-        let mut bytes = requests.bytes().len();
-        let mut add = |hash: KeyHash, key: &[u8], needs_value: bool| {
-            keys.push(hash);
-            if let Some(len) = needs_value.then(|| store.ask(hash, key, id)).flatten() {
-                (missing, bytes) = (missing + 1, bytes + len);
-            }
-        };
-        for frame in requests.frames() {
-            let frame = frame.expect("batches inside a node are whole");
-            if frame.kind == FrameKind::Group {
-                for key in frame.keys(0) {
-                    let key = key.expect("groups are made inside a node");
-                    add(KeyHash(key.hash), key.bytes, true);
-                }
-            } else if let Ok(request) = Request::read(&frame, &mut args) {
-                writes |= takes_room(&request);
-                each_key(keyspace, KeyHash(frame.head.hash), &request, &mut add);
-            }
-        }
+        let (id, mut keys) = (self.last, Vec::new());
+        let (awaited, writes) = ask_for_values(store, &requests, id, |hash| keys.push(hash));
+        let (missing, bytes) = (awaited.values, awaited.bytes + requests.bytes().len());
         keys.sort_unstable();
         keys.dedup();
         for key in &keys {
@@ -166,8 +151,12 @@ impl ColdRequests {
         }
     }
 
-    /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run. Before, have the kernel
-    /// read what was asked for.
+    /// The kernel was told what to read.
+    pub(crate) fn on_fetching(&mut self) {
+        self.is_fresh = false;
+    }
+
+    /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run.
     pub(crate) fn next(&mut self, store: &mut Store) -> Option<(u64, WaitingRequest)> {
         store.arrived(&mut |id| {
             if id & CLUSTER_TICKET != 0 {
@@ -184,11 +173,17 @@ impl ColdRequests {
             self.candidates.extend(self.held_back.drain(..));
         }
         while let Some(id) = self.candidates.pop_front() {
-            let Some(request) = self.waiting.get(&id) else { continue };
+            let Some(request) = self.waiting.get_mut(&id) else { continue };
             let is_first = |key: &KeyHash| self.queues.get(key).is_some_and(|queue| queue.front() == Some(&id));
             if request.missing == 0 && request.keys.iter().all(is_first) {
                 if request.writes && is_behind {
                     self.held_back.push(id);
+                    continue;
+                }
+                // Values may have left memory, or moved on disk, while it waited.
+                request.missing = ask_for_values(store, &request.requests, id, drop).0.values;
+                if request.missing > 0 {
+                    self.is_fresh = true;
                     continue;
                 }
                 let request = self.waiting.remove(&id)?;
@@ -196,7 +191,6 @@ impl ColdRequests {
                 return Some((id, request));
             }
         }
-        self.is_fresh = false;
         None
     }
 
@@ -212,6 +206,36 @@ impl ColdRequests {
             }
         }
     }
+}
+
+/// Has the disk read the values that `requests` need, and calls `touches` with each of their keys. Returns what must
+/// be waited for, and whether one of them may need more memory.
+fn ask_for_values(
+    store: &mut Store,
+    requests: &Batch,
+    ticket: u64,
+    mut touches: impl FnMut(KeyHash),
+) -> (AwaitedValues, bool) {
+    let (keyspace, mut awaited, mut writes, mut args) = (store.keyspace(), AwaitedValues::default(), false, Vec::new());
+    let mut add = |hash: KeyHash, key: &[u8], needs_value: bool| {
+        touches(hash);
+        if let Some(len) = needs_value.then(|| store.ask(hash, key, ticket)).flatten() {
+            awaited.add(len);
+        }
+    };
+    for frame in requests.frames() {
+        let frame = frame.expect("batches inside a node are whole");
+        if frame.kind == FrameKind::Group {
+            for key in frame.keys(0) {
+                let key = key.expect("groups are made inside a node");
+                add(KeyHash(key.hash), key.bytes, true);
+            }
+        } else if let Ok(request) = Request::read(&frame, &mut args) {
+            writes |= takes_room(&request);
+            each_key(keyspace, KeyHash(frame.head.hash), &request, &mut add);
+        }
+    }
+    (awaited, writes)
 }
 
 /// Whether a request may need more memory.

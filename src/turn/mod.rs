@@ -185,6 +185,7 @@ impl Core {
         {
             connections.fetch(kept);
         }
+        self.state.borrow_mut().cold.on_fetching();
         let mut any = false;
         loop {
             let replies = {

@@ -160,9 +160,7 @@ impl InMemory {
         let mut ask = |record: &Record| {
             let (key, len) = (record.key(), record.value_len());
             match record.place().filter(|_| record.is_cold()) {
-                Some(place) if keeper.ask(place, key, len, ticket) => {
-                    awaited = AwaitedValues { values: awaited.values + 1, bytes: awaited.bytes + len };
-                }
+                Some(place) if keeper.ask(place, key, len, ticket) => awaited.add(len),
                 Some(place) => failed = keeper.load_at_once(place, key, len).and_then(Result::err).or(failed.take()),
                 None => {}
             }

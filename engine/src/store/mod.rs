@@ -384,7 +384,7 @@ impl Store {
             return Ok(self.get(hash, key, now).map(|entry| entry.value));
         }
         self.settle(now);
-        if self.is_tiered() {
+        if self.is_tiered() && self.is_cold(hash, key) {
             self.bring(hash, key)?;
         }
         let Chosen::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };

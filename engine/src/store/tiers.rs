@@ -11,6 +11,7 @@ use super::{Store, StoreError};
 use crate::backend::{BackendError, Chosen, InMemory, Warmed};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, WantedEntries};
 use crate::hash::KeyHash;
+use crate::record::Record;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
 /// of commands always have room, and whoever evicts one soon finds it.
@@ -53,6 +54,12 @@ impl Store {
         self.warm(hash, key, false)
     }
 
+    /// Whether the value of a key is only on disk. Changes nothing.
+    #[inline]
+    pub fn is_cold(&self, hash: KeyHash, key: &[u8]) -> bool {
+        matches!(&self.backend, Chosen::InMemory(tables) if tables.record(hash, key).is_some_and(Record::is_cold))
+    }
+
     /// Brings the value of a key into memory, if it is only on disk. Waits for the disk if it must.
     ///
     /// # Errors
@@ -66,31 +73,38 @@ impl Store {
         let Some(tables) = self.tiered() else { return Ok(true) };
         let warmed = tables.warm(hash, key, waits)?;
         if warmed == Warmed::Now {
-            self.make_room_for_brought(hash, key);
+            self.note_brought(hash, key);
         }
         Ok(warmed != Warmed::No)
     }
 
-    /// Called when a value was brought from disk. Those that came before it, and were read only once, leave first: they
-    /// need no search, and no writing.
-    fn make_room_for_brought(&mut self, hash: KeyHash, key: &[u8]) {
-        let cannot_write = self.is_disk_full() || self.eviction.is_stuck;
-        while !self.has_room(0)
-            && let Some((other, name)) = self.eviction.brought.pop_front()
-        {
-            let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
-            // The same value may have come before.
-            if other != hash && self.tiered().is_some_and(|tables| tables.is_idle(other, &name, reads)) {
-                self.cool(other, &name);
-            }
+    /// Called when a value was brought from disk. Room is made when its request has run, because that may need other
+    /// values which are in memory now. Only beyond the headroom it is made at once.
+    fn note_brought(&mut self, hash: KeyHash, key: &[u8]) {
+        if self.memory_bytes() as u64 > self.limit_and_headroom() {
+            self.make_room_for_brought(Some(hash));
         }
         if self.eviction.brought.len() == MOST_BROUGHT {
             self.eviction.brought.pop_front();
         }
         self.eviction.brought.push_back((hash, key.to_vec()));
+        self.look_for_room();
+    }
+
+    /// Values that came from disk and were read only once leave first: they need no search, and no writing.
+    fn make_room_for_brought(&mut self, spared: Option<KeyHash>) {
+        let cannot_write = self.is_disk_full() || self.eviction.is_stuck;
+        while !self.has_room(0)
+            && let Some((other, name)) = self.eviction.brought.pop_front()
+        {
+            let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
+            if Some(other) != spared && self.tiered().is_some_and(|tables| tables.is_idle(other, &name, reads)) {
+                self.cool(other, &name);
+            }
+        }
         if !cannot_write && !self.has_room(0) {
             // Expired ones are left to the sweep, because this is a read.
-            self.evict_for(0, Some(hash), 0);
+            self.evict_for(0, spared, 0);
         }
     }
 
@@ -137,10 +151,11 @@ impl Store {
         }
     }
 
-    /// Forgets what was read for a request, which has run.
+    /// Forgets what was read for a request, which has run, and makes room for the values that it has brought.
     pub fn release(&mut self, ticket: u64) {
         if let Some(keeper) = self.tiered().and_then(InMemory::keeper) {
             keeper.release(ticket);
+            self.make_room_for_brought(None);
         }
     }
 

@@ -41,6 +41,9 @@ impl Fetches {
 
     /// See [`crate::cold::ColdValues::ask`].
     pub(super) fn ask(&mut self, place: ColdPlace, key: &[u8], len: usize, ticket: u64) -> bool {
+        if self.asked.get(&place).is_some_and(|asked| asked.value.is_some() && asked.tickets.contains(&ticket)) {
+            return false;
+        }
         self.by_ticket.entry(ticket).or_default().push(place);
         let queue = &mut self.queue;
         let asked = self.asked.entry(place).or_insert_with(|| {
