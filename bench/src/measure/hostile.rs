@@ -38,8 +38,6 @@ use crate::servers::replies::ServerProtocol;
 use crate::servers::scratch::ScratchFolder;
 
 const PASSWORD: &str = "open sesame";
-/// Connections that the strangers hold open at once; then they leave the oldest.
-const MOST_HELD: usize = 2000;
 
 /// Measure a client's rate while strangers harass each port of its node
 #[derive(Clone, Debug, clap::Args)]
@@ -60,6 +58,12 @@ pub(crate) struct HostileArgs {
     /// New connections of strangers per second; ten times as many datagrams
     #[arg(long, default_value = "1000", value_parser = count, value_name = "PER SECOND")]
     strangers: usize,
+    /// Connections that strangers hold open on a port; then they leave the oldest
+    #[arg(long, default_value = "2000", value_parser = count, value_name = "COUNT")]
+    held: usize,
+    /// All strangers do this; otherwise they take turns with everything that fits a port
+    #[arg(long, value_enum, value_name = "WHAT")]
+    only: Option<Opening>,
     /// Number of connections of the client
     #[arg(long, short, default_value = "50", value_parser = count, value_name = "COUNT")]
     connections: usize,
@@ -85,7 +89,7 @@ struct HarassedPort {
 }
 
 /// What a stranger sends first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Opening {
     /// The first half of a TLS handshake.
     HalfHandshake,
@@ -195,7 +199,8 @@ fn send_datagrams(at: SocketAddr, per_second: usize, ended: &AtomicBool, sent: &
 }
 
 /// Opens connections, says something strange, and leaves the oldest ones, until `ended` is set.
-fn connect_strangers(port: HarassedPort, hello: &[u8], per_second: usize, ended: &AtomicBool, sent: &AtomicU64) {
+fn connect_strangers(port: HarassedPort, hello: &[u8], args: &HostileArgs, ended: &AtomicBool, sent: &AtomicU64) {
+    let per_second = args.strangers;
     let (mut random, begun) = (SmallRng::seed_from_u64(1), Instant::now());
     let mut held: VecDeque<(TcpStream, Opening)> = VecDeque::new();
     while !ended.load(Ordering::Relaxed) {
@@ -203,7 +208,7 @@ fn connect_strangers(port: HarassedPort, hello: &[u8], per_second: usize, ended:
             let nth = sent.fetch_add(1, Ordering::Relaxed) as usize;
             // The node may refuse connections: that is its right.
             let Ok(mut stream) = TcpStream::connect_timeout(&port.at, Duration::from_millis(100)) else { break };
-            let opening = port.openings[nth % port.openings.len()];
+            let opening = args.only.unwrap_or(port.openings[nth % port.openings.len()]);
             let _ = stream.set_nonblocking(true);
             let _ = match opening {
                 Opening::HalfHandshake => stream.write(&hello[..hello.len() / 2]),
@@ -217,11 +222,11 @@ fn connect_strangers(port: HarassedPort, hello: &[u8], per_second: usize, ended:
                 Opening::Login => stream.write(b"*2\r\n$4\r\nAUTH\r\n$5\r\nguess\r\n"),
             };
             held.push_back((stream, opening));
-            if held.len() > MOST_HELD {
+            if held.len() > args.held {
                 held.pop_front();
             }
         }
-        if let Some((stream, Opening::Slow)) = held.get_mut(random.random_range(0..MOST_HELD)) {
+        if let Some((stream, Opening::Slow)) = held.get_mut(random.random_range(0..args.held)) {
             let _ = stream.write(b"1");
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -296,7 +301,7 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
                         let came = AtomicU64::new(0);
                         let harass = || match port.is_udp {
                             true => send_datagrams(port.at, 10 * args.strangers, &ended, &came),
-                            false => connect_strangers(*port, &node.hello, args.strangers, &ended, &came),
+                            false => connect_strangers(*port, &node.hello, &args, &ended, &came),
                         };
                         pin::while_on(&args.place.client_core.0, harass).expect("the client runs on these cores");
                         sent.fetch_add(came.into_inner(), Ordering::Relaxed);

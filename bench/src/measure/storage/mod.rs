@@ -1,7 +1,7 @@
 //! `gridkv-bench storage`: backends that keep data on disk, compared with redis-server and RocksDB.
 //!
 //! ```text
-//!   1  load     every store gets all keys, one after the other
+//!   1  load     every store gets all keys, one after the other; several times
 //!   2  cold     random GETs; before each round the page cache is dropped
 //!                 bare ring · tiered · rocksdb
 //!   3  hot      GETs of keys that fit into memory
@@ -32,7 +32,7 @@ use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
 use crate::load::distribution::SizeDistribution;
 use crate::load::fleet::{LoadFleet, LoadTarget};
-use crate::load::options::{DataArgs, PlaceArgs, SizeArgs};
+use crate::load::options::{DataArgs, PlaceArgs, SizeArgs, count};
 use crate::load::worker::RunLimit;
 use crate::load::workload::{OperationKind, OperationMix};
 use crate::measure::rounds::{RoundArgs, in_turn};
@@ -83,6 +83,9 @@ pub(crate) struct StorageArgs {
     /// Length of the values in bytes
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(64..), value_name = "BYTES")]
     value_size: u32,
+    /// How often each store is loaded
+    #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
+    loads: usize,
     #[command(flatten)]
     place: PlaceArgs,
     #[command(flatten)]
@@ -97,6 +100,24 @@ struct LoadRow {
     cpu_us: f64,
     /// Bytes written to disk for each byte of keys and values.
     written: f64,
+}
+
+impl LoadRow {
+    /// One row for each store, with the medians of its rows.
+    fn medians(rows: &[LoadRow]) -> Vec<LoadRow> {
+        let mut medians: Vec<LoadRow> = Vec::new();
+        for LoadRow { store, .. } in rows {
+            let of = |figure: fn(&LoadRow) -> f64| {
+                median(&rows.iter().filter(|row| row.store == *store).map(figure).collect::<Vec<_>>())
+            };
+            if medians.iter().all(|known| known.store != *store) {
+                let (per_second, cpu_us, written) =
+                    (of(|row| row.per_second), of(|row| row.cpu_us), of(|row| row.written));
+                medians.push(LoadRow { store: store.clone(), per_second, cpu_us, written });
+            }
+        }
+        medians
+    }
 }
 
 /// GETs of one store in all rounds.
@@ -133,6 +154,23 @@ struct LoadedStore {
     server: ChildServer,
 }
 
+/// Every store with all keys. Their folder goes last.
+struct AllStores {
+    tiered: LoadedStore,
+    file: LoadedStore,
+    memory: LoadedStore,
+    redis: Option<LoadedStore>,
+    rocksdb: Option<RocksDb>,
+    /// That of `tiered`.
+    folder: PathBuf,
+    _scratch: ScratchFolder,
+}
+
+/// Lets the disk finish what the last store has left it, so that the next one does not pay for it.
+fn settle() {
+    rustix::fs::sync();
+}
+
 impl StorageArgs {
     /// Bytes of all keys and values.
     fn data_bytes(&self) -> u64 {
@@ -153,7 +191,8 @@ impl StorageArgs {
         let sizes =
             SizeArgs { key_size: SizeDistribution::Fixed(KEY), value_size: SizeDistribution::Fixed(self.value_size) };
         let requests = DataArgs { keys, sizes }.requests(ServerProtocol::Resp, keys)?;
-        let target = LoadTarget { check: true, ..LoadTarget::new(vec![server.addr], requests, keys) };
+        // A client that polls would leave its CPU to no background thread.
+        let target = LoadTarget { check: true, sleeps: true, ..LoadTarget::new(vec![server.addr], requests, keys) };
         LoadFleet::connect(self.place.hands(self.rounds.connections, target))
     }
 
@@ -161,6 +200,7 @@ impl StorageArgs {
     fn load(&self, recipe: &ServerRecipe) -> Result<(LoadedStore, LoadRow), RunFailure> {
         let server = ChildServer::start_within(recipe, &self.place.server_core.0, &self.cpus())?;
         let mut fleet = self.fleet(&server, self.keys)?;
+        settle();
         let cpu = server.cpu_time()?;
         let report = fleet.load(1, self.rounds.progress())?;
         let row = LoadRow {
@@ -277,51 +317,57 @@ impl StorageArgs {
         })
     }
 
-    fn measure(&self) -> Result<StorageFigures, RunFailure> {
+    /// Starts every store in a new folder and writes all keys. Adds a row for each.
+    fn load_all(&self, rows: &mut Vec<LoadRow>) -> Result<AllStores, RunFailure> {
         let scratch = ScratchFolder::new(&self.dir)?;
-        let mut figures = StorageFigures::default();
         let mut load = |recipe: &ServerRecipe| {
             let (store, row) = self.load(recipe)?;
-            figures.load.push(row);
+            rows.push(row);
             Ok::<_, RunFailure>(store)
         };
         let folder = scratch.folder("tiered")?;
-        let mut tiered = load(&self.ours("tiered", &folder)?)?;
+        let tiered = load(&self.ours("tiered", &folder)?)?;
         let file = load(&self.ours("file", &scratch.folder("file")?)?)?;
         let memory = load(&self.ours("memory-sharded", &folder)?)?;
-        let redis = match self.against.contains(&StorageRival::Redis) {
-            true => {
-                let mut recipe = ServerRecipe::other("redis", 1)?;
-                let folder = scratch.folder("redis")?.display().to_string();
-                recipe.args.extend(["--appendonly", "yes", "--dir", &folder].map(str::to_owned));
-                Some(load(&recipe)?)
-            }
-            false => None,
-        };
-        let rocksdb = match self.against.contains(&StorageRival::Rocksdb) {
-            true => {
-                let folder = scratch.folder("rocksdb")?;
-                let store = RocksDb::new(&self.db_bench, &folder, self.keys, self.value_size, self.max_memory())?;
-                let loaded = pin::while_on(&self.cpus(), || store.load())??;
-                figures.load.push(LoadRow {
-                    store: "rocksdb".into(),
-                    per_second: loaded.rate,
-                    cpu_us: loaded.cpu_us,
-                    written: loaded.written as f64 / self.data_bytes() as f64,
-                });
-                Some(store)
-            }
-            false => None,
-        };
-        figures.cold = self.cold(&mut tiered, &folder, rocksdb.as_ref())?;
+        let (mut redis, mut rocksdb) = (None, None);
+        if self.against.contains(&StorageRival::Redis) {
+            let mut recipe = ServerRecipe::other("redis", 1)?;
+            let folder = scratch.folder("redis")?.display().to_string();
+            recipe.args.extend(["--appendonly", "yes", "--dir", &folder].map(str::to_owned));
+            redis = Some(load(&recipe)?);
+        }
+        if self.against.contains(&StorageRival::Rocksdb) {
+            let folder = scratch.folder("rocksdb")?;
+            let store = RocksDb::new(&self.db_bench, &folder, self.keys, self.value_size, self.max_memory())?;
+            settle();
+            let loaded = pin::while_on(&self.cpus(), || store.load())??;
+            let written = loaded.written as f64 / self.data_bytes() as f64;
+            rows.push(LoadRow { store: "rocksdb".into(), per_second: loaded.rate, cpu_us: loaded.cpu_us, written });
+            rocksdb = Some(store);
+        }
+        settle();
+        Ok(AllStores { tiered, file, memory, redis, rocksdb, folder, _scratch: scratch })
+    }
+
+    fn measure(&self) -> Result<StorageFigures, RunFailure> {
+        let mut figures = StorageFigures::default();
+        let mut loads = Vec::new();
+        let mut stores = self.load_all(&mut loads)?;
+        for _ in (1..self.loads).take_while(|_| !interrupt::requested()) {
+            drop(stores);
+            stores = self.load_all(&mut loads)?;
+        }
+        figures.load = LoadRow::medians(&loads);
+        let AllStores { tiered, file, memory, redis, rocksdb, folder, .. } = &mut stores;
+        figures.cold = self.cold(tiered, folder, rocksdb.as_ref())?;
         let written = tiered.server.written()? as f64 / self.data_bytes() as f64;
-        let mut in_memory = vec![("memory-sharded", &memory), ("tiered", &tiered), ("file", &file)];
+        let mut in_memory = vec![("memory-sharded", &*memory), ("tiered", &*tiered), ("file", &*file)];
         in_memory.extend(redis.as_ref().map(|redis| ("redis", redis)));
         figures.hot = self.hot(&in_memory)?;
         if interrupt::requested() {
             return Ok(figures);
         }
-        let backup = self.backup(&mut tiered)?;
+        let backup = self.backup(tiered)?;
         let peak = tiered.server.peak_memory()?;
         figures.verdicts = self.verdicts(&figures, written, backup, peak);
         Ok(figures)
