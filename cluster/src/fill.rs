@@ -233,7 +233,8 @@ impl Fill {
 
     fn drop_shard(&mut self, cx: &mut Context<'_>, shard: ShardId) {
         self.stats.dropped += 1;
-        self.freeing |= cx.store.drop_shard(shard, FREED_AT_ONCE).unwrap_or(true);
+        // One map may take many shards away. Their memory is freed in slices afterwards.
+        self.freeing |= cx.store.drop_shard(shard, 0).unwrap_or(true);
     }
 
     /// Begins with as many shards as may be filled at once.

@@ -837,17 +837,16 @@ impl Map {
         ensure(n >= 1 && usize::from(n) <= MAX_COPIES && (1..=n).contains(&w) && (1..=n).contains(&r), "quorums fit")?;
         for (shard, placement) in self.placements.iter().enumerate() {
             let wrong = |what: &str| Err(format!("shard {shard}: {what}"));
-            let nodes: Vec<_> = placement.written().collect();
-            if nodes.iter().collect::<BTreeSet<_>>().len() != nodes.len() {
-                return wrong("a node is named twice");
-            }
             if placement.replicas.is_empty() || placement.replicas.len() > usize::from(n) {
                 return wrong("too few or too many copies");
+            }
+            if placement.written().enumerate().any(|(at, no)| placement.written().take(at).any(|other| other == no)) {
+                return wrong("a node is named twice");
             }
             if placement.epoch > self.epoch {
                 return wrong("its epoch is ahead of the map's");
             }
-            if nodes.iter().any(|&no| self.member(no).is_none()) {
+            if placement.written().any(|no| self.member(no).is_none()) {
                 return wrong("a node is named that is no member");
             }
             let moving = placement.joining.is_some() || placement.leaving.is_some();

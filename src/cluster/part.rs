@@ -60,6 +60,9 @@ pub(crate) struct ClusterPart {
     requests: Requests,
     /// Requests of foreign threads that wait for room.
     waiting: VecDeque<BegunBatch>,
+    /// Questions for pages of entries. A turn answers one, so the asker stores a page while the next one is packed,
+    /// and clients wait for no more than one.
+    streams: VecDeque<(NodeNo, Message<'static>)>,
     started: Instant,
     /// Address and number of cores of each other node.
     peers: BTreeMap<NodeNo, (SocketAddr, u16)>,
@@ -92,6 +95,8 @@ pub(crate) fn scratch(store: &StoreConfig) -> Result<Store, Error> {
 
 /// Most batches of foreign threads that may wait for room.
 const MAX_WAITING: usize = 16 << 10;
+/// Most questions for pages that wait for their turn.
+const MAX_STREAMS: usize = 256;
 /// How long a node that has left gets answers: while it may still wait for them, for its last clients.
 const LAST_ANSWERS_MS: Millis = 2000;
 /// Shortest time between two checks of the operations' deadlines.
@@ -118,6 +123,7 @@ impl ClusterPart {
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             waiting: VecDeque::new(),
+            streams: VecDeque::new(),
             config,
             started: Instant::now(),
             peers: BTreeMap::new(),
@@ -249,6 +255,10 @@ impl ClusterPart {
                 work = true;
             }
         }
+        if let Some((from, question)) = self.streams.pop_front() {
+            self.shards.on_message(self.now(), &mut state.store, from, &question, &mut self.out);
+            work = true;
+        }
         if !state.cold.for_cluster.is_empty() || self.shards.holds_writes() {
             self.shards.on_disk(self.now(), &mut state.store, &state.cold.for_cluster, &mut self.out);
             work |= state.cold.for_cluster.drain(..).len() > 0;
@@ -322,6 +332,9 @@ impl ClusterPart {
     /// Handles a message of a peer.
     pub(crate) fn on_message(&mut self, state: &mut CoreState, from: NodeNo, bytes: &[u8]) {
         match Message::read(bytes) {
+            Ok(Message::Stream(ask, at, busy)) if self.streams.len() < MAX_STREAMS => {
+                self.streams.push_back((from, Message::Stream(ask, at, busy)));
+            }
             Ok(message) => {
                 let now = self.now();
                 self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);

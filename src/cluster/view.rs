@@ -49,6 +49,12 @@ pub struct SecretView {
 
 /// Whether a quorum of reachable nodes can serve reads, and whether one can serve writes.
 pub(crate) fn quorums_of(placement: &Placement, view: &ClusterView) -> (bool, bool) {
+    if serving(placement, view) == placement.replicas.len()
+        && placement.joining.is_none_or(|no| view.alive.contains(&no))
+    {
+        // The usual case. A status asks for every shard, and clients of core 0 wait meanwhile.
+        return (true, true);
+    }
     let reached = |of: fn(&Placement, Quorums, Level) -> Tally| {
         let mut tally = of(placement, view.map.quorums, Level::Quorum);
         tally.counted().into_iter().filter(|node| !view.alive.contains(node)).for_each(|node| tally.fail(node));

@@ -2,9 +2,12 @@
 //!
 //! ```text
 //!   refill   one node holds all keys, and an empty one joins: the time from its first entry to its last
-//!   TCP      this program sends as many bytes to another process of it, which only reads them
-//!   kept     the same, but the other process keeps them in memory that it gets for them, as a node has to
+//!   moved    this program sends as many bytes of its memory to another process of it, which keeps them
+//!   dropped  it sends one page again and again, and the other process forgets it: what the sockets alone can do
 //! ```
+//!
+//! A receiver that keeps bytes needs memory from the system. A virtual machine gives memory back to its host some
+//! seconds after it was freed, and then takes several times as long for it. So every run follows the same pause.
 //!
 //! All pairs of processes run on the same two cores, in turn, round after round. The results are medians. The CPU time
 //! of the sender and of the receiver says more than the rate on a machine that has other work, and which of the two
@@ -52,6 +55,9 @@ pub(crate) struct RefillArgs {
     /// Number of rounds
     #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
     rounds: usize,
+    /// Pause before each run that needs memory
+    #[arg(long, default_value = "5", value_parser = units::duration, value_name = "TIME")]
+    pause: Duration,
     #[command(flatten)]
     each: NodeArgs,
     /// Show no progress
@@ -142,10 +148,14 @@ fn refill(nodes: &mut NodeProcesses) -> Result<MovedBytes, RunFailure> {
     Ok(MovedBytes { bytes, took, sending: end.1 - begun.1, receiving: end.2 - begun.2 })
 }
 
-/// Sends that many bytes to another process on the cores `there`, which `keeps` them or not.
-fn over_tcp(bytes: u64, there: &[usize], keeps: bool) -> Result<MovedBytes, RunFailure> {
+/// Sends that many bytes to another process on the cores `there`, which `keeps` them after a `pause`, or not.
+fn over_tcp(bytes: u64, there: &[usize], keeps: bool, pause: Duration) -> Result<MovedBytes, RunFailure> {
     let program = std::env::current_exe().map_err(RunFailure::io("finding this program"))?;
     let kept = if keeps { bytes } else { 0 };
+    let source = vec![7; (kept as usize).next_multiple_of(PAGE).max(PAGE)];
+    if keeps {
+        std::thread::sleep(pause);
+    }
     let start =
         || Command::new(program).args([SINK, &kept.to_string()]).stdout(Stdio::piped()).stdin(Stdio::null()).spawn();
     let mut child = pin::while_on(there, start)?.map_err(RunFailure::io("starting a process"))?;
@@ -155,12 +165,9 @@ fn over_tcp(bytes: u64, there: &[usize], keeps: bool) -> Result<MovedBytes, RunF
         let port = port.trim().parse().map_err(io::Error::other)?;
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
         let own = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).map_err(io::Error::from);
-        let (page, begun, before, theirs) = ([7; PAGE], Instant::now(), own()?, cpu_time(&child));
-        let mut left = bytes as usize;
-        while left > 0 {
-            let part = left.min(PAGE);
-            stream.write_all(&page[..part])?;
-            left -= part;
+        let (begun, before, theirs) = (Instant::now(), own()?, cpu_time(&child));
+        for (sent, page) in (0..bytes as usize).step_by(PAGE).zip(source.chunks(PAGE).cycle()) {
+            stream.write_all(&page[..PAGE.min(bytes as usize - sent)])?;
         }
         stream.shutdown(Shutdown::Write)?;
         stream.read_exact(&mut [0])?;
@@ -202,15 +209,17 @@ pub(crate) fn run(args: RefillArgs) -> Result<(), RunFailure> {
     let (allowed, mut rounds) = (pin::allowed()?, Vec::new());
     let [here, there] = [0, 1].map(|nth| pin::turn(&allowed, nth, 1));
     while rounds.len() < args.rounds && !interrupt::requested() {
+        std::thread::sleep(args.pause);
         let refill = refill(&mut nodes).inspect_err(|_| nodes.keep_logs())?;
-        let [tcp, kept] = [false, true].map(|keeps| pin::while_on(&here, || over_tcp(refill.bytes, &there, keeps)));
+        let [tcp, kept] =
+            [false, true].map(|keeps| pin::while_on(&here, || over_tcp(refill.bytes, &there, keeps, args.pause)));
         rounds.push(RefillRound { refill, tcp: tcp??, kept: kept?? });
     }
     if rounds.is_empty() {
         return Ok(());
     }
     let middle = |of: &dyn Fn(&RefillRound) -> f64| median(&rounds.iter().map(of).collect::<Vec<_>>());
-    let share = |of: fn(&RefillRound) -> MovedBytes| middle(&|round| of(round).rate() / round.tcp.rate());
+    let share = |of: fn(&RefillRound) -> MovedBytes| middle(&|round| round.refill.rate() / of(round).rate());
     let bytes = rounds[0].refill.bytes;
     if args.json {
         let each = |round: &RefillRound| {
@@ -218,14 +227,17 @@ pub(crate) fn run(args: RefillArgs) -> Result<(), RunFailure> {
             json!({"refill": refill, "tcp": tcp, "tcp_kept": kept})
         };
         let all: Vec<_> = rounds.iter().map(each).collect();
-        println!("{:#}", json!({"bytes": bytes, "share": share(|round| round.refill), "rounds": all}));
+        println!(
+            "{:#}",
+            json!({"bytes": bytes, "share": share(|round| round.tcp), "share_of_kept": share(|round| round.kept), "rounds": all})
+        );
         return Ok(());
     }
-    let mut table = TextTable::new(["", "bytes", "rate", "share", "CPU per MiB: sender", "receiver"]);
+    let mut table = TextTable::new(["", "bytes", "rate", "refill : this", "CPU per MiB: sender", "receiver"]);
     for (name, of) in [
         ("refilling a node", (|round| round.refill) as fn(&RefillRound) -> MovedBytes),
-        ("bare TCP, kept in memory", |round| round.kept),
-        ("bare TCP", |round| round.tcp),
+        ("TCP, memory to memory", |round| round.kept),
+        ("TCP, bytes dropped", |round| round.tcp),
     ] {
         let rate = format!("{}/s", units::bytes(middle(&|round| of(round).rate())));
         let [sending, receiving] =

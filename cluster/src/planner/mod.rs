@@ -56,6 +56,9 @@ const SOON: Millis = 6;
 /// How long a voter may be away before another node gets its vote.
 const VOTER_AWAY_MS: Millis = 10_000;
 
+/// Time between two changes while moves go on as planned. Each change costs every node a new map and syncs of its disk.
+const BETWEEN_STEPS_MS: Millis = 500;
+
 /// Limits for the planner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlannerSettings {
@@ -122,6 +125,8 @@ pub struct Planner {
     found_for: Vec<(NodeNo, Standing, bool)>,
     /// The map epoch at which they were planned.
     found_at: u64,
+    /// When it has last proposed steps.
+    stepped_at: Option<Millis>,
     departures: Departures,
     farewells: Farewells,
     deadline: Option<Millis>,
@@ -235,6 +240,14 @@ impl Planner {
         if steps.is_empty() && !is_moving {
             spread_orderers(map, view, &mut steps);
         }
+        let next = self.stepped_at.map(|at| at + BETWEEN_STEPS_MS).filter(|next| *next > now);
+        if let Some(next) = next.filter(|_| can_wait(map, view, &steps)) {
+            self.deadline = Some(self.deadline.map_or(next, |at| at.min(next)));
+            return Vec::new();
+        }
+        if !steps.is_empty() {
+            self.stepped_at = Some(now);
+        }
         let step =
             |(shard, transition)| ShardStep { shard, epoch: map.placements[usize::from(shard)].epoch, transition };
         steps.into_iter().map(step).collect()
@@ -292,6 +305,19 @@ impl Planner {
         self.exchanges = rest;
         steps.len() > before
     }
+}
+
+/// Whether steps are better taken together with the next ones: all nodes are well, the steps only advance moves, and
+/// other shards are still being filled.
+fn can_wait(map: &Map, view: &PlannerView, steps: &BTreeMap<u16, Transition>) -> bool {
+    let advances =
+        |step: &Transition| matches!(step, Transition::Begin { .. } | Transition::ReadNew | Transition::Finish);
+    let is_filled =
+        |(shard, placement): (u16, &Placement)| placement.stage == Stage::WriteBoth && !steps.contains_key(&shard);
+    !steps.is_empty()
+        && steps.values().all(advances)
+        && map.members.iter().all(|member| member.standing == Standing::Lost || view.stays(member.no))
+        && (0..).zip(&map.placements).any(is_filled)
 }
 
 /// Whether a planned exchange still makes sense.

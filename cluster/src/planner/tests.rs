@@ -9,7 +9,7 @@ use super::assign::{assign, shares};
 use super::*;
 use crate::ids::NodeId;
 use crate::map::testing::{candidate, three};
-use crate::map::{Candidate, Replica};
+use crate::map::{Candidate, NodeStorage, Replica};
 use crate::quorum::Quorums;
 
 const Q: Quorums = Quorums { n: 3, w: 2, r: 2 };
@@ -707,4 +707,40 @@ fn when_all_nodes_stop_one_takes_all_copies_and_waits() {
         assert!(map.present().count() == 1 && map.present().all(is_last), "{nodes} nodes: {map:?}");
         assert!(map.placements.iter().all(|p| p.losses == 0));
     }
+}
+
+/// Three nodes with one copy of each shard, all of them on the first; and a view in which all are well.
+fn single_copies(storage: NodeStorage) -> (Map, PlannerView) {
+    let node = |n| Candidate { storage, ..candidate(n, 1) };
+    let first = Map::create(7, 0, 32, Quorums { n: 1, w: 1, r: 1 }, node(1));
+    let map = [2, 3].iter().fold(first, |map, &n| map.apply(&MapChange::Admit(node(n))).unwrap());
+    let adopted = all(&map).into_iter().map(|no| (no, u64::MAX)).collect();
+    let view = PlannerView { alive: all(&map), adopted, voters_silent: true, ..PlannerView::default() };
+    (map, view)
+}
+
+#[test]
+fn a_node_on_disk_is_waited_for_however_long_it_is_away() {
+    for (storage, is_given_up) in [(NodeStorage::Memory, true), (NodeStorage::EmptyDisk, false)] {
+        let (mut map, mut view) = single_copies(storage);
+        settle(&mut map);
+        view.alive.remove(&NodeNo(3));
+        view.down_since.insert(NodeNo(3), 0);
+        let change = Planner::default().plan(7 * 24 * 3_600_000, &map, &view);
+        assert_eq!(matches!(change, Some(MapChange::GiveUp { .. })), is_given_up, "{change:?}");
+    }
+}
+
+/// Each filled shard used to cause a change of its own, thirty a second, and clients felt them.
+#[test]
+fn steps_of_moves_are_taken_together_while_other_shards_are_filled() {
+    let ((map, mut view), mut planner) = (single_copies(NodeStorage::Memory), Planner::default());
+    let map = map.apply(&planner.plan(0, &map, &view).unwrap()).unwrap();
+    let mut moving = (0..).zip(&map.placements).filter_map(|(shard, p)| Some((shard, p.epoch, p.joining?)));
+    view.filled.extend(moving.next());
+    assert_eq!(planner.plan(10, &map, &view), None);
+    assert_eq!(planner.next_deadline(), Some(BETWEEN_STEPS_MS));
+    assert!(planner.plan(BETWEEN_STEPS_MS, &map, &view).is_some());
+    view.filled.extend(moving);
+    assert!(planner.plan(BETWEEN_STEPS_MS + 1, &map, &view).is_some(), "nothing is left to wait for");
 }

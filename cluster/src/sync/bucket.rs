@@ -37,7 +37,7 @@ use crate::replica::ANSWER_BYTES;
 
 /// How much longer than the shortest an answer may take: about what a client's operation takes under load, so that what
 /// it waits behind a page at most doubles it. Less would be lost in the milliseconds in which time is counted.
-const TARGET_MS: Millis = 2;
+const TARGET_MS: Millis = 1;
 /// The highest rate while clients work.
 const SHARED: u64 = 100 << 20;
 /// The least adaptive rate at first: one page in 31 ms.
