@@ -41,6 +41,9 @@ struct Args {
     /// Ordinary weeks: deploys, restarts, mistakes.
     #[arg(long)]
     week: bool,
+    /// Clusters with one copy of each shard, on disk.
+    #[arg(long, conflicts_with = "week")]
+    disks: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -137,6 +140,9 @@ fn founding(args: &Args) -> ExitCode {
 fn draw(seed: u64, args: &Args) -> Options {
     if args.week {
         return Options::week(seed, args.seconds);
+    }
+    if args.disks {
+        return Options::on_disk(seed, args.seconds);
     }
     let options = Options::draw(seed, args.seconds);
     match args.control.as_deref() {

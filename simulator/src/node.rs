@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
-use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
 
 use crate::history::EPOCH_MS;
@@ -89,6 +89,8 @@ pub struct Node {
     pub offset_ms: i64,
     /// Its cores; empty if it is down.
     pub cores: Vec<Core>,
+    /// The stores of its last life, while it is down.
+    pub former: Vec<Store>,
     /// The nodes that it considers alive, by index, with the numbers of their lives.
     pub sees: BTreeMap<usize, NodeNo>,
     /// The pending operations of the machines.
@@ -136,6 +138,7 @@ impl Node {
             stood_until: 0,
             offset_ms,
             cores: Vec::new(),
+            former: Vec::new(),
             sees: BTreeMap::new(),
             pending: BTreeMap::new(),
             next_token: 1,
@@ -160,7 +163,7 @@ impl Node {
         }
     }
 
-    /// Begins a new life without data.
+    /// Begins a new life: without data, unless that is on disk.
     pub fn start(&mut self, options: &Options, map: &Arc<Map>, planted: Planted) {
         (self.up, self.boot, self.no) = (true, self.boot + 1, NodeNo(0));
         self.sees.clear();
@@ -205,12 +208,16 @@ impl Node {
                 }
             })
             .collect();
+        let former = std::mem::take(&mut self.former);
+        if options.is_on_disk {
+            self.cores.iter_mut().zip(former).for_each(|(core, former)| restore(&mut core.store, former));
+        }
     }
 
     /// Ends the process, which loses its memory.
     pub fn stop(&mut self) -> BTreeMap<u64, Pending> {
         (self.up, self.paused_until) = (false, 0);
-        self.cores.clear();
+        self.former = self.cores.drain(..).map(|core| core.store).collect();
         self.plane = None;
         self.disk.forget_unwritten();
         self.sees.clear();
@@ -267,4 +274,12 @@ fn limited(mut store: Store, memory: u64) -> Store {
 fn ranges(shards: u16, cores: usize) -> impl Iterator<Item = Range<u16>> {
     let at = move |core: usize| (usize::from(shards) * core / cores) as u16;
     (0..cores).map(move |core| at(core)..at(core + 1))
+}
+
+/// Gives a new store what a log has of the former one: entries and the clock, but no floors.
+fn restore(store: &mut Store, mut former: Store) {
+    for shard in former.owned().map(ShardId) {
+        former.changes(shard, KeyHash::MIN, usize::MAX, &mut |change| store.restore(change).expect("it is in memory"));
+    }
+    store.restored(former.last_hlc());
 }

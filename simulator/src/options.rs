@@ -243,6 +243,8 @@ pub struct Options {
     pub gossip: Gossip,
     /// Whether this is an ordinary week, in which maintenance must not disturb clients (`world/week.rs`).
     pub is_week: bool,
+    /// Whether the entries of a node outlast its process.
+    pub is_on_disk: bool,
     /// The faults, by time.
     pub faults: Vec<Fault>,
 }
@@ -321,6 +323,7 @@ impl Options {
             control: Control::Authority,
             gossip: Gossip { probe_ms: 500, suspect_ms: 2000, exchange_ms: 5000, disk_us: 1000 },
             is_week: false,
+            is_on_disk: false,
             faults: Vec::new(),
         };
         if quorums.w == 1 {
@@ -379,6 +382,27 @@ impl Options {
             timeout_ms: 1000,
             ..Options::draw(seed, seconds)
         }
+    }
+
+    /// A cluster with one copy of each shard, on disk. Any node may be killed at any time, and all at once.
+    pub fn on_disk(seed: u64, seconds: u64) -> Options {
+        let r = &mut Random::new(seed, WEEK);
+        let drawn = Options::draw(seed, seconds);
+        let drawn = if drawn.control == Control::Planes { drawn } else { drawn.with_planes() };
+        let mut options = Options { is_on_disk: true, quorums: Quorums { n: 1, w: 1, r: 1 }, memory: 0, ..drawn };
+        // One copy survives neither the loss of its disk nor a clock that nobody contradicts.
+        options.faults.retain(|fault| !matches!(fault.kind, Kind::Replace { .. } | Kind::Clock { .. }));
+        for _ in 0..seconds / 8 {
+            let (at, node, down_ms) = (r.below(seconds * 1000), r.below(16) as usize, r.within(1, 4000));
+            let kinds = match r.below(8) {
+                0 => (0..options.max_nodes).map(|node| Kind::Kill { node, down_ms }).collect(),
+                1 | 2 => vec![Kind::Join],
+                3 | 4 => vec![Kind::Drain { node }, Kind::KillMover { pick: node, down_ms }],
+                _ => vec![Kind::KillMover { pick: node, down_ms }],
+            };
+            options.faults.extend(kinds.into_iter().map(|kind| Fault { at, kind }));
+        }
+        options
     }
 
     /// An ordinary week of a cluster: deploys, restarts and mistakes, with the times of a real cluster and an

@@ -13,7 +13,7 @@ use gridkv_engine::Millis;
 use crate::options::Options;
 use gridkv_cluster::control::{self, Control, ControlOutput, ControlSettings, NewCluster, Remembered, Start};
 use gridkv_cluster::ids::{NodeId, NodeNo};
-use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT};
+use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT, NodeStorage};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::{self, slots};
@@ -169,6 +169,7 @@ impl Plane {
             }),
             false => Start::Join(seeds.iter().copied().map(address).collect()),
         };
+        let storage = if options.is_on_disk { NodeStorage::EmptyDisk } else { NodeStorage::Memory };
         let gossip = &options.gossip;
         let mut membership = membership::MembershipSettings::default();
         (membership.probe_period, membership.probe_rtt) = (gossip.probe_ms, gossip.probe_ms * 2 / 5);
@@ -177,7 +178,7 @@ impl Plane {
         let settings = ControlSettings {
             start,
             shards: options.shards,
-            about: candidate(disk.id, disk.boot, index, options.cores),
+            about: Candidate { storage, ..candidate(disk.id, disk.boot, index, options.cores) },
             membership,
             planner: planner::PlannerSettings {
                 replace_after_ms: options.replace_after_ms,

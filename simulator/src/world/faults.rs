@@ -10,6 +10,9 @@ impl World {
         if map.epoch == 0 {
             return false;
         }
+        if self.options.is_on_disk {
+            return true;
+        }
         let is_away = |no: NodeNo| {
             let Some(&(index, boot)) = self.lives.get(&no) else { return true };
             let lost = map.member(no).is_none_or(|m| m.standing == Standing::Lost);
