@@ -32,7 +32,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::cold::ColdPlace;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
-use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta};
+use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
 /// Bytes of a frame's header.
 pub const FRAME_HEAD: usize = 40;
@@ -381,7 +381,9 @@ impl Journal {
     #[inline]
     pub fn note(&mut self, change: JournalChange<'_>) {
         if self.on {
+            let before = self.records.len();
             change.write(&mut self.records);
+            prefetch_behind(&self.records, self.records.len() - before);
             if self.records.len() >= MUCH {
                 self.spill();
             }

@@ -536,6 +536,12 @@ pub(crate) fn prefetch<T>(at: *const T) {
     let _ = at;
 }
 
+/// Prepares the next `len` bytes of a buffer for being appended. Another thread may have read them last.
+#[inline]
+pub(crate) fn prefetch_behind(buffer: &[u8], len: usize) {
+    prefetch_to_write(buffer.as_ptr_range().end, len.min(2 * PREFETCHED));
+}
+
 /// Asks the CPU to take `len` bytes out of the caches of other CPUs, so that this one can write them. All lines then
 /// travel at once, instead of one after the other.
 #[inline]

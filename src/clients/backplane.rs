@@ -119,6 +119,11 @@ impl Backplane for CoreBackplane<'_> {
         mut ended: impl FnMut(usize),
     ) -> usize {
         let high_water = self.limits.output_high_water;
+        let CoreState { store, cold, .. } = &*self.state;
+        let keys = if store.is_tiered() { cold.at_hand(store, keys, &located) } else { keys };
+        if keys.is_empty() {
+            return 0;
+        }
         self.state.runner().get_many(
             keys,
             located,

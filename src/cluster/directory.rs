@@ -17,7 +17,7 @@
 //!   all earlier ones are on disk. After a failed write, no callback ever runs again, because nobody knows what
 //!   reached the disk: the voter is silent until the node is restarted.
 //!
-//! Data is not here: a new life starts without data and gets it from the other replicas.
+//! Data is not here: see [`gridkv_engine::disk`].
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};

@@ -51,3 +51,35 @@ impl Unlogged {
         self.filled.drain(..count).map(|(_, shard)| shard).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use gridkv_engine::backend::{FILE_BACKEND, Registry};
+    use gridkv_engine::disk::DataDirectory;
+    use gridkv_engine::hlc::Hlc;
+    use gridkv_engine::store::{Store, StoreConfig};
+
+    use super::*;
+
+    #[test]
+    fn a_shard_is_reported_when_its_entries_are_synced() {
+        let (dir, config) =
+            (std::env::temp_dir().join(format!("gridkv-unlogged-{}", std::process::id())), StoreConfig::default());
+        let place = Arc::new(DataDirectory::open(&dir, config.keyspace.shards, None, 1).unwrap());
+        let mut store = Store::new(config.clone(), Registry::default().make(FILE_BACKEND, &config.backend()).unwrap());
+        let (wake, woken) = flume::unbounded();
+        let (mut log, _) = Log::open(&place, &mut store, move || _ = wake.send(())).unwrap();
+        log.append(&mut vec![0; 100], Hlc::ZERO);
+        log.wait_for_appends();
+        let mut unlogged = Unlogged::default();
+        assert_eq!(unlogged.synced(&mut log, vec![(ShardId(3), 9)]), []);
+        while log.synced() < log.written() {
+            woken.recv_timeout(Duration::from_secs(30)).expect("a sync was asked for");
+        }
+        assert_eq!(unlogged.synced(&mut log, Vec::new()), [(ShardId(3), 9)]);
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+}

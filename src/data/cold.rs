@@ -110,6 +110,19 @@ impl ColdRequests {
         waits
     }
 
+    /// The first of these keys, as far as their GETs need not wait.
+    #[inline(never)]
+    pub(crate) fn at_hand<'a, 'k, K>(
+        &self,
+        store: &Store,
+        keys: &'a [K],
+        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
+    ) -> &'a [K] {
+        let in_memory = &keys[..store.count_in_memory(keys, &located)];
+        let is_free = |key: &&K| self.is_empty() || !self.queues.contains_key(&located(key).0);
+        &keys[..in_memory.iter().take_while(is_free).count()]
+    }
+
     /// As [`ColdRequests::must_wait`], for any of a batch.
     pub(crate) fn must_any_wait(&self, store: &mut Store, requests: &Batch) -> bool {
         let mut args = Vec::new();

@@ -10,6 +10,9 @@
 //! that clients write causes at most one more. Small stores would take one all the time, hence the least sizes. They do
 //! not matter when a core has nothing else to do, and the node that it leaves takes little more than it needs.
 //!
+//! Values that go to cold files are written a second time anyway. So while clients write, logs may be longer by as
+//! much as is there, up to twice the memory.
+//!
 //! Cold files with more garbage than values have at least one that is less than half used. It is emptied after the
 //! snapshot, and the next snapshot removes it. So this comes to an end.
 
@@ -33,13 +36,16 @@ pub(crate) struct DiskUse {
     pub(crate) garbage: u64,
     /// Data in memory, which a snapshot writes.
     pub(crate) memory: u64,
+    /// Values in cold files.
+    pub(crate) cold: u64,
 }
 
 impl DiskUse {
     /// Whether a snapshot is worth its cost.
     pub(crate) fn is_much(self, is_quiet: bool) -> bool {
         let (logs, garbage) = if is_quiet { (LEAST_QUIET, LEAST_QUIET) } else { (LEAST_BUSY, LEAST_GARBAGE) };
-        self.logs >= self.memory.max(logs) || self.garbage >= self.memory.max(garbage)
+        let spared = if is_quiet { 0 } else { self.cold.min(self.memory) };
+        self.logs >= (self.memory + spared).max(logs) || self.garbage >= self.memory.max(garbage)
     }
 }
 
@@ -85,7 +91,7 @@ mod tests {
             (1000, 0, 1000, true, true),
             (0, 1000, 1000, true, true),
         ] {
-            let disk = DiskUse { logs: logs * MB, garbage: garbage * MB, memory: memory * MB };
+            let disk = DiskUse { logs: logs * MB, garbage: garbage * MB, memory: memory * MB, cold: 0 };
             assert_eq!((disk.is_much(false), disk.is_much(true)), (busy, quiet), "{disk:?}");
         }
     }
@@ -99,5 +105,11 @@ mod tests {
         assert!(!watch.is_quiet(7, at(9800)));
         assert!(watch.is_quiet(7, at(9900)));
         assert!(!watch.is_quiet(8, at(10_000)));
+    }
+
+    #[test]
+    fn logs_may_be_twice_the_memory_while_values_go_to_disk() {
+        let disk = |logs: u64| DiskUse { logs: logs << 20, garbage: 0, memory: 100 << 20, cold: 900 << 20 };
+        assert_eq!([disk(199).is_much(false), disk(200).is_much(false), disk(100).is_much(true)], [false, true, true]);
     }
 }

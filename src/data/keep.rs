@@ -52,6 +52,9 @@ pub(crate) struct CoreLog {
     looked: Instant,
     quiet: QuietWatch,
     failed_reads: Seldom,
+    /// How far the log was safe at the last look, if output waited then.
+    waited_at: Option<u64>,
+    hangs: Seldom,
     /// A snapshot was requested.
     pub(crate) wanted: bool,
     pub(crate) not_before: Option<Instant>,
@@ -130,6 +133,8 @@ impl CoreLog {
             looked: now,
             quiet: QuietWatch::new(now),
             failed_reads: Seldom::default(),
+            waited_at: None,
+            hangs: Seldom::default(),
             wanted: restored.files > FEW_FILES,
             not_before: None,
             snapshotting: false,
@@ -214,7 +219,12 @@ impl CoreLog {
         let (now, log) = (Instant::now(), self.log.borrow());
         let is_quiet = self.quiet.is_quiet(log.written(), now);
         let garbage = log.cold_garbage(2 * store.cold_bytes());
-        let disk = DiskUse { logs: log.stats().since_snapshot, garbage, memory: store.memory_bytes() as u64 };
+        let disk = DiskUse {
+            logs: log.stats().since_snapshot,
+            garbage,
+            memory: store.memory_bytes() as u64,
+            cold: store.cold_bytes(),
+        };
         // On a full disk only deletes go on, and only a snapshot turns them into free space.
         let has_deleted = store.stats().writes != self.snapshot_writes;
         let has_waited = is_quiet || unix_ms().abs_diff(self.last_snapshot) >= BETWEEN_RESCUES_MS;
@@ -272,6 +282,10 @@ impl CoreLog {
         if self.looked.elapsed() >= BETWEEN_LOOKS {
             self.looked = Instant::now();
             let dir = self.log.borrow().place().dir().to_owned();
+            let waited_at = std::mem::replace(&mut self.waited_at, (!gate.is_open()).then(|| gate.safe()));
+            if waited_at == Some(gate.safe()) && self.hangs.due(unix_ms()).is_some() {
+                tracing::warn!(?dir, "the disk has taken no write for a second: replies wait for it");
+            }
             let free = rustix::fs::statvfs(&dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
             let full = free < RESERVE;
             // The other cores have about as much, and take their snapshots at the same time.

@@ -131,10 +131,26 @@ impl Zipf {
 /// Chooses the keys of one thread.
 #[derive(Clone, Debug)]
 pub(crate) enum KeyChooser {
-    Uniform { count: u64 },
-    Scrambled { zipf: Zipf, count: u64 },
-    Latest { zipf: Zipf },
-    Sequential { next: u64, step: u64, count: u64 },
+    /// Uniform among `count` keys that are `step` apart.
+    Spread {
+        count: u64,
+        step: u64,
+    },
+    Uniform {
+        count: u64,
+    },
+    Scrambled {
+        zipf: Zipf,
+        count: u64,
+    },
+    Latest {
+        zipf: Zipf,
+    },
+    Sequential {
+        next: u64,
+        step: u64,
+        count: u64,
+    },
 }
 
 impl KeyChooser {
@@ -153,6 +169,7 @@ impl KeyChooser {
     pub(crate) fn next(&mut self, random: &mut SmallRng, newest: u64) -> u64 {
         match self {
             KeyChooser::Uniform { count } => random.random_range(..newest.max(*count)),
+            KeyChooser::Spread { count, step } => random.random_range(..*count) * *step,
             KeyChooser::Scrambled { zipf, count } => reduce(scatter(zipf.rank(random)), *count),
             KeyChooser::Latest { zipf } => (newest - 1).saturating_sub(zipf.rank(random)),
             KeyChooser::Sequential { next, step, count } => {

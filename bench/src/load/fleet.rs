@@ -189,6 +189,11 @@ impl LoadFleet {
         }
     }
 
+    /// From now on, runs use only one of `step` keys.
+    pub(crate) fn use_every(&mut self, step: u64) {
+        self.chooser = KeyChooser::Spread { count: self.shared.keys / step, step };
+    }
+
     /// Starts a run and waits for its end.
     pub(crate) fn run(&mut self, run: &LoadRun, progress: ProgressDisplay) -> Result<LoadReport, RunFailure> {
         let chooser = self.chooser.clone();

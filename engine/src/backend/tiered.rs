@@ -119,6 +119,12 @@ impl InMemory {
         Some((record.place()?, record.value_len(), record.meta()))
     }
 
+    /// Whether the value of a key is only on disk. `candidate` is the record that probably has the key.
+    #[inline(always)]
+    pub(crate) fn is_cold(&self, candidate: Option<&Record>, hash: KeyHash, key: &[u8]) -> bool {
+        candidate.filter(|record| record.is_under(key)).or_else(|| self.record(hash, key)).is_some_and(Record::is_cold)
+    }
+
     /// Brings a value into memory, if it is only on disk. Without `waits`, only if that takes no time.
     pub(crate) fn warm(&mut self, hash: KeyHash, key: &[u8], waits: bool) -> Result<Warmed, ColdError> {
         let Some((place, len, meta)) = self.cold_value(hash, key) else { return Ok(Warmed::Before) };

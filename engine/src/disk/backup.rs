@@ -73,6 +73,8 @@ impl DataDirectory {
         let path = self.dir.join(FOLDER).join(name);
         let _unchanged = self.lock_changes();
         fs::create_dir_all(self.dir.join(FOLDER)).map_err(DiskError::io("making", &self.dir.join(FOLDER)))?;
+        // A process that was killed in this function may have left it empty.
+        let _ = fs::remove_dir(&path);
         fs::create_dir(&path).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => {
                 DiskError::Layout { path: path.clone(), why: "there is a backup of this name already".to_owned() }

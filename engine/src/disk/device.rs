@@ -93,6 +93,11 @@ pub(super) mod testing {
         }
     }
 
+    /// Lets every disk hang until the result is dropped.
+    pub(in crate::disk) fn hang() -> impl Drop {
+        FAULTS.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn on_operation(path: &Path, is_write: bool) -> io::Result<()> {
         let faults = &mut *FAULTS.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(fault) = path.parent().and_then(|dir| faults.get_mut(dir)) else { return Ok(()) };

@@ -96,7 +96,7 @@ impl Log {
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
-        let writers = LogWriters::start(place, owned.start, &wake)
+        let writers = LogWriters::start(place.writer_cpus(), owned.start, &wake)
             .map_err(DiskError::io("starting a thread for", place.dir()))?;
         let mut cold = None;
         if store.is_tiered() {

@@ -32,6 +32,7 @@
 mod backup;
 mod check;
 mod cold;
+mod cpus;
 mod device;
 mod direct;
 mod entries;
@@ -49,9 +50,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
 
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::CpuSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
@@ -64,6 +64,7 @@ pub use self::read::Restored;
 pub use self::snapshot::{Snapshot, SnapshotStep};
 
 use self::cold::ColdNumbers;
+use self::cpus::WriterCpus;
 use self::list::FileList;
 use self::names::{FileKind, Name, Newest};
 use crate::Millis;
@@ -177,7 +178,7 @@ pub struct DataDirectory {
     /// Whether its files are removed at the end.
     is_scratch: bool,
     /// The CPUs of the thread that opened it.
-    cpus: Option<CpuSet>,
+    cpus: CpuSet,
     /// Keeps the directory locked. The kernel releases the lock however the process ends.
     _lock: File,
 }
@@ -240,7 +241,7 @@ impl DataDirectory {
             listed,
             cold,
             is_scratch: false,
-            cpus: sched_getaffinity(None).ok(),
+            cpus: WriterCpus::allowed(),
             _lock: lock,
         };
         place.start = place.names()?.iter().map(|name| name.start).max().unwrap_or(0) + 1;
@@ -274,15 +275,9 @@ impl DataDirectory {
         Ok(!names.iter().all(is_empty))
     }
 
-    /// Starts a thread that works for a core. It does not inherit the core's pin: where another CPU is free, it takes
-    /// no time from the core's clients.
-    fn spawn(&self, name: String, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-        let cpus = self.cpus;
-        thread::Builder::new().name(name).spawn(move || {
-            // If that fails, the thread shares the CPU of its core.
-            cpus.iter().for_each(|cpus| _ = sched_setaffinity(None, cpus));
-            work();
-        })
+    /// Where the threads of the calling core run.
+    fn writer_cpus(&self) -> WriterCpus {
+        WriterCpus::of_this_core(self.cpus)
     }
 
     /// The names of all data files, in order.

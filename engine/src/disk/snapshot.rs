@@ -95,7 +95,7 @@ impl Snapshot {
         let (place, old, shared, log) = (log.place.clone(), log.file(), log.shared(), log.next_name());
         let (slices, todo) = sync_channel(SLICES);
         let (says, said) = channel();
-        let thread = place.clone().spawn(format!("gridkv-snap-{}", log.first), move || {
+        let thread = place.writer_cpus().spawn(format!("gridkv-snap-{}", log.first), move || {
             let end = match write(&place, log, &|log| sync(&place, &shared, log), &old.file, &todo, &says) {
                 Ok(Some(bytes)) => Said::Done(bytes),
                 Ok(None) => return,

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
@@ -1060,4 +1061,31 @@ fn a_backup_and_its_check_fail_without_a_file_that_the_node_has_written() {
     assert!(check(&backup).unwrap().iter().any(|report| matches!(report.state, FileState::Faulty(_))));
     fs::remove_file(&cold).unwrap();
     assert!(back_up("second").unwrap_err().to_string().contains(".cold"));
+}
+
+/// The core used to append to its log itself, and stood still with the disk.
+#[test]
+fn a_core_goes_on_while_its_disk_hangs() {
+    let ((opened, is_open), (hung, hangs), (done, is_done)) = (channel(), channel(), channel());
+    let core = std::thread::spawn(move || {
+        let dir = Scratch::tiered(TIGHT);
+        let mut node = Node::open(&dir, 1).unwrap();
+        opened.send(()).unwrap();
+        hangs.recv().unwrap();
+        for key in 0..200 {
+            node.set(&[key], &[key; 1000]);
+            let Core { store, log, .. } = &mut node.cores[0];
+            store.journal().unwrap().take(|records| log.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
+        }
+        let (held, appended) = (node.held(), node.cores[0].log.borrow().appended());
+        done.send((cold_values(&mut node) > 0, appended)).unwrap();
+        drop(node);
+        assert_eq!(Node::open(&dir, 1).unwrap().held(), held);
+    });
+    is_open.recv().unwrap();
+    let hanging = device::testing::hang();
+    hung.send(()).unwrap();
+    assert_eq!(is_done.recv_timeout(Duration::from_secs(20)), Ok((true, 0)));
+    drop(hanging);
+    core.join().unwrap();
 }

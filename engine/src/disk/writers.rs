@@ -20,7 +20,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{DataDirectory, device};
+use super::cpus::WriterCpus;
+use super::device;
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalFrame};
 
@@ -135,14 +136,14 @@ pub(super) struct LogWriters {
 
 impl LogWriters {
     /// Starts the threads of the core whose first shard is `first`.
-    pub(super) fn start(place: &DataDirectory, first: u16, wake: &Wake) -> io::Result<LogWriters> {
+    pub(super) fn start(cpus: WriterCpus, first: u16, wake: &Wake) -> io::Result<LogWriters> {
         let shared = Arc::new(SyncState::default());
         let ((jobs, to_append), (syncs, to_sync), (emptied, spares)) = (channel(), channel(), sync_channel(SPARES));
         let (state, woken) = (shared.clone(), wake.clone());
-        let syncing = place.spawn(format!("gridkv-sync-{first}"), move || sync_all(&to_sync, &state, &*woken))?;
+        let syncing = cpus.spawn(format!("gridkv-sync-{first}"), move || sync_all(&to_sync, &state, &*woken))?;
         let (state, woken) = (shared.clone(), wake.clone());
-        let append = move || append_all(&to_append, &syncs, &emptied, &state, &*woken);
-        // It stays on the core's CPU. The frames are in that cache, and waking another CPU costs more than an append.
+        let append =
+            move || append_all(LogThreadPlace { cpus, away_for: 0 }, &to_append, &syncs, &emptied, &state, &*woken);
         let appending = std::thread::Builder::new().name(format!("gridkv-log-{first}")).spawn(append)?;
         Ok(LogWriters { jobs: Some(jobs), spares, shared, threads: vec![appending, syncing] })
     }
@@ -183,7 +184,30 @@ impl Drop for LogWriters {
     }
 }
 
+/// Where the log thread runs. For short frames it stays with its core: waking another CPU costs more than the append.
+/// Long ones are written elsewhere, while the core makes the next one.
+struct LogThreadPlace {
+    cpus: WriterCpus,
+    /// How many more short frames bring it back.
+    away_for: u32,
+}
+
+impl LogThreadPlace {
+    const LONG_FRAME: usize = 128 << 10;
+    const SHORT_FRAMES: u32 = 256;
+
+    fn on_frame(&mut self, len: usize) {
+        let away_for = if len >= Self::LONG_FRAME { Self::SHORT_FRAMES } else { self.away_for.saturating_sub(1) };
+        match (std::mem::replace(&mut self.away_for, away_for), away_for) {
+            (0, 1..) => self.cpus.leave_core(),
+            (1.., 0) => self.cpus.join_core(),
+            _ => {}
+        }
+    }
+}
+
 fn append_all(
+    mut place: LogThreadPlace,
     jobs: &Receiver<LogJob>,
     syncs: &Sender<SyncJob>,
     emptied: &SyncSender<Vec<u8>>,
@@ -193,6 +217,7 @@ fn append_all(
     for job in jobs {
         match job {
             LogJob::Append(QueuedFrame { to, mut records, position, synced, hlc }) => {
+                place.on_frame(records.len());
                 let (frame, began) = (JournalFrame::new(&records, position, synced, hlc, to.salt), Instant::now());
                 if let Err(error) = device::append(&to.file, &frame.to_bytes(), &records) {
                     // Nothing more is appended, because the state of the file's end is unknown.

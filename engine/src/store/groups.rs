@@ -5,11 +5,25 @@ use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::Chosen;
 use crate::hash::KeyHash;
+use crate::record::Record;
 
 /// Keys whose cache misses overlap. Callers that collect keys gain nothing by collecting more.
 pub const READ_WINDOW: usize = 64;
 
 impl Store {
+    /// How many of the first keys, [`READ_WINDOW`] at most, can be read without the disk. Prefetches their values.
+    #[inline]
+    pub fn count_in_memory<'k, K>(&self, keys: &[K], located: impl Fn(&K) -> (KeyHash, &'k [u8])) -> usize {
+        let Chosen::InMemory(tables) = &self.backend else { return keys.len().min(READ_WINDOW) };
+        let candidates = tables.candidates::<READ_WINDOW>(keys.iter().map(|key| located(key).0));
+        let is_in_memory = |(key, candidate): &(&K, Option<&Record>)| {
+            let (hash, bytes) = located(key);
+            candidate.iter().for_each(|record| record.prefetch_whole());
+            !tables.is_cold(*candidate, hash, bytes)
+        };
+        keys.iter().zip(candidates).take_while(is_in_memory).count()
+    }
+
     /// As [`Store::value`] for each of `keys`, in order, until `put` returns false. `located` tells the hash and the
     /// bytes of a key.
     #[inline(always)]

@@ -11,13 +11,12 @@ use super::{Store, StoreError};
 use crate::backend::{BackendError, Chosen, InMemory, Warmed};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, WantedEntries};
 use crate::hash::KeyHash;
-use crate::record::Record;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
 /// of commands always have room, and whoever evicts one soon finds it.
 const LEAST_FOR_VALUES: u32 = 6;
 /// A value from disk that was read this often since it was written stays when others are brought.
-const READS_TO_STAY: u8 = 2;
+const READS_TO_STAY: u8 = 3;
 /// Most values that are known to have come from disk lately.
 const MOST_BROUGHT: usize = 256;
 
@@ -57,7 +56,7 @@ impl Store {
     /// Whether the value of a key is only on disk. Changes nothing.
     #[inline]
     pub fn is_cold(&self, hash: KeyHash, key: &[u8]) -> bool {
-        matches!(&self.backend, Chosen::InMemory(tables) if tables.record(hash, key).is_some_and(Record::is_cold))
+        matches!(&self.backend, Chosen::InMemory(tables) if tables.is_cold(tables.candidate(hash), hash, key))
     }
 
     /// Brings the value of a key into memory, if it is only on disk. Waits for the disk if it must.
@@ -81,20 +80,23 @@ impl Store {
     /// Called when a value was brought from disk. Room is made when its request has run, because that may need other
     /// values which are in memory now. Only beyond the headroom it is made at once.
     fn note_brought(&mut self, hash: KeyHash, key: &[u8]) {
-        if self.memory_bytes() as u64 > self.limit_and_headroom() {
-            self.make_room_for_brought(Some(hash));
-        }
         if self.eviction.brought.len() == MOST_BROUGHT {
             self.eviction.brought.pop_front();
         }
         self.eviction.brought.push_back((hash, key.to_vec()));
         self.look_for_room();
+        if self.memory_bytes() as u64 > self.limit_and_headroom() {
+            self.make_room_for_brought();
+        }
     }
 
-    /// Values that came from disk and were read only once leave first: they need no search, and no writing.
-    fn make_room_for_brought(&mut self, spared: Option<KeyHash>) {
+    /// Values that came from disk and were seldom read leave first: they need no search, and no writing. The last
+    /// one stays.
+    fn make_room_for_brought(&mut self) {
+        let spared = self.eviction.brought.back().map(|(hash, _)| *hash);
         let cannot_write = self.is_disk_full() || self.eviction.is_stuck;
         while !self.has_room(0)
+            && self.eviction.brought.len() > 1
             && let Some((other, name)) = self.eviction.brought.pop_front()
         {
             let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
@@ -155,7 +157,7 @@ impl Store {
     pub fn release(&mut self, ticket: u64) {
         if let Some(keeper) = self.tiered().and_then(InMemory::keeper) {
             keeper.release(ticket);
-            self.make_room_for_brought(None);
+            self.make_room_for_brought();
         }
     }
 
@@ -235,6 +237,7 @@ mod tests {
         store.bring(hash, key.as_bytes()).unwrap();
         let found = store.get(hash, key.as_bytes(), 1);
         assert!(found.is_some_and(|entry| entry.value == vec![n as u8; len]), "{key}");
+        store.release(0);
         assert!(store.memory_bytes() <= most, "{} bytes after {key}", store.memory_bytes());
     }
 
@@ -353,5 +356,18 @@ mod tests {
         room.set(None);
         assert_eq!(write(&mut store, most, 1000), Ok(()));
         assert_there(&mut store, most, 1000, MOST + MOST / 16);
+    }
+
+    /// Bringing the second value of an MGET pushed the first one out again, and the core read it itself.
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn the_values_of_one_request_stay_until_it_has_run() {
+        let mut store = store(HeldValues::default());
+        (0..4000).for_each(|n| write(&mut store, n, 1000).unwrap());
+        let keys: Vec<_> = (0..30).map(|n| format!("k{n}").into_bytes()).map(|key| (store.locate(&key), key)).collect();
+        keys.iter().for_each(|(hash, key)| store.bring(*hash, key).unwrap());
+        assert!(keys.iter().all(|(hash, key)| !store.is_cold(*hash, key)));
+        store.release(0);
+        assert!(keys.iter().any(|(hash, key)| store.is_cold(*hash, key)));
     }
 }

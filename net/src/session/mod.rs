@@ -140,8 +140,8 @@ pub trait Backplane {
 
     /// Reads a key of this core and writes the reply to `out`.
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>);
-    /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water. Returns how many were read, one
-    /// at least. `ended` gets the length of `out` after each.
+    /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water, or the next one
+    /// [`Backplane::waits`]. Returns how many were read. `ended` gets the length of `out` after each.
     fn get_many<'k, K>(
         &mut self,
         keys: &[K],

@@ -5,7 +5,6 @@
 //! their replies keep the order.
 
 use super::{AHEAD, Ahead, Backplane, Session};
-use crate::request::Request;
 
 /// Positions among the commands that were read ahead, ascending.
 struct AheadPositions {
@@ -41,7 +40,7 @@ impl Session {
     ) -> usize {
         let (protocol, max_key) = (self.client.protocol, back.limits().max_key);
         let is_read = |hot: &Ahead| hot.value.is_none() && hot.key.len as usize <= max_key;
-        let are_reads = ahead.iter().all(is_read) && !(back.may_linger() && any_waits(ahead, &key_of, back));
+        let are_reads = ahead.iter().all(is_read);
         let is_here = |hot: &Ahead| back.owner(hot.hash) == back.here();
         let done = if back.cores() > 1 && !ahead.iter().all(is_here) {
             self.read_spread(ahead, are_reads, key_of, back, out)
@@ -114,13 +113,6 @@ impl Session {
         self.replies.end_parking(queued..ends[read], out);
         done
     }
-}
-
-/// Whether one of these GETs is for this core, and has to wait for the disk.
-#[inline(never)]
-fn any_waits<'k>(ahead: &[Ahead], key_of: impl Fn(&Ahead) -> &'k [u8], back: &mut impl Backplane) -> bool {
-    prefetch(ahead.iter().filter(|hot| back.owner(hot.hash) == back.here()), back);
-    ahead.iter().any(|hot| back.owner(hot.hash) == back.here() && back.waits(hot.hash, &Request::Get(key_of(hot))))
 }
 
 /// First all buckets, then all records, so that the cache misses overlap.

@@ -186,8 +186,9 @@ impl StorageArgs {
         [&self.place.server_core.0[..], &self.place.client_core.0].concat()
     }
 
-    /// Connections that ask for the first `keys` keys.
-    fn fleet(&self, server: &ChildServer, keys: u64) -> Result<LoadFleet, RunFailure> {
+    /// Connections that ask for all keys.
+    fn fleet(&self, server: &ChildServer) -> Result<LoadFleet, RunFailure> {
+        let keys = self.keys;
         let sizes =
             SizeArgs { key_size: SizeDistribution::Fixed(KEY), value_size: SizeDistribution::Fixed(self.value_size) };
         let requests = DataArgs { keys, sizes }.requests(ServerProtocol::Resp, keys)?;
@@ -199,7 +200,7 @@ impl StorageArgs {
     /// Starts a server and writes all keys.
     fn load(&self, recipe: &ServerRecipe) -> Result<(LoadedStore, LoadRow), RunFailure> {
         let server = ChildServer::start_within(recipe, &self.place.server_core.0, &self.cpus())?;
-        let mut fleet = self.fleet(&server, self.keys)?;
+        let mut fleet = self.fleet(&server)?;
         settle();
         let cpu = server.cpu_time()?;
         let report = fleet.load(1, self.rounds.progress())?;
@@ -275,7 +276,9 @@ impl StorageArgs {
         let keys = (self.keys / HOT).max(1);
         let mut fleets = Vec::new();
         for (_, store) in stores {
-            let mut fleet = self.fleet(&store.server, keys)?;
+            let mut fleet = self.fleet(&store.server)?;
+            // Not the first keys: a store in memory has those side by side, as no real hot keys are.
+            fleet.use_every(HOT);
             // Values that were on disk come back, and stay when they are read again.
             let mut warming = self.rounds.run("warming up".into(), &gets, PIPELINE);
             warming.limit = RunLimit::Count(WARMING_READS * keys);

@@ -31,6 +31,7 @@ use super::log::Log;
 use super::writers::{SyncState, Wake};
 use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::{COLD_HEAD, ColdError, ColdPlace, ColdValues, LeavingValue};
+use crate::record::prefetch_behind;
 use fetch::Fetches;
 use format::{ColdName, StoredValue, ValueWriter};
 use gather::ColdGathering;
@@ -316,6 +317,7 @@ impl ColdFiles {
         let eighths = write(&mut self.writer, &mut tail.buffer, file.salt ^ offset);
         let place = ColdPlace::new(tail.name.number, offset, eighths);
         file.len = tail.end();
+        prefetch_behind(&tail.buffer, size);
         if tail.buffer.len() >= BUFFER {
             self.flush();
         }

@@ -32,6 +32,8 @@ use crate::disk::{DataDirectory, device};
 const MANY_BYTES: usize = 8 << 20;
 /// The core itself waits when it has so many.
 const MOST_BYTES: usize = 4 * MANY_BYTES;
+/// Buffers that are kept for the next pieces: as many as a busy turn fills.
+const SPARES: usize = 8;
 /// Time between two attempts to write to a full disk.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -71,8 +73,8 @@ pub(super) struct PieceWriter {
     /// Ordered by file and offset.
     pieces: VecDeque<ColdPiece>,
     bytes: usize,
-    /// The memory of a written piece, for the next one.
-    spare: Vec<u8>,
+    /// The memory of written pieces, for the next ones.
+    spare: Vec<Vec<u8>>,
     state: Arc<WriterState>,
     thread: Option<JoinHandle<()>>,
 }
@@ -83,7 +85,9 @@ impl PieceWriter {
         let ((jobs, todo), (says, written)) = (channel(), channel());
         let state = Arc::new(WriterState::default());
         let (theirs, dir) = (state.clone(), place.clone());
-        let thread = place.spawn("gridkv-cold".to_owned(), move || run(&dir, &todo, &theirs, &sync, &says, &*wake))?;
+        let thread = place
+            .writer_cpus()
+            .spawn("gridkv-cold".to_owned(), move || run(&dir, &todo, &theirs, &sync, &says, &*wake))?;
         let (jobs, thread) = (Some(jobs), Some(thread));
         Ok(PieceWriter { jobs, written, pieces: VecDeque::new(), bytes: 0, spare: Vec::new(), state, thread })
     }
@@ -105,15 +109,19 @@ impl PieceWriter {
     fn drop_first(&mut self) {
         let Some(piece) = self.pieces.pop_front() else { return };
         self.bytes -= piece.bytes.len();
-        if let Some(mut bytes) = Arc::into_inner(piece.bytes) {
+        if let Some(mut bytes) = Arc::into_inner(piece.bytes)
+            && self.spare.len() < SPARES
+            && bytes.capacity() <= 2 * super::BUFFER
+        {
             bytes.clear();
-            self.spare = bytes;
+            self.spare.push(bytes);
         }
     }
 
     /// An empty buffer for the next piece.
     pub(super) fn buffer(&mut self) -> Vec<u8> {
-        let mut buffer = std::mem::take(&mut self.spare);
+        self.collect();
+        let mut buffer = self.spare.pop().unwrap_or_default();
         // The last value ends behind the mark.
         buffer.reserve(super::BUFFER + super::BUFFER / 16);
         buffer
