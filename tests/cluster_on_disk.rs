@@ -209,7 +209,14 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     let (data, aside) = (b.dir.join("data"), b.dir.join("aside"));
     fs::rename(&data, &aside).unwrap();
     assert!(b.refusal(&[&a]).contains("holds the only copy"));
+    assert!(!admin(&first, &["BACKUP", "other"]).is_error());
+    assert!(refused(&["restore", &format!("{}/data/backups/other", a.path()), b.path()]).status.success());
+    assert!(b.refusal(&[&a]).contains("lacks 16 of this node's shards"));
+    fs::remove_dir_all(&data).unwrap();
     fs::rename(&aside, &data).unwrap();
+    let alone =
+        ["--shards", "32", "--dir", b.path(), "--peer-listen", "none", "--listen", "127.0.0.1:0", "--http", "none"];
+    assert!(refused(&[&alone, TIERED].concat()).output.contains("with 16 of 32 shards"));
 
     let remove = || admin(&first, &["REMOVE", &member(&first, &b)["no"].to_string()]);
     until("it is removed", || (remove() == Reply::ok()).then_some(()));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
 use gridkv::engine::database::Database;
-use gridkv::engine::disk::read_entries;
+use gridkv::engine::disk::{DataDirectory, DiskError, read_entries};
 use gridkv::engine::hash::{KeyHash, ShardId};
 use gridkv::engine::rdb::{RdbError, RdbFormat, RdbItem, RdbReader};
 use gridkv::engine::store::Store;
@@ -96,7 +96,15 @@ pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
 /// Imports a backup, or the directory of a stopped node.
 fn run_directory(import: &Import) -> Result<String, Refusal> {
     let (dir, began) = (Path::new(&import.file), Instant::now());
-    let store = read_entries(&offline::data_of(dir)).map_err(offline::refused)?;
+    let data = offline::data_of(dir);
+    if !DataDirectory::exists(&data) {
+        return Err(Refusal::new(format!("{} is a directory without data of GridKV", import.file))
+            .with_hint("name a file such as dump.rdb, a backup (DIR/data/backups/NAME), or the --dir of a node"));
+    }
+    let store = read_entries(&data).map_err(|error| match error {
+        DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
+        error => offline::refused(error),
+    })?;
     let counts = send(import, strings_of(store).map(|item| Ok((item, 0))), 0)?;
     let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
     Ok(format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file))

@@ -112,6 +112,10 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             let backend = if backend == TIERED_BACKEND { "tiered --maxmemory SIZE" } else { backend };
             let next = match dir.join("identity").exists() {
                 true => "start the node as before".to_owned(),
+                false if restored.path.join(disk::SHARDS_FILE).exists() => format!(
+                    "it is the part of one node of a cluster: `gridkv-node import {}` sends it to any",
+                    dir.display()
+                ),
                 false => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),
             };
             Ok(format!("{} bytes were restored, as of {}\n{next}\n", restored.bytes, written(restored.made)))

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,7 @@ use gridkv_net::trust::ClusterSecret;
 use crate::clock::unix_ms;
 use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
+use crate::cluster::holdings::Holdings;
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
@@ -54,6 +56,8 @@ pub(crate) struct Opening {
     pub(crate) seeds: Seeds,
     pub(crate) remembered: Remembered,
     pub(crate) disk: DiskThread,
+    /// The directory with the data, if that outlasts the process.
+    pub(crate) data: Option<PathBuf>,
     pub(crate) seed: u64,
     /// Gets one message: that the node is a member, or why it cannot be.
     pub(crate) verdict: flume::Sender<Result<(), Error>>,
@@ -129,6 +133,7 @@ pub(crate) struct ControlDriver {
     started: Instant,
     gossip: Gossip,
     disk: DiskThread,
+    data: Option<PathBuf>,
     /// Messages from this node to itself.
     own: VecDeque<Vec<u8>>,
     outgoing: Vec<(SocketAddr, Vec<u8>)>,
@@ -188,6 +193,7 @@ impl ControlDriver {
             started: Instant::now(),
             gossip,
             disk: opening.disk,
+            data: opening.data,
             own: VecDeque::new(),
             outgoing: Vec::new(),
             waiting: BTreeMap::new(),
@@ -426,7 +432,8 @@ impl ControlDriver {
         let is_new_map = out.adopt.is_some();
         if let Some((map, me)) = &out.adopt {
             if *me != NodeNo(0) {
-                self.disk.map(map.encode());
+                let holdings = self.data.clone().map(|data| (data, Holdings::of(map, self.control.about().id)));
+                self.disk.map(map.encode(), holdings);
             }
             let alone = map.placements.iter().all(|placement| is_alone(placement, *me));
             self.adopting = Some((map.epoch, alone, self.cores));

@@ -33,9 +33,11 @@ use gridkv_cluster::map::Map;
 use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
+use gridkv_engine::disk::SHARDS_FILE;
 use rustix::fs::{FlockOperation, flock};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cluster::holdings::Holdings;
 use crate::error::{Error, StartError};
 
 const LOCK: &str = "LOCK";
@@ -134,7 +136,7 @@ impl Directory {
     }
 
     fn write_identity(&self, id: NodeId, boot: u64) -> Result<(), Error> {
-        self.replace(IDENTITY, format!("id = {id}\nboot = {boot}\n").as_bytes())
+        replace(&self.path, IDENTITY, format!("id = {id}\nboot = {boot}\n").as_bytes())
             .map_err(|error| failed(&self.path.join(IDENTITY), "cannot be written", &error))
     }
 
@@ -215,18 +217,18 @@ impl Directory {
         bytes.extend_from_slice(MAP_MAGIC);
         bytes.extend_from_slice(&xxh3_64(map).to_le_bytes());
         bytes.extend_from_slice(map);
-        self.replace(MAP, &bytes)
+        replace(&self.path, MAP, &bytes)
     }
+}
 
-    /// Replaces a file durably. After a crash, either the old or the new content is there.
-    fn replace(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let new = self.path.join(format!("{name}.new"));
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&new, self.path.join(name))?;
-        sync_directory(&self.path)
-    }
+/// Replaces a file durably. After a crash, either the old or the new content is there.
+fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let new = dir.join(format!("{name}.new"));
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&new, dir.join(name))?;
+    sync_directory(dir)
 }
 
 const GIVE_UP: &str = "this node must not vote under its identity any more, because it could contradict an earlier \
@@ -238,7 +240,7 @@ type Done = Box<dyn FnOnce() + Send>;
 
 enum Job {
     Voter(Option<Vec<u8>>, Done),
-    Map(Vec<u8>),
+    Map(Vec<u8>, Option<(PathBuf, Holdings)>),
 }
 
 /// Writes to a node's directory on a separate thread, so that no core waits for a disk. Dropping it writes
@@ -290,11 +292,12 @@ impl DiskThread {
         }
     }
 
-    /// Replaces the stored map. Never waits: if the queue is full, this map is skipped.
-    pub(crate) fn map(&self, map: Vec<u8>) {
+    /// Replaces the stored map. Never waits: if the queue is full, this map is skipped. Before, it notes
+    /// `holdings` in their data directory.
+    pub(crate) fn map(&self, map: Vec<u8>, holdings: Option<(PathBuf, Holdings)>) {
         if let Some(Running { jobs, .. }) = &self.thread {
             // The map is only a cache.
-            let _ = jobs.try_send(Job::Map(map));
+            let _ = jobs.try_send(Job::Map(map, holdings));
         }
     }
 
@@ -328,7 +331,7 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
                     state = newer.or(state);
                     waiting.push(done);
                 }
-                Job::Map(newer) => map = Some(newer),
+                Job::Map(newer, holdings) => map = Some((newer, holdings)),
             }
         }
         if let Some(state) = state
@@ -343,8 +346,10 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
         for done in waiting {
             done();
         }
-        if let Some(map) = map {
-            let result = directory.write_map(&map);
+        if let Some((map, holdings)) = map {
+            let noted =
+                holdings.map_or(Ok(()), |(data, held)| replace(&data, SHARDS_FILE, held.to_string().as_bytes()));
+            let result = noted.and_then(|()| directory.write_map(&map));
             if let Err(error) = &result
                 && !map_failed
             {
@@ -564,7 +569,7 @@ mod tests {
         let mut named = map(1);
         named.members[0].about.boot = 9_000;
         let opened = place.open(6, 1).unwrap();
-        opened.disk.map(named.encode());
+        opened.disk.map(named.encode(), None);
         drop(opened);
         for boot in [9_001, 9_002] {
             assert_eq!(place.open(7, 1).unwrap().boot, boot);
@@ -605,7 +610,7 @@ mod tests {
         let (told, heard) = flume::bounded(1);
         opened.disk.voter(Some(slots::encode_state(&state(1))), move || told.send(()).unwrap());
         assert!(heard.try_recv().is_ok(), "done at once");
-        opened.disk.map(map(1).encode());
+        opened.disk.map(map(1).encode(), None);
         assert!(!opened.disk.failed());
     }
 
@@ -619,8 +624,8 @@ mod tests {
                 assert_eq!(opened.remembered.map, Some(map(life)), "life {life}");
             }
             write_states(&mut opened.disk, 3 * life + 1..=3 * life + 3);
-            opened.disk.map(map(life + 100).encode());
-            opened.disk.map(map(life + 1).encode());
+            opened.disk.map(map(life + 100).encode(), None);
+            opened.disk.map(map(life + 1).encode(), None);
         }
     }
 
@@ -745,7 +750,7 @@ mod tests {
     #[test]
     fn a_damaged_map_is_ignored() {
         let place = Place::new();
-        place.open(1, 1).unwrap().disk.map(map(1).encode());
+        place.open(1, 1).unwrap().disk.map(map(1).encode(), None);
         let whole = fs::read(place.file(MAP)).unwrap();
         for at in [0, 9, MAP_HEADER + 3, whole.len() - 1] {
             let mut bytes = whole.clone();

@@ -17,6 +17,7 @@
 //! | `requests` | how client requests on replicated data become operations, and their results replies |
 //! | `control` | input and output of the control plane |
 //! | `directory` | a node's own files: its identity, its votes and the map |
+//! | `holdings` | which shards a data directory has |
 //! | `seeds` | the addresses that a new node asks |
 //! | `unlogged` | answers and reports that wait for the log on disk |
 //! | `view` | the cluster as one node sees it |
@@ -29,6 +30,7 @@
 pub(crate) mod control;
 pub(crate) mod directory;
 pub(crate) mod door;
+pub(crate) mod holdings;
 pub(crate) mod part;
 pub(crate) mod requests;
 pub(crate) mod seeds;

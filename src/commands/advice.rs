@@ -21,7 +21,8 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     let map = &view.map;
     let is_away = |member: &&Member| !view.alive.contains(&member.no);
     let away: Vec<&Member> = map.remembering().filter(is_away).collect();
-    let start = || format!("start {} again", list(away.iter().map(|member| member.about.peer)));
+    let how = if map.is_on_disk() { " with its former --dir" } else { "" };
+    let start = || format!("start {} again{how}", list(away.iter().map(|member| member.about.peer)));
     let shards = shard_counts(view);
     let missing = usize::from(map.quorums.n).saturating_sub(map.present().count());
     Some(match () {
@@ -30,6 +31,10 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             let voters = map.voters.iter().filter_map(|&seat| map.seated(seat)).filter(is_away);
             match list(voters.map(|member| member.about.peer)) {
                 none if none.is_empty() => "check the network of this node".to_owned(),
+                voters if map.is_on_disk() => format!(
+                    "start {voters} again{how}, or check the network; if their disks are lost, found a new cluster, and \
+                     `gridkv-node import` the backups and directories of all nodes"
+                ),
                 voters => format!("start {voters} again, or check the network between them and this node"),
             }
         }

@@ -116,6 +116,7 @@ pub(crate) fn prepare(
         seeds,
         remembered,
         disk: opened.disk,
+        data: config.data.as_ref().filter(|_| storage.lasts()).map(|data| data.dir.clone()),
         seed: clock::random_seed(),
         verdict: verdict_to,
         events: events_to,

@@ -1,13 +1,15 @@
 //! Opens the directories of a node, and checks that its data and its place in a cluster belong together.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use gridkv_cluster::map::NodeStorage;
-use gridkv_engine::disk::DataDirectory;
+use gridkv_cluster::map::{Map, NodeStorage};
+use gridkv_engine::disk::{DataDirectory, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{Directory, Opened};
+use crate::cluster::holdings::Holdings;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
 use crate::node::platform::Patience;
 use crate::{Config, Error, StartError};
@@ -33,13 +35,8 @@ impl NodeFiles {
             return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None });
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
-        if !is_scratch && own.as_ref().is_some_and(holds_shards) && !DataDirectory::exists(&data.dir) {
-            return Err(refusal(
-                &data.dir,
-                "has no data, but this node holds the only copy of some shards",
-                "mount its disk, or restore its backup there; to go on without that data, `gridkv-node admin remove` \
-                 this node and empty all of its --dir",
-            ));
+        if !is_scratch {
+            check_shards(&data.dir, config.shards.get().into(), own.as_ref())?;
         }
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
         let place = patience.wait_for(|| open(&data.dir, config.shards, config.seed, seed).map_err(Error::from))?;
@@ -59,10 +56,32 @@ impl NodeFiles {
     }
 }
 
-/// Whether the last map that a node knows counts on data on its disk.
-fn holds_shards(own: &Opened) -> bool {
-    let Some(map) = own.remembered.known().filter(|map| map.is_on_disk()) else { return false };
-    map.last_life_of(own.id).is_some_and(|life| map.placements.iter().any(|placement| placement.names(life.no)))
+/// Checks that a data directory has the shards that the node will serve: all `total`, or those of its last map.
+fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), Error> {
+    let found = fs::read_to_string(data.join(SHARDS_FILE)).ok().as_deref().and_then(Holdings::parse);
+    let expected = own.and_then(|own| Some(Holdings::of(&own.remembered.known().filter(Map::is_on_disk)?, own.id)));
+    let (problem, hint) = match (found, expected) {
+        (_, Some(expected)) if expected.count() > 0 && !DataDirectory::exists(data) => (
+            "has no data, but this node holds the only copy of some shards".to_owned(),
+            "mount its disk, or restore its backup there; to go on without that data, `gridkv-node admin remove` this \
+             node and empty all of its --dir",
+        ),
+        (Some(found), Some(expected)) if found.lacks(&expected) > 0 => (
+            format!(
+                "lacks {} of this node's shards: it is another node's, or older than their move",
+                found.lacks(&expected)
+            ),
+            "put the node's own data there, or its newest backup; to serve these shards as empty, remove the file \
+             `shards` in it",
+        ),
+        (Some(found), None) if (1..total).contains(&found.count()) => (
+            format!("is a part of a cluster, with {} of {total} shards", found.count()),
+            "start its node as before, with --replicas 1 and --peer-listen; `gridkv-node import` sends the data to any \
+             cluster; to use this part alone, copy it, and remove the file `shards` of the copy",
+        ),
+        _ => return Ok(()),
+    };
+    Err(refusal(data, &problem, hint))
 }
 
 fn refusal(path: &Path, problem: &str, hint: &str) -> Error {

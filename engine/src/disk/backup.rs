@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use super::cold::{cold_names, is_cold_name};
 use super::names::{FileKind, Name, Newest};
 use super::read::LogFrames;
-use super::{DataDirectory, DiskError, number_in, reopen};
+use super::{DataDirectory, DiskError, SHARDS_FILE, number_in, reopen};
 use crate::Millis;
 use crate::hlc::Hlc;
 
@@ -159,12 +159,22 @@ impl DataDirectory {
             list += &format!("{name} {length}\n");
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
         }
+        copy_shards_file(&self.dir, to)?;
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
         write_whole(&to.join("layout"), &text)?;
         // Without its list the folder is no backup.
         write_whole(&to.join(LIST), &list)?;
         Ok(summary)
+    }
+}
+
+/// Copies [`SHARDS_FILE`], if there is one.
+fn copy_shards_file(from: &Path, to: &Path) -> Result<(), DiskError> {
+    match fs::read_to_string(from.join(SHARDS_FILE)) {
+        Ok(text) => write_whole(&to.join(SHARDS_FILE), &text),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(DiskError::io("reading", &from.join(SHARDS_FILE))(error)),
     }
 }
 
@@ -282,6 +292,7 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
     for cold in cold_names(backup)?.iter().map(ToString::to_string).filter(|name| !to.join(name).exists()) {
         copy(&cold, None)?;
     }
+    copy_shards_file(backup, to)?;
     let layout = backup.join("layout");
     let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
     // A node starts only where there is a layout, so not in half of a copy.

@@ -400,6 +400,9 @@ impl DataDirectory {
     }
 }
 
+/// The file in which a node of a cluster notes which shards it has. Backups and restores carry it along.
+pub const SHARDS_FILE: &str = "shards";
+
 /// The file with the list of files.
 const LIST: &str = "files";
 

@@ -1,0 +1,92 @@
+//! Which shards of a cluster a data directory has: the file `shards` in it, and in its backups. Pure.
+//!
+//! ```text
+//!   cluster = 3436707645712405516
+//!   node = a9ff8a4c94caffc20e322f89ff93a2ba
+//!   epoch = 17
+//!   shards = 0110…          a digit for each shard: 1 if it is complete here
+//! ```
+//!
+//! A shard without entries looks like one that was never here. With this file a start notices the data of another
+//! node, a backup from before shards moved, and a part of a cluster that is taken for the whole.
+
+use std::fmt;
+
+use gridkv_cluster::ids::NodeId;
+use gridkv_cluster::map::Map;
+
+/// The shards of one node in one map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Holdings {
+    cluster: u64,
+    node: NodeId,
+    epoch: u64,
+    shards: Vec<bool>,
+}
+
+impl Holdings {
+    /// What `map` expects of a node.
+    pub(crate) fn of(map: &Map, node: NodeId) -> Holdings {
+        let life = map.last_life_of(node);
+        let shards = map.placements.iter().map(|placement| life.is_some_and(|life| placement.is_readable(life.no)));
+        Holdings { cluster: map.cluster, node, epoch: map.epoch, shards: shards.collect() }
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Holdings> {
+        let value = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" = "));
+        Some(Holdings {
+            cluster: value("cluster")?.parse().ok()?,
+            node: value("node")?.parse().ok()?,
+            epoch: value("epoch")?.parse().ok()?,
+            shards: value("shards")?.chars().map(|digit| digit == '1').collect(),
+        })
+    }
+
+    /// How many shards are here.
+    pub(crate) fn count(&self) -> usize {
+        self.shards.iter().filter(|is_here| **is_here).count()
+    }
+
+    /// How many of the `expected` shards are not here.
+    pub(crate) fn lacks(&self, expected: &Holdings) -> usize {
+        match () {
+            () if self.cluster != expected.cluster && self.shards.contains(&false) => expected.count(),
+            // This file is written before the map, so the map on disk may be the older one.
+            () if self.node == expected.node && self.epoch >= expected.epoch => 0,
+            () => expected.shards.iter().zip(&self.shards).filter(|(expected, here)| **expected && !**here).count(),
+        }
+    }
+}
+
+impl fmt::Display for Holdings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shards: String = self.shards.iter().map(|is_here| if *is_here { '1' } else { '0' }).collect();
+        writeln!(f, "cluster = {}\nnode = {}\nepoch = {}\nshards = {shards}", self.cluster, self.node, self.epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_lacks_shards_unless_it_is_newer_than_the_map() {
+        let of = |cluster, node, epoch, shards: [u8; 3]| Holdings {
+            cluster,
+            node: NodeId(node),
+            epoch,
+            shards: shards.map(|n| n == 1).into(),
+        };
+        let expected = of(1, 1, 5, [1, 1, 0]);
+        assert_eq!(Holdings::parse(&expected.to_string()).as_ref(), Some(&expected));
+        for (found, lacks) in [
+            (of(1, 1, 2, [1, 1, 1]), 0),
+            (of(1, 1, 4, [1, 0, 0]), 1),
+            (of(1, 1, 6, [1, 0, 0]), 0),
+            (of(1, 2, 6, [0, 0, 1]), 2),
+            (of(2, 1, 5, [1, 1, 0]), 2),
+        ] {
+            assert_eq!(found.lacks(&expected), lacks, "{found:?}");
+        }
+    }
+}
