@@ -257,3 +257,36 @@ fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
     assert_all(&nodes[1], &[0; KEYS]);
     nodes.iter_mut().for_each(Node::assert_well);
 }
+
+/// An APPEND waited for the disk when the first move began, and ran after the SET behind it.
+#[test]
+fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
+    let [a, b] = [TIERED, TIERED].map(Machine::new);
+    let first = a.start(&[]);
+    fill(&first);
+    let (_second, mut client) = (b.start(&[&a]), first.connect());
+    let (mut batches, mut round) = ((0..KEYS).step_by(500).cycle(), 0);
+    until("shards have moved", || {
+        let keys = batches.next().map(|first| first..first + 500)?;
+        round += 1;
+        let both = |key| [format!("APPEND k{key} x"), format!("SET k{key} {}", value(key, round))];
+        let commands = keys.clone().flat_map(both).map(|line| line.split(' ').map(Vec::from).collect());
+        let replies = client.pipeline(&commands.collect::<Vec<_>>());
+        let appended = replies.iter().step_by(2).filter(|reply| !reply.is_error());
+        assert!(replies.iter().any(Reply::is_error) || appended.map(Reply::integer).all(|len| len == 1001));
+        (member(&first, &a)["shards"] == 16).then_some(())
+    });
+    assert_all(&first, &[0; KEYS]);
+}
+
+/// The move waited for ever, and no key of its shards could be read.
+#[test]
+fn shards_stay_where_they_are_if_their_target_has_no_room() {
+    let [a, b] = [FILE, &["--backend", "file", "--maxmemory", "1mb"]].map(Machine::new);
+    let first = a.start(&[]);
+    fill(&first);
+    let second = b.start(&[&a]);
+    until("it is full", || second.output().contains("no room for further shards").then_some(()));
+    until("no shard moves", || (ask(&first, "STATUS")["shards"]["moving"] == 0).then_some(()));
+    assert_all(&first, &[0; KEYS]);
+}

@@ -7,11 +7,12 @@
 //! ```
 //!
 //! For the protocols this is a message that took longer, so they need no order here. A question is checked anew when
-//! it is asked again. One for which there is no room is dropped like a lost message.
+//! it is asked again. Reads beyond a bound of bytes wait for their turn. A question for which there is no room at all
+//! is dropped like a lost message.
 //!
 //! Not here: files and reads (the engine), and requests on a core that shares no shard (the driver).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use gridkv_engine::Millis;
 use gridkv_engine::cold::AwaitedValues;
@@ -27,6 +28,8 @@ pub const CLUSTER_TICKET: u64 = 1 << 63;
 /// Most questions that wait, and most bytes of them and their values.
 const MOST_WAITING: usize = 16 << 10;
 const MOST_BYTES: usize = 32 << 20;
+/// Most reads that wait for their turn. Each holds a key.
+const MOST_UNASKED: usize = 1024;
 /// A write that has waited so long is dropped. Its sender has repeated it since, or given up.
 const WRITE_MS: Millis = 1000;
 
@@ -59,6 +62,8 @@ pub(crate) struct ColdQuestions {
     reads: BTreeMap<u64, ColdQuestion>,
     /// With the time of their arrival.
     writes: BTreeMap<(Millis, u64), ColdQuestion>,
+    /// Reads for whose values there is no room yet.
+    unasked: VecDeque<DiskWaiter>,
     bytes: usize,
     last: u64,
 }
@@ -67,8 +72,23 @@ impl ColdQuestions {
     /// A new ticket, if one more question may wait.
     pub(crate) fn ticket(&mut self) -> Option<u64> {
         self.last += 1;
-        let has_room = self.reads.len() + self.writes.len() < MOST_WAITING && self.bytes < MOST_BYTES;
-        has_room.then_some(CLUSTER_TICKET | self.last)
+        self.has_room().then_some(CLUSTER_TICKET | self.last)
+    }
+
+    fn has_room(&self) -> bool {
+        self.reads.len() + self.writes.len() < MOST_WAITING && self.bytes < MOST_BYTES
+    }
+
+    /// Keeps a read that got no ticket.
+    pub(crate) fn keep_unasked(&mut self, waiter: DiskWaiter) {
+        if self.unasked.len() < MOST_UNASKED {
+            self.unasked.push_back(waiter);
+        }
+    }
+
+    /// The next of these, if it gets a ticket now.
+    pub(crate) fn next_unasked(&mut self) -> Option<DiskWaiter> {
+        self.has_room().then(|| self.unasked.pop_front())?
     }
 
     fn count(&mut self, waiter: DiskWaiter, awaited: AwaitedValues) -> ColdQuestion {

@@ -180,6 +180,10 @@ impl Fill {
         FillStats { filling: open().count() as u64, blocked, rate: self.bucket.rate(), left, speed, ..self.stats }
     }
 
+    pub(crate) fn times_full(&self) -> u64 {
+        self.stats.sync.full
+    }
+
     /// Shards that are complete and that the map still calls filling, each with its epoch.
     pub(crate) fn filled(&self) -> impl Iterator<Item = (ShardId, u64)> + '_ {
         self.shards.iter().filter(|(_, filling)| filling.filled).map(|(shard, filling)| (*shard, filling.epoch))

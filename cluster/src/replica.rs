@@ -8,7 +8,8 @@
 //! as absence. Answers are bounded ([`Pages`]), whatever was asked for.
 
 use gridkv_engine::Millis;
-use gridkv_engine::cold::{AwaitedValues, ColdError, WantedEntries};
+use gridkv_engine::backend::WantedEntries;
+use gridkv_engine::cold::{AwaitedValues, ColdError};
 use gridkv_engine::digest::LEAVES;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::record::Entry;
@@ -127,14 +128,17 @@ pub(crate) fn is_at_hand(
     key: &[u8],
     waiter: impl FnOnce() -> DiskWaiter,
 ) -> Result<bool, ColdError> {
-    let is_at_hand = cx.store.is_at_hand(hash, key)?;
-    if !is_at_hand
-        && let Some(ticket) = cx.cold.ticket()
-        && let Some(bytes) = cx.store.ask(hash, key, ticket)
-    {
-        cx.cold.keep_read(ticket, waiter(), AwaitedValues { values: 1, bytes });
+    if cx.store.is_at_hand(hash, key)? {
+        return Ok(true);
     }
-    Ok(is_at_hand)
+    match cx.cold.ticket() {
+        Some(ticket) => {
+            let Some(bytes) = cx.store.ask(hash, key, ticket) else { return Ok(true) };
+            cx.cold.keep_read(ticket, waiter(), AwaitedValues { values: 1, bytes });
+        }
+        None => cx.cold.keep_unasked(waiter()),
+    }
+    Ok(false)
 }
 
 /// Has the disk read the values that the answer to a `Fetch` or a `Stream` holds.

@@ -312,6 +312,11 @@ impl Shards {
         }
     }
 
+    /// How often filling had to wait because an entry did not fit.
+    pub fn times_full(&self) -> u64 {
+        self.fill.times_full()
+    }
+
     /// Begins to compare the copies of all shards of this core, or of one, with all their other copies, and to exchange
     /// what differs. `false`: such a sweep is under way. [`Shards::sweep`] tells how far it is.
     pub fn repair_now(&mut self, now: Now, store: &mut Store, only: Option<ShardId>, out: &mut Outbox) -> bool {
@@ -514,7 +519,7 @@ impl Shards {
                 store.release(ticket);
             }
         }
-        while let Some(waiter) = self.cold.next_write(now.mono, store) {
+        while let Some(waiter) = self.cold.next_unasked().or_else(|| self.cold.next_write(now.mono, store)) {
             self.ask_again(now, store, waiter, out);
         }
     }

@@ -12,7 +12,6 @@
 //! Pure. Not here: files ([`crate::disk`]), and which values leave memory ([`crate::evict`]).
 
 use crate::Millis;
-use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 
 /// Values shorter than this stay in memory, because a record without its value would hardly be smaller.
@@ -106,15 +105,6 @@ impl AwaitedValues {
     pub fn add(&mut self, len: usize) {
         (self.values, self.bytes) = (self.values + 1, self.bytes + len);
     }
-}
-
-/// The entries whose values a peer wants.
-#[derive(Clone, Copy, Debug)]
-pub enum WantedEntries<'a> {
-    /// Those of these hashes, in this order.
-    Hashes(&'a [KeyHash]),
-    /// Those of a shard in hash order from a position on, at most so many.
-    From(ShardId, KeyHash, usize),
 }
 
 /// An entry whose value goes to disk.

@@ -79,7 +79,8 @@ impl Backplane for CoreBackplane<'_> {
         self.state.store.is_tiered()
     }
 
-    // Requests sent to siblings before the node began to share its shards are not considered: they end within a turn.
+    // Requests sent to siblings before the node began to share its shards are not considered: they end within a turn,
+    // or before their core shares (`cluster/sharing.rs`).
     #[inline]
     fn may_overtake(&self) -> bool {
         self.core.flushes.is_shared()

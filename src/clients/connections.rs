@@ -1302,6 +1302,11 @@ impl ConnectionTable {
         let state = &mut *core.state.borrow_mut();
         let door = self.resp.iter().find(|known| known.id == listener).copied();
         let (came_to, is_resp) = (door.map(|door| door.addr), door.is_some());
+        if is_resp && !over_limit && state.gate.is_congested() {
+            // Clients that give up and connect again would each add their requests.
+            port.pause_reads(id);
+            self.held_back.push(id);
+        }
         let full = if is_resp {
             let open = self.clients.open.fetch_add(1, Ordering::Relaxed);
             state.metrics.connections += 1;

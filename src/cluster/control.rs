@@ -86,6 +86,8 @@ pub(crate) enum ControlInput {
     Adopted(u64),
     /// A core holds all data of a shard. The number is the shard epoch.
     Filled(ShardId, u64),
+    /// A core has no room for further shards.
+    Full,
     /// A core has met a peer with a map of this epoch.
     Wanted(u64),
     /// A request to change the map. The sender gets the reason if the change is refused.
@@ -511,6 +513,11 @@ impl ControlDriver {
         match input {
             ControlInput::Adopted(epoch) => self.on_adopted(now, epoch, flushes),
             ControlInput::Filled(shard, epoch) => self.control.on_filled(now, shard.0, epoch),
+            ControlInput::Full => {
+                if self.control.on_full(now) {
+                    tracing::warn!("this node has no room for further shards: raise maxmemory, or free its disk");
+                }
+            }
             ControlInput::Wanted(epoch) => self.control.on_wanted(epoch, &mut self.out),
             ControlInput::Propose(change, end) => {
                 self.next_token += 1;

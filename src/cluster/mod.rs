@@ -19,6 +19,7 @@
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `holdings` | which shards a data directory has |
 //! | `seeds` | the addresses that a new node asks |
+//! | `sharing` | when a core with values on disk stops being solo |
 //! | `unlogged` | answers and reports that wait for the log on disk |
 //! | `view` | the cluster as one node sees it |
 //!
@@ -34,6 +35,7 @@ pub(crate) mod holdings;
 pub(crate) mod part;
 pub(crate) mod requests;
 pub(crate) mod seeds;
+mod sharing;
 mod unlogged;
 pub(crate) mod view;
 

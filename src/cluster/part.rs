@@ -30,6 +30,7 @@ use crate::Error;
 use crate::clock::{unix_ms, unix_us};
 use crate::cluster::control::{self, ControlInput, ControlNews};
 use crate::cluster::requests::{self, EndedRequests, Origin, RequestContext, Requests};
+use crate::cluster::sharing::WaitingMap;
 use crate::cluster::unlogged::Unlogged;
 use crate::cluster::{DATA, Level, Map, Placement, prefix};
 use crate::config::Config;
@@ -55,6 +56,10 @@ pub(crate) struct ClusterPart {
     shards: Shards,
     out: Outbox,
     unlogged: Unlogged,
+    waiting_map: Option<WaitingMap>,
+    /// [`Shards::times_full`] at the last look, and when to look again.
+    times_full: u64,
+    look_for_room_at: Millis,
     /// Whether sessions must wait, because the disk is behind.
     is_disk_behind: bool,
     requests: Requests,
@@ -99,6 +104,8 @@ const MAX_WAITING: usize = 16 << 10;
 const MAX_STREAMS: usize = 256;
 /// How long a node that has left gets answers: while it may still wait for them, for its last clients.
 const LAST_ANSWERS_MS: Millis = 2000;
+/// Time between two checks whether further shards fit.
+const ROOM_MS: Millis = 200;
 /// Shortest time between two checks of the operations' deadlines.
 const LOOK_MS: Millis = 5;
 
@@ -120,6 +127,9 @@ impl ClusterPart {
             shards: Shards::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
             out: Outbox::new(),
             unlogged: Unlogged::default(),
+            waiting_map: None,
+            times_full: 0,
+            look_for_room_at: 0,
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             waiting: VecDeque::new(),
@@ -295,7 +305,21 @@ impl ClusterPart {
         if let Some(kept) = &state.kept {
             filled = self.unlogged.synced(&mut kept.log.borrow_mut(), filled);
         }
-        filled.into_iter().map(|(shard, epoch)| ControlInput::Filled(shard, epoch)).chain(wanted)
+        filled
+            .into_iter()
+            .map(|(shard, epoch)| ControlInput::Filled(shard, epoch))
+            .chain(wanted)
+            .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
+    }
+
+    /// Whether further shards do not fit into this core. It says so a few times a second.
+    fn lacks_room(&mut self, store: &Store) -> bool {
+        if self.looked_at < self.look_for_room_at {
+            return false;
+        }
+        self.look_for_room_at = self.looked_at + ROOM_MS;
+        let before = std::mem::replace(&mut self.times_full, self.shards.times_full());
+        store.is_disk_full() || before < self.times_full
     }
 
     /// Takes the requests that have ended since the last call.
@@ -358,6 +382,29 @@ impl ClusterPart {
         Ok(())
     }
 
+    /// Keeps a map that must wait for requests on disk. Returns all other news.
+    pub(crate) fn pass_news(&mut self, state: &CoreState, news: ControlNews) -> Option<ControlNews> {
+        let ControlNews::Map(map, me) = &news else { return Some(news) };
+        let (ends_solo, now) = (state.solo && !self.is_solo_in(map, *me), self.mono());
+        match &mut self.waiting_map {
+            Some(waiting) => waiting.news = news,
+            None if ends_solo && state.store.is_tiered() => self.waiting_map = Some(WaitingMap::new(now, news)),
+            None => return Some(news),
+        }
+        None
+    }
+
+    /// The map that has waited, when its time has come.
+    pub(crate) fn due_news(&mut self, state: &mut CoreState) -> Option<ControlNews> {
+        self.waiting_map.as_ref()?;
+        let (now, are_lanes_served) = (self.mono(), !state.waits_for_disk());
+        self.waiting_map.take_if(|map| map.is_due(now, &state.cold, are_lanes_served)).map(|map| map.news)
+    }
+
+    fn is_solo_in(&self, map: &Map, me: NodeNo) -> bool {
+        self.shards.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me))
+    }
+
     /// Applies news of the control plane. Returns the answer for it, if any.
     ///
     /// # Errors
@@ -408,7 +455,7 @@ impl ClusterPart {
         }
         links.set_identity(self.identity);
         let owned = self.shards.view().owned.clone();
-        let solo = owned.clone().all(|shard| is_alone(&map.placements[usize::from(shard)], me));
+        let solo = self.is_solo_in(map, me);
         // If no other node has a copy, tombstones are not needed.
         state.store.keep_tombstones(!solo);
         state.store.set_shared(|shard| !is_alone(map.placement(shard), me));

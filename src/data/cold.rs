@@ -82,6 +82,16 @@ impl ColdRequests {
         self.waiting.is_empty()
     }
 
+    /// The number of the newest request.
+    pub(crate) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Whether all requests up to that number have run.
+    pub(crate) fn has_run(&self, last: u64) -> bool {
+        self.waiting.keys().all(|id| *id > last)
+    }
+
     /// Whether there may be something to run, or to read.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {

@@ -195,7 +195,7 @@ impl Core {
                 if !state.solo
                     && let Some(part) = &mut *self.cluster_part.borrow_mut()
                 {
-                    // The core has begun to share its shards meanwhile.
+                    // The core has begun to share its shards meanwhile. Sessions keep the order of these requests.
                     state.cold.done(&mut state.store, id, &request);
                     match request.way {
                         ReplyWay::Core(from) => {

@@ -108,6 +108,11 @@ pub(crate) fn take_link(core: &Core, handed: HandOver) {
 
 /// Applies news from the control plane, which goes to every core.
 pub(crate) fn on_news(core: &Core, news: ControlNews) {
+    let passed = core.cluster_part.borrow_mut().as_mut().and_then(|part| part.pass_news(&core.state.borrow(), news));
+    passed.into_iter().for_each(|news| apply_news(core, news));
+}
+
+fn apply_news(core: &Core, news: ControlNews) {
     if let Some((links, _)) = core.connections.borrow_mut().as_mut().and_then(Connections::links)
         && let Some(part) = &mut *core.cluster_part.borrow_mut()
     {
@@ -127,6 +132,10 @@ pub(crate) fn on_news(core: &Core, news: ControlNews) {
 /// a timer makes sure that it does.
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     let mut work = control::turn(core, clock_due);
+    if clock_due {
+        let due = core.cluster_part.borrow_mut().as_mut().and_then(|part| part.due_news(&mut core.state.borrow_mut()));
+        due.into_iter().for_each(|news| apply_news(core, news));
+    }
     let EndedRequests { here, siblings, foreign, slow } = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return work };

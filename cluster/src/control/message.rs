@@ -74,8 +74,9 @@ pub enum Body {
     /// A chosen map.
     Map(Vec<u8>),
     /// The sender's status: the epoch that all its cores have adopted; the shards that it has completely; whether its
-    /// clock is wrong, so that others make its versions; whether it is stopping: `Some(true)` if it will return.
-    Status { adopted: u64, filled: Vec<(u16, u64)>, quarantined: bool, leaving: Option<bool> },
+    /// clock is wrong, so that others make its versions; whether it is stopping: `Some(true)` if it will return;
+    /// whether it has no room for further shards.
+    Status { adopted: u64, filled: Vec<(u16, u64)>, quarantined: bool, leaving: Option<bool>, is_full: bool },
     /// Asks for the receiver's clock. `sent` is the sender's time and is returned.
     ClockAsked { sent: u64 },
     /// The wall clock of the sender, in unix milliseconds.
@@ -134,7 +135,13 @@ mod tests {
         let bodies = [
             Body::MapWanted,
             Body::Map(vec![1, 2, 3]),
-            Body::Status { adopted: 4, filled: vec![(1, 2), (3, 4)], quarantined: true, leaving: Some(false) },
+            Body::Status {
+                adopted: 4,
+                filled: vec![(1, 2), (3, 4)],
+                quarantined: true,
+                leaving: Some(false),
+                is_full: true,
+            },
             Body::ClockAsked { sent: 5 },
             Body::ClockTold { sent: 5, wall: 1 << 41 },
             Body::Refused { boot: 3, why: "no".into() },

@@ -310,6 +310,7 @@ struct Status {
     filled: Vec<(u16, u64)>,
     quarantined: bool,
     leaving: Option<bool>,
+    is_full: bool,
     /// When it came.
     at: Millis,
 }
@@ -354,6 +355,8 @@ const ASKED_FOR_MAP: usize = 4;
 const READ_MS: Millis = 5000;
 /// How long the voters stay as they are after new voters did not answer.
 const VOTERS_MS: Millis = 10_000;
+/// How long a node that lacked room takes no shard.
+const FULL_MS: Millis = 30_000;
 /// How long a proposal may wait to be started.
 const WAIT_MS: Millis = 5000;
 /// How long a proposal may take.
@@ -418,6 +421,8 @@ pub struct Control {
     refused: bool,
     /// Set if this node is stopping: whether it will return.
     leaving: Option<bool>,
+    /// Until when this node says that it has no room for further shards.
+    full_until: Millis,
     /// Whether this node was the leader at the last check.
     led: bool,
     /// Whether a map may have been chosen that nobody knows.
@@ -543,6 +548,7 @@ impl Control {
             plan_at: Millis::MAX,
             refused: false,
             leaving: None,
+            full_until: 0,
             led: false,
             must_read: false,
             read_at: 0,
@@ -716,8 +722,8 @@ impl Control {
                     self.learn(now, map, out);
                 }
             }
-            Body::Status { adopted, filled, quarantined, leaving } => {
-                self.on_status(now, sender.no, Status { adopted, filled, quarantined, leaving, at: now.mono });
+            Body::Status { adopted, filled, quarantined, leaving, is_full } => {
+                self.on_status(now, sender.no, Status { adopted, filled, quarantined, leaving, is_full, at: now.mono });
             }
             Body::ClockAsked { sent } => self.send(sender.peer, Body::ClockTold { sent, wall: now.wall }, out),
             Body::ClockTold { sent, wall } if self.alive.contains(&sender.no) && sender.no != self.me => {
@@ -1296,6 +1302,15 @@ impl Control {
         }
     }
 
+    /// Call this when a core has no room for further entries. Returns whether that is news.
+    pub fn on_full(&mut self, now: Now) -> bool {
+        let is_news = std::mem::replace(&mut self.full_until, now.mono + FULL_MS) <= now.mono;
+        if is_news {
+            self.status_at = self.status_at.min(now.mono);
+        }
+        is_news
+    }
+
     /// Call this when a core has met a peer with a newer map: a live node must have it.
     pub fn on_wanted(&mut self, epoch: u64, out: &mut ControlOutput) {
         let Some(map) = self.map.clone().filter(|_| epoch > self.epoch()) else { return };
@@ -1454,14 +1469,15 @@ impl Control {
         }
         let filled = self.filled.iter().copied().take(message::MAX_FILLED).collect();
         let (quarantined, leaving) = (self.clocks.is_quarantined(), self.leaving);
-        let status = Status { adopted: self.adopted, filled, quarantined, leaving, at: now.mono };
+        let is_full = now.mono < self.full_until;
+        let status = Status { adopted: self.adopted, filled, quarantined, leaving, is_full, at: now.mono };
         match self.leader() {
             Some(leader) if leader == self.me => self.on_status(now, leader, status),
             Some(leader) => {
                 let peer = self.map.as_ref().and_then(|map| map.member(leader)).map(|m| m.about.peer);
                 if let Some(peer) = peer {
                     let Status { adopted, filled, quarantined, leaving, .. } = status;
-                    self.send(peer, Body::Status { adopted, filled, quarantined, leaving }, out);
+                    self.send(peer, Body::Status { adopted, filled, quarantined, leaving, is_full }, out);
                 }
             }
             None => {}
@@ -1555,6 +1571,7 @@ impl Control {
                 .collect(),
             leaving: self.statuses.iter().filter_map(|(&no, s)| Some((no, s.leaving?))).collect(),
             quarantined: self.statuses.iter().filter(|(_, s)| s.quarantined).map(|(&no, _)| no).collect(),
+            full: self.statuses.iter().filter(|(_, s)| s.is_full).map(|(&no, _)| no).collect(),
             isolated: self.is_isolated(),
             voters_silent: self.voters_at > now.mono,
         };

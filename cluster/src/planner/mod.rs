@@ -93,6 +93,8 @@ pub struct PlannerView {
     pub fresh: BTreeSet<NodeNo>,
     /// Lives whose clock is wrong: they order nothing if another one can.
     pub quarantined: BTreeSet<NodeNo>,
+    /// Lives that have no room for further shards.
+    pub full: BTreeSet<NodeNo>,
     /// New voters did not answer lately, so the voters stay as they are for a while.
     pub voters_silent: bool,
     /// This node cannot reach a majority, so its view of the others is useless.
@@ -352,6 +354,9 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
     if leaving.is_none() && copies >= usize::from(map.quorums.n) {
         return Begin::Never;
     }
+    if would_block(map, view, joining, leaving) {
+        return Begin::Later;
+    }
     let is_fresh = |no: NodeNo| view.fresh.contains(&no);
     if leaving.is_none() && joining.is_some_and(is_fresh) && !placement.replicas.iter().all(|r| is_fresh(r.node)) {
         // The larger set may need the copy of the node that has just joined. It may have replaced one whose loss nobody
@@ -377,6 +382,11 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
         return Begin::Later;
     }
     Begin::Now(Transition::Begin { joining, leaving })
+}
+
+/// Whether the only copy of a shard would move to a node without room. Its keys need both nodes until the move ends.
+fn would_block(map: &Map, view: &PlannerView, joining: Option<NodeNo>, leaving: Option<NodeNo>) -> bool {
+    map.quorums.n == 1 && joining.is_some_and(|no| view.full.contains(&no)) && leaving.is_some_and(|no| view.stays(no))
 }
 
 fn is_lost(map: &Map, no: NodeNo) -> bool {
@@ -535,7 +545,8 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
                 Some(joining) => !is_up(joining) || old().any(is_to_stop),
                 None => stay().next().is_none() || stay().any(|no| !view.alive.contains(&no)),
             };
-            if is_in_vain || old().filter(|&node| !is_lost(map, node)).count() < sources {
+            let blocks = would_block(map, view, placement.joining, placement.leaving);
+            if is_in_vain || blocks || old().filter(|&node| !is_lost(map, node)).count() < sources {
                 return Some(Transition::Abort);
             }
             let adopted = old().filter(|&node| view.has_adopted(node, placement.epoch)).count();

@@ -27,6 +27,7 @@ use crate::record::{Entry, Meta, Record, prefetch};
 use crate::table::{BucketPlace, RecordTable, TableBucket};
 use tiered::{Tier, TierSize, no_keeper};
 
+pub use tiered::WantedEntries;
 pub(crate) use tiered::{Warmed, can_leave};
 
 /// The backend failed to do something. Its state is unchanged.

@@ -4,8 +4,8 @@
 //! bring it into memory first. Not here: which values leave memory (`store/eviction.rs`).
 
 use super::{InMemory, place, walk};
-use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue, WantedEntries};
-use crate::hash::KeyHash;
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue};
+use crate::hash::{KeyHash, ShardId};
 use crate::record::{MAX_VALUE_LEN, Meta, Record};
 
 /// What such tables have in addition.
@@ -16,6 +16,15 @@ pub(super) struct Tier {
     /// By table, and of all tables.
     sizes: Vec<TierSize>,
     total: TierSize,
+}
+
+/// The entries whose values a peer wants.
+#[derive(Clone, Copy, Debug)]
+pub enum WantedEntries<'a> {
+    /// Those of these hashes, in this order.
+    Hashes(&'a [KeyHash]),
+    /// Those of a shard in hash order from a position on, at most so many.
+    From(ShardId, KeyHash, usize),
 }
 
 /// Since when a value is in memory.

@@ -8,8 +8,8 @@
 //! Not here: the files ([`crate::disk`]), and commands that wait (the driver).
 
 use super::{Store, StoreError};
-use crate::backend::{BackendError, Chosen, InMemory, Warmed};
-use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, WantedEntries};
+use crate::backend::{BackendError, Chosen, InMemory, WantedEntries, Warmed};
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
 use crate::hash::KeyHash;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
