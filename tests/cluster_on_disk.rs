@@ -261,21 +261,30 @@ fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
 /// An APPEND waited for the disk when the first move began, and ran after the SET behind it.
 #[test]
 fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
+    static HAS_MOVED: AtomicBool = AtomicBool::new(false);
     let [a, b] = [TIERED, TIERED].map(Machine::new);
     let first = a.start(&[]);
     fill(&first);
-    let (_second, mut client) = (b.start(&[&a]), first.connect());
-    let (mut batches, mut round) = ((0..KEYS).step_by(500).cycle(), 0);
-    until("shards have moved", || {
-        let keys = batches.next().map(|first| first..first + 500)?;
-        round += 1;
-        let both = |key| [format!("APPEND k{key} x"), format!("SET k{key} {}", value(key, round))];
-        let commands = keys.clone().flat_map(both).map(|line| line.split(' ').map(Vec::from).collect());
-        let replies = client.pipeline(&commands.collect::<Vec<_>>());
-        let appended = replies.iter().step_by(2).filter(|reply| !reply.is_error());
-        assert!(replies.iter().any(Reply::is_error) || appended.map(Reply::integer).all(|len| len == 1001));
-        (member(&first, &a)["shards"] == 16).then_some(())
+    // Without a pause, so that some APPEND waits for its cold value when the map changes.
+    let write = |mut client: Client, keys: &[usize]| {
+        let batches = keys.chunks(100).cycle().take_while(|_| !HAS_MOVED.load(Ordering::Relaxed));
+        for (batch, round) in batches.zip(1..) {
+            let both = |&key| [format!("APPEND k{key} x"), format!("SET k{key} {}", value(key, round))];
+            let lines = batch.iter().flat_map(both).chain(batch.iter().map(|key| format!("STRLEN k{key}")));
+            let commands: Vec<_> = lines.map(|line| line.split(' ').map(Vec::from).collect()).collect();
+            let replies = client.pipeline(&commands);
+            let mut lengths = replies[2 * batch.len()..].iter().map(Reply::integer);
+            assert!(replies.iter().any(Reply::is_error) || lengths.all(|len| len == 1000), "SET overtook APPEND");
+        }
+    };
+    let writers = [0, 1, 2, 3, 4, 5].map(|no| {
+        let (client, keys) = (first.connect(), Vec::from_iter((no..KEYS).step_by(6)));
+        std::thread::spawn(move || write(client, &keys))
     });
+    let _second = b.start(&[&a]);
+    until("shards have moved", || (member(&first, &a)["shards"] == 16).then_some(()));
+    HAS_MOVED.store(true, Ordering::Relaxed);
+    assert!(writers.into_iter().all(|writer| writer.join().is_ok()));
     assert_all(&first, &[0; KEYS]);
 }
 
