@@ -299,3 +299,14 @@ fn shards_stay_where_they_are_if_their_target_has_no_room() {
     until("no shard moves", || (ask(&first, "STATUS")["shards"]["moving"] == 0).then_some(()));
     assert_all(&first, &[0; KEYS]);
 }
+
+#[test]
+fn a_path_that_misses_the_data_by_one_level_starts_no_empty_node() {
+    let [machine, mut too_deep] = [FILE, FILE].map(Machine::new);
+    kill(&mut machine.start(&[]));
+    too_deep.dir = machine.dir.join("data");
+    assert!(too_deep.refusal(&[]).contains("has no data, but"));
+    let embedded = gridkv::GridKv::builder().data(&machine.dir, gridkv::config::Fsync::Never).start();
+    assert!(embedded.is_err_and(|error| error.to_string().contains("has no data, but")));
+    machine.start(&[]);
+}

@@ -36,6 +36,7 @@ impl NodeFiles {
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
         if !is_scratch {
+            check_level(&data.dir)?;
             check_shards(&data.dir, config.shards.get().into(), own.as_ref())?;
         }
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
@@ -53,6 +54,20 @@ impl NodeFiles {
             () => NodeStorage::EmptyDisk,
         };
         Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)) })
+    }
+}
+
+/// Refuses to begin a data directory one level from an existing one: `--dir DIR` keeps its data in `DIR/data`.
+fn check_level(data: &Path) -> Result<(), Error> {
+    let (above, below) = (data.parent().filter(|_| data.ends_with("data")), data.join("data"));
+    match above.into_iter().chain([&*below]).find(|near| DataDirectory::exists(near)) {
+        Some(near) if !DataDirectory::exists(data) => Err(refusal(
+            data,
+            &format!("has no data, but {} has", near.display()),
+            "`--dir DIR` reads DIR/data, and `Builder::data` the directory that it gets: change the path, or move the \
+             files",
+        )),
+        _ => Ok(()),
     }
 }
 
