@@ -314,12 +314,12 @@ impl Planner {
 fn can_wait(map: &Map, view: &PlannerView, steps: &BTreeMap<u16, Transition>) -> bool {
     let advances =
         |step: &Transition| matches!(step, Transition::Begin { .. } | Transition::ReadNew | Transition::Finish);
-    let is_filled =
+    let is_filling =
         |(shard, placement): (u16, &Placement)| placement.stage == Stage::WriteBoth && !steps.contains_key(&shard);
     !steps.is_empty()
         && steps.values().all(advances)
         && map.members.iter().all(|member| member.standing == Standing::Lost || view.stays(member.no))
-        && (0..).zip(&map.placements).any(is_filled)
+        && (0..).zip(&map.placements).any(is_filling)
 }
 
 /// Whether a planned exchange still makes sense.

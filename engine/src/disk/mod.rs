@@ -7,6 +7,7 @@
 //!   <dir>/*.snapshot  all entries of a core's shards; stands for every older file of these shards
 //!   <dir>/*.cold      values that are not in memory; only with the backend `tiered`
 //!   <dir>/files       the files that must be there
+//!   <dir>/shards      which shards of a cluster are here
 //!   <dir>/backups/    links to the files of earlier moments
 //!   <dir>/*.new       not finished; removed at the next start
 //! ```
