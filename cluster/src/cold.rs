@@ -65,6 +65,8 @@ pub(crate) struct ColdQuestions {
     /// Reads for whose values there is no room yet.
     unasked: VecDeque<DiskWaiter>,
     bytes: usize,
+    /// Of those, the bytes of `reads`.
+    read_bytes: usize,
     last: u64,
 }
 
@@ -100,6 +102,7 @@ impl ColdQuestions {
     /// Keeps a question until the values have arrived that the store reads under `ticket`.
     pub(crate) fn keep_read(&mut self, ticket: u64, waiter: DiskWaiter, awaited: AwaitedValues) {
         let question = self.count(waiter, awaited);
+        self.read_bytes += question.bytes;
         self.reads.insert(ticket, question);
     }
 
@@ -117,7 +120,12 @@ impl ColdQuestions {
         *missing -= 1;
         let question = (*missing == 0).then(|| self.reads.remove(&ticket))??;
         self.bytes -= question.bytes;
+        self.read_bytes -= question.bytes;
         Some(question.waiter)
+    }
+
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.read_bytes
     }
 
     pub(crate) fn has_writes(&self) -> bool {

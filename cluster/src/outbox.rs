@@ -8,7 +8,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
 use crate::ids::NodeNo;
-use crate::wire::{Ask, Message, Packing};
+use crate::wire::{Ask, MESSAGE_ALIGN, Message, Packing};
 
 /// How much a message matters when a link is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,7 +201,7 @@ impl Outbox {
         if to.is_empty() {
             return;
         }
-        let start = self.bytes.len().next_multiple_of(16);
+        let start = self.bytes.len().next_multiple_of(MESSAGE_ALIGN);
         self.bytes.resize(start, 0);
         message.write(&mut self.bytes);
         let (end, ask) = (self.bytes.len(), message.ask());
@@ -217,7 +217,7 @@ impl Outbox {
         busy: bool,
         pack: impl FnOnce(&mut Packing<'_>) -> Option<KeyHash>,
     ) -> u64 {
-        let start = self.bytes.len().next_multiple_of(16);
+        let start = self.bytes.len().next_multiple_of(MESSAGE_ALIGN);
         self.bytes.resize(start, 0);
         let mut packing = Packing::new(&mut self.bytes);
         let next = pack(&mut packing);
@@ -245,6 +245,11 @@ impl Outbox {
     /// Whether there is nothing to drain.
     pub fn is_empty(&self) -> bool {
         self.sends.is_empty() && self.done.is_empty() && self.filled.is_empty() && self.wanted_epoch == 0
+    }
+
+    /// Bytes of all messages.
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
     }
 
     /// The messages, in the order in which they were written.

@@ -505,6 +505,11 @@ impl Shards {
         }
     }
 
+    /// Bytes that are being read from disk, for answers that will follow.
+    pub fn awaited_bytes(&self) -> usize {
+        self.cold.read_bytes()
+    }
+
     /// Whether writes of peers wait for the disk. Call [`Shards::on_disk`] in each turn then.
     pub fn holds_writes(&self) -> bool {
         self.cold.has_writes()

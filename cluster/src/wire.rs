@@ -1,14 +1,20 @@
-//! What nodes say to each other about shards: a fixed head and a payload, read in place.
+//! What nodes say to each other about shards: one or two fixed heads and a payload, read in place.
 //!
 //! ```text
-//!   0    8      16    24   32       40   48     50    52    53    54       56      60        64
-//!   +----+------+-----+----+--------+----+------+-----+-----+-----+--------+-------+---------+ - - - +- - - - +
-//!   | op | epoch| hash| hlc| expires| aux| shard| node| kind| flag| key_len|  len  | left_ms |  key  |  rest  |
-//!   +----+------+-----+----+--------+----+------+-----+-----+-----+--------+-------+---------+ - - - +- - - - +
+//!   0    8       16        20      22     23     24
+//!   +----+-------+---------+-------+------+------+
+//!   | op | epoch | left_ms | shard | kind | flag |                  all of a `Wrote`, `Refused` or `Digest`
+//!   +----+-------+---------+-------+------+------+
+//!   24     32    40        48    52     54        56
+//!   +------+-----+---------+-----+------+---------+ - - - +- - - - +
+//!   | hash | hlc | expires | len | node | key_len |  key  |  rest  |    follows in all others
+//!   +------+-----+---------+-----+------+---------+ - - - +- - - - +
 //! ```
 //!
-//! The head is an rkyv archive; the payload is bytes whose meaning follows from the kind. [`Message::read`] checks the
+//! The heads are rkyv archives; the payload is bytes whose meaning follows from the kind. [`Message::read`] checks the
 //! whole message once and lends its parts; nothing is copied. Numbers are little-endian on every machine.
+//!
+//! Every second message is a `Wrote`, and a secured link encrypts each byte: that is why there are two heads.
 //!
 //! | message | asks | answered by |
 //! |---|---|---|
@@ -38,27 +44,35 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
-/// The fixed part of a message; see the drawing above.
+/// The first head of a message; see the drawing above.
 #[derive(Archive, Serialize, Clone, Copy, Debug, Default)]
-struct Head {
+struct AskHead {
     op: u64,
     epoch: u64,
+    left_ms: u32,
+    shard: u16,
+    kind: u8,
+    flag: u8,
+}
+
+/// The second head.
+#[derive(Archive, Serialize, Clone, Copy, Debug, Default)]
+struct PayloadHead {
     hash: u64,
     hlc: u64,
     expires: u64,
-    aux: u64,
-    shard: u16,
-    node: u16,
-    kind: u8,
-    flag: u8,
-    key_len: u16,
+    /// Bytes of key and rest.
     len: u32,
-    left_ms: u32,
+    node: u16,
+    key_len: u16,
 }
 
-/// Bytes of a head.
-pub const HEAD_LEN: usize = 64;
-const _: () = assert!(size_of::<ArchivedHead>() == HEAD_LEN);
+/// Bytes of the first head, and of both.
+const ASK_LEN: usize = size_of::<ArchivedAskHead>();
+const HEADS_LEN: usize = ASK_LEN + size_of::<ArchivedPayloadHead>();
+const _: () = assert!(ASK_LEN == 24 && HEADS_LEN == 56);
+/// A message must start at a multiple of this address to be read.
+pub const MESSAGE_ALIGN: usize = align_of::<ArchivedAskHead>();
 
 /// Bytes of one item of a [`Message::Listed`].
 const ITEM: usize = 24;
@@ -211,7 +225,7 @@ pub fn pack(out: &mut Vec<u8>, hash: KeyHash, entry: &Entry<'_>) {
     out.extend_from_slice(entry.value);
 }
 
-/// A [`Message::Entries`] that is written where it will be sent from: the head last, when it is known.
+/// A [`Message::Entries`] that is written where it will be sent from: the heads last, when they are known.
 #[derive(Debug)]
 pub(crate) struct Packing<'a> {
     out: &'a mut Vec<u8>,
@@ -221,7 +235,7 @@ pub(crate) struct Packing<'a> {
 impl<'a> Packing<'a> {
     /// Begins one at the end of `out`.
     pub(crate) fn new(out: &'a mut Vec<u8>) -> Packing<'a> {
-        let start = out.len() + HEAD_LEN;
+        let start = out.len() + HEADS_LEN;
         out.resize(start, 0);
         Packing { out, start }
     }
@@ -240,10 +254,10 @@ impl<'a> Packing<'a> {
     /// Completes the message. Returns the bytes of its entries.
     pub(crate) fn finish(self, ask: Ask, next: Option<KeyHash>, busy: bool) -> usize {
         let len = self.bytes();
-        let mut head = Vec::with_capacity(HEAD_LEN);
-        Message::Entries(ask, next, busy, Packed(&[])).write(&mut head);
-        head[offset_of!(ArchivedHead, len)..][..4].copy_from_slice(&(len as u32).to_le_bytes());
-        self.out[self.start - HEAD_LEN..self.start].copy_from_slice(&head);
+        let mut heads = Vec::with_capacity(HEADS_LEN);
+        Message::Entries(ask, next, busy, Packed(&[])).write(&mut heads);
+        heads[ASK_LEN + offset_of!(ArchivedPayloadHead, len)..][..4].copy_from_slice(&(len as u32).to_le_bytes());
+        self.out[self.start - HEADS_LEN..self.start].copy_from_slice(&heads);
         len
     }
 }
@@ -380,81 +394,85 @@ impl<'a> Message<'a> {
 
     /// Appends the message to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let ask = self.ask();
-        let mut head = Head {
-            op: ask.op,
-            epoch: ask.epoch,
-            shard: ask.shard.0,
-            left_ms: ask.left_ms,
-            kind: self.kind(),
-            ..Head::default()
-        };
-        let mut digest = [0; 8 * (LEAVES + 1)];
+        let Ask { op, shard, epoch, left_ms } = self.ask();
+        let first = AskHead { op, epoch, left_ms, shard: shard.0, kind: self.kind(), flag: self.flag() };
+        let mut head = PayloadHead::default();
+        let mut words = [0; 8 * (LEAVES + 1)];
         let (key, rest): (&[u8], &[u8]) = match *self {
+            Message::Wrote(_) | Message::Digest(_) | Message::Refused(..) => return first.write(out),
             Message::Write(_, stored) | Message::Inherit(_, stored) => {
-                head.stored(&stored);
+                head = PayloadHead::of(&stored);
                 (stored.entry.key, stored.entry.value)
             }
-            Message::Wrote(_) | Message::Digest(_) => (&[], &[]),
-            Message::Read(_, hash, key, whole) => {
-                (head.hash, head.flag) = (hash.0, if whole { WHOLE } else { 0 });
+            Message::Read(_, hash, key, _) => {
+                head.hash = hash.0;
                 (key, &[])
             }
-            Message::Found(_, None, whole) => {
-                head.flag = if whole { WHOLE } else { 0 };
-                (&[], &[])
-            }
-            Message::Found(_, Some(stored), whole) => {
-                head.stored(&stored);
-                head.flag |= if whole { PRESENT | WHOLE } else { PRESENT };
+            Message::Found(_, None, _) => (&[], &[]),
+            Message::Found(_, Some(stored), _) => {
+                head = PayloadHead::of(&stored);
                 (&[], stored.entry.value)
             }
             Message::Order(_, hash, bytes) => {
                 head.hash = hash.0;
                 (&[], bytes)
             }
-            Message::Ordered(_, bytes) => (&[], bytes),
-            Message::Refused(_, why) => {
-                head.flag = why as u8;
-                (&[], &[])
-            }
-            Message::Digested(_, value, floor) => {
+            Message::Ordered(_, bytes) | Message::Fetch(_, Hashes(bytes)) => (&[], bytes),
+            Message::Digested(_, digest, floor) => {
                 (head.hlc, head.node) = (floor.hlc.0, floor.node);
-                let words = std::iter::once(value.count).chain(value.leaves);
-                digest.as_chunks_mut::<8>().0.iter_mut().zip(words).for_each(|(to, word)| *to = word.to_le_bytes());
-                (&[], &digest)
+                let all = std::iter::once(digest.count).chain(digest.leaves);
+                words.as_chunks_mut::<8>().0.iter_mut().zip(all).for_each(|(to, word)| *to = word.to_le_bytes());
+                (&[], &words)
             }
             Message::List(_, from, leaves) => {
-                (head.hash, head.aux) = (from.0, u64::from(leaves));
+                head.hash = from.0;
+                words[..2].copy_from_slice(&leaves.to_le_bytes());
+                (&[], &words[..2])
+            }
+            Message::Listed(_, next, _, Items(bytes)) | Message::Entries(_, next, _, Packed(bytes)) => {
+                head.hash = next.map_or(0, |next| next.0);
+                (&[], bytes)
+            }
+            Message::Stream(_, from, _) => {
+                head.hash = from.0;
                 (&[], &[])
-            }
-            Message::Listed(_, next, busy, items) => {
-                head.next(next);
-                head.flag |= if busy { BUSY } else { 0 };
-                (&[], items.0)
-            }
-            Message::Fetch(_, hashes) => (&[], hashes.0),
-            Message::Stream(_, from, busy) => {
-                (head.hash, head.flag) = (from.0, if busy { BUSY } else { 0 });
-                (&[], &[])
-            }
-            Message::Entries(_, next, busy, packed) => {
-                head.next(next);
-                head.flag |= if busy { BUSY } else { 0 };
-                (&[], packed.0)
             }
             Message::Fence(_, version, _) | Message::Purge(_, version) => {
-                head.flag = if matches!(self, Message::Fence(.., true)) { WHOLE } else { 0 };
                 (head.hlc, head.node) = (version.hlc.0, version.node);
                 (&[], &[])
             }
         };
         head.key_len = key.len() as u16;
         head.len = (key.len() + rest.len()) as u32;
-        out.reserve(HEAD_LEN + key.len() + rest.len());
+        out.reserve(HEADS_LEN + key.len() + rest.len());
+        first.write(out);
         head.write(out);
         out.extend_from_slice(key);
         out.extend_from_slice(rest);
+    }
+
+    fn flag(&self) -> u8 {
+        let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
+        match *self {
+            Message::Write(_, stored) | Message::Inherit(_, stored) => bit(stored.entry.tombstone, TOMBSTONE),
+            Message::Read(.., whole) | Message::Fence(.., whole) => bit(whole, WHOLE),
+            Message::Found(_, found, whole) => {
+                bit(whole, WHOLE) | found.map_or(0, |stored| PRESENT | bit(stored.entry.tombstone, TOMBSTONE))
+            }
+            Message::Refused(_, why) => why as u8,
+            Message::Listed(_, next, busy, _) | Message::Entries(_, next, busy, _) => {
+                bit(next.is_some(), MORE) | bit(busy, BUSY)
+            }
+            Message::Stream(.., busy) => bit(busy, BUSY),
+            Message::Wrote(_)
+            | Message::Order(..)
+            | Message::Ordered(..)
+            | Message::Digest(_)
+            | Message::Digested(..)
+            | Message::List(..)
+            | Message::Fetch(..)
+            | Message::Purge(..) => 0,
+        }
     }
 
     /// A copy that [`Message::read`] can read later.
@@ -471,8 +489,18 @@ impl<'a> Message<'a> {
     /// [`WireError`]; then nothing of it may be used.
     pub fn read(bytes: &'a [u8]) -> Result<Message<'a>, WireError> {
         let length = WireError::Length { len: bytes.len() };
-        let (raw, payload) = bytes.split_at_checked(HEAD_LEN).ok_or(length)?;
-        let head = Head::read(raw).ok_or(length)?;
+        let (raw, second) = bytes.split_at_checked(ASK_LEN).ok_or(length)?;
+        let AskHead { op, epoch, left_ms, shard, kind, flag } = AskHead::read(raw).ok_or(length)?;
+        let (ask, field) = (Ask { op, shard: ShardId(shard), epoch, left_ms }, WireError::Field(kind));
+        match kind {
+            2 | 7 | 8 if !second.is_empty() => return Err(length),
+            2 => return Ok(Message::Wrote(ask)),
+            7 => return Ok(Message::Refused(ask, Why::from_u8(flag).ok_or(field)?)),
+            8 => return Ok(Message::Digest(ask)),
+            _ => {}
+        }
+        let (raw, payload) = second.split_at_checked(HEADS_LEN - ASK_LEN).ok_or(length)?;
+        let head = PayloadHead::read(raw).ok_or(length)?;
         if payload.len() != head.len as usize {
             return Err(length);
         }
@@ -480,23 +508,18 @@ impl<'a> Message<'a> {
         if rest.len() > MAX_VALUE_LEN {
             return Err(length);
         }
-        let field = WireError::Field(head.kind);
-        let ask = Ask { op: head.op, shard: ShardId(head.shard), epoch: head.epoch, left_ms: head.left_ms };
         let version = Version { hlc: Hlc(head.hlc), node: head.node };
-        let tombstone = head.flag & TOMBSTONE != 0;
+        let tombstone = flag & TOMBSTONE != 0;
         let entry = Entry { key, value: rest, version, expires_at: head.expires as Millis, tombstone };
         let stored = Stored { hash: KeyHash(head.hash), entry };
-        let next = (head.flag & MORE != 0).then_some(KeyHash(head.hash));
-        Ok(match head.kind {
+        let next = (flag & MORE != 0).then_some(KeyHash(head.hash));
+        Ok(match kind {
             1 | 17 if tombstone && !rest.is_empty() => return Err(field),
             1 => Message::Write(ask, stored),
-            2 => Message::Wrote(ask),
-            3 => Message::Read(ask, KeyHash(head.hash), key, head.flag & WHOLE != 0),
-            4 => Message::Found(ask, (head.flag & PRESENT != 0).then_some(stored), head.flag & WHOLE != 0),
+            3 => Message::Read(ask, KeyHash(head.hash), key, flag & WHOLE != 0),
+            4 => Message::Found(ask, (flag & PRESENT != 0).then_some(stored), flag & WHOLE != 0),
             5 => Message::Order(ask, KeyHash(head.hash), rest),
             6 => Message::Ordered(ask, rest),
-            7 => Message::Refused(ask, Why::from_u8(head.flag).ok_or(field)?),
-            8 => Message::Digest(ask),
             9 => {
                 let (words, odd) = rest.as_chunks::<8>();
                 if words.len() != LEAVES + 1 || !odd.is_empty() {
@@ -506,15 +529,15 @@ impl<'a> Message<'a> {
                 digest.leaves.iter_mut().zip(&words[1..]).for_each(|(leaf, word)| *leaf = u64::from_le_bytes(*word));
                 Message::Digested(ask, digest, version)
             }
-            10 => Message::List(ask, KeyHash(head.hash), u16::try_from(head.aux).map_err(|_| field)?),
+            10 => Message::List(ask, KeyHash(head.hash), u16::from_le_bytes(rest.try_into().map_err(|_| length)?)),
             11 if !rest.len().is_multiple_of(ITEM) => return Err(length),
-            11 => Message::Listed(ask, next, head.flag & BUSY != 0, Items(rest)),
+            11 => Message::Listed(ask, next, flag & BUSY != 0, Items(rest)),
             12 if !rest.len().is_multiple_of(8) => return Err(length),
             12 => Message::Fetch(ask, Hashes(rest)),
-            13 => Message::Stream(ask, KeyHash(head.hash), head.flag & BUSY != 0),
+            13 => Message::Stream(ask, KeyHash(head.hash), flag & BUSY != 0),
             14 if !Packed(rest).is_whole() => return Err(field),
-            14 => Message::Entries(ask, next, head.flag & BUSY != 0, Packed(rest)),
-            15 => Message::Fence(ask, version, head.flag & WHOLE != 0),
+            14 => Message::Entries(ask, next, flag & BUSY != 0, Packed(rest)),
+            15 => Message::Fence(ask, version, flag & WHOLE != 0),
             16 => Message::Purge(ask, version),
             17 => Message::Inherit(ask, stored),
             kind => return Err(WireError::Kind(kind)),
@@ -539,48 +562,54 @@ impl<'a> Message<'a> {
     }
 }
 
-impl Head {
-    fn stored(&mut self, stored: &Stored<'_>) {
-        self.hash = stored.hash.0;
-        (self.hlc, self.node) = (stored.entry.version.hlc.0, stored.entry.version.node);
-        self.expires = stored.entry.expires_at;
-        self.flag = if stored.entry.tombstone { TOMBSTONE } else { 0 };
+// Every field of a head is a number, so its archive is its bytes, without a serializer's buffers.
+impl AskHead {
+    fn write(&self, out: &mut Vec<u8>) {
+        let small = u64::from(self.shard) | u64::from(self.kind) << 16 | u64::from(self.flag) << 24;
+        let words = [self.op, self.epoch, u64::from(self.left_ms) | small << 32];
+        out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
     }
 
-    fn next(&mut self, next: Option<KeyHash>) {
-        if let Some(next) = next {
-            (self.hash, self.flag) = (next.0, MORE);
+    fn read(raw: &[u8]) -> Option<AskHead> {
+        let head = rkyv::access::<ArchivedAskHead, Failure>(raw).ok()?;
+        Some(AskHead {
+            op: head.op.to_native(),
+            epoch: head.epoch.to_native(),
+            left_ms: head.left_ms.to_native(),
+            shard: head.shard.to_native(),
+            kind: head.kind,
+            flag: head.flag,
+        })
+    }
+}
+
+impl PayloadHead {
+    fn of(stored: &Stored<'_>) -> PayloadHead {
+        let Entry { version, expires_at, .. } = stored.entry;
+        PayloadHead {
+            hash: stored.hash.0,
+            hlc: version.hlc.0,
+            expires: expires_at,
+            node: version.node,
+            len: 0,
+            key_len: 0,
         }
     }
 
     fn write(&self, out: &mut Vec<u8>) {
-        // Every field is a number, so the archive is its bytes, without a serializer's buffers.
-        let words = [self.op, self.epoch, self.hash, self.hlc, self.expires, self.aux];
-        words.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
-        out.extend_from_slice(&self.shard.to_le_bytes());
-        out.extend_from_slice(&self.node.to_le_bytes());
-        out.extend_from_slice(&[self.kind, self.flag]);
-        out.extend_from_slice(&self.key_len.to_le_bytes());
-        out.extend_from_slice(&self.len.to_le_bytes());
-        out.extend_from_slice(&self.left_ms.to_le_bytes());
+        let small = u64::from(self.len) | u64::from(self.node) << 32 | u64::from(self.key_len) << 48;
+        out.extend_from_slice([self.hash, self.hlc, self.expires, small].map(u64::to_le_bytes).as_flattened());
     }
 
-    fn read(raw: &[u8]) -> Option<Head> {
-        let head = rkyv::access::<ArchivedHead, Failure>(raw).ok()?;
-        Some(Head {
-            op: head.op.to_native(),
-            epoch: head.epoch.to_native(),
+    fn read(raw: &[u8]) -> Option<PayloadHead> {
+        let head = rkyv::access::<ArchivedPayloadHead, Failure>(raw).ok()?;
+        Some(PayloadHead {
             hash: head.hash.to_native(),
             hlc: head.hlc.to_native(),
             expires: head.expires.to_native(),
-            aux: head.aux.to_native(),
-            shard: head.shard.to_native(),
-            node: head.node.to_native(),
-            kind: head.kind,
-            flag: head.flag,
-            key_len: head.key_len.to_native(),
             len: head.len.to_native(),
-            left_ms: head.left_ms.to_native(),
+            node: head.node.to_native(),
+            key_len: head.key_len.to_native(),
         })
     }
 }
@@ -680,9 +709,9 @@ mod tests {
         /// Whatever bytes arrive: they are refused, or read without leaving them.
         #[test]
         fn arbitrary_bytes_never_panic(mut bytes in proptest::collection::vec(any::<u8>(), 64..300), kind in 0u8..18) {
-            bytes[52] = kind;
-            let payload = bytes.len() - HEAD_LEN;
-            bytes[56..60].copy_from_slice(&(payload as u32).to_le_bytes());
+            bytes[22] = kind;
+            let payload = bytes.len() - HEADS_LEN;
+            bytes[48..52].copy_from_slice(&(payload as u32).to_le_bytes());
             bytes[54..56].copy_from_slice(&((payload / 2) as u16).to_le_bytes());
             let bytes = aligned(&bytes);
             if let Ok(Message::Entries(.., packed)) = Message::read(&bytes) {

@@ -33,7 +33,7 @@ use crate::cluster::holdings::Holdings;
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
-use crate::cluster::{CONTROL, ClusterView, SecretView, prefix};
+use crate::cluster::{ClusterView, SecretView};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::{Error, StartError};
@@ -306,7 +306,7 @@ impl ControlDriver {
             let link = links.dial(*to, 0);
             while let Some((at, bytes)) = queue.front() {
                 let is_late = at + WAIT_MS < now;
-                if !is_late && links.send(link, Priority::Control, &[&prefix(CONTROL), bytes]).is_err() {
+                if !is_late && links.send(link, Priority::Control, bytes).is_err() {
                     return true;
                 }
                 queue.pop_front();

@@ -14,6 +14,8 @@
 //! | file | contains |
 //! |---|---|
 //! | `part` | messages between a core and its peers about shards |
+//! | `routes` | which link leads to the copy of a shard on another node |
+//! | `backlog` | questions of peers that wait, because their answers may be long |
 //! | `requests` | how client requests on replicated data become operations, and their results replies |
 //! | `control` | input and output of the control plane |
 //! | `directory` | a node's own files: its identity, its votes and the map |
@@ -28,12 +30,14 @@
 //! A core is *solo* if its node stands alone or no other node holds its shards. Its requests then run as plain
 //! function calls and never pass through this module.
 
+mod backlog;
 pub(crate) mod control;
 pub(crate) mod directory;
 pub(crate) mod door;
 pub(crate) mod holdings;
 pub(crate) mod part;
 pub(crate) mod requests;
+mod routes;
 pub(crate) mod seeds;
 mod sharing;
 mod unlogged;
@@ -46,14 +50,3 @@ pub use gridkv_cluster::map::{Map, Placement};
 pub use gridkv_cluster::quorum::Level;
 pub(crate) use part::{ClusterPart, begin_here};
 pub use view::{ClusterView, SecretView};
-
-/// The content of a frame on a peer link: the first of sixteen bytes, so that what follows is aligned.
-pub(crate) const DATA: u8 = 1;
-pub(crate) const CONTROL: u8 = 2;
-pub(crate) const PREFIX: usize = 16;
-
-const fn prefix(kind: u8) -> [u8; PREFIX] {
-    let mut bytes = [0; PREFIX];
-    bytes[0] = kind;
-    bytes
-}

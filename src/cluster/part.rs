@@ -4,7 +4,7 @@
 //! Not here: the course of a request (`requests`), and when a core does all this (`turn/`).
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,15 +28,17 @@ use gridkv_net::request::Request;
 
 use crate::Error;
 use crate::clock::{unix_ms, unix_us};
+use crate::cluster::backlog::Backlog;
 use crate::cluster::control::{self, ControlInput, ControlNews};
 use crate::cluster::requests::{self, EndedRequests, Origin, RequestContext, Requests};
+use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
 use crate::cluster::unlogged::Unlogged;
-use crate::cluster::{DATA, Level, Map, Placement, prefix};
+use crate::cluster::{Level, Map, Placement};
 use crate::config::Config;
 use crate::data::CoreState;
 use crate::data::gate::Gate;
-use crate::data::owners::{Owners, shards_of};
+use crate::data::owners::Owners;
 use crate::data::serve;
 use crate::data::waiters::ReplyTo;
 
@@ -65,18 +67,9 @@ pub(crate) struct ClusterPart {
     requests: Requests,
     /// Requests of foreign threads that wait for room.
     waiting: VecDeque<BegunBatch>,
-    /// Questions for pages of entries. A turn answers one, so the asker stores a page while the next one is packed,
-    /// and clients wait for no more than one.
-    streams: VecDeque<(NodeNo, Message<'static>)>,
+    backlog: Backlog,
     started: Instant,
-    /// Address and number of cores of each other node.
-    peers: BTreeMap<NodeNo, (SocketAddr, u16)>,
-    /// Nodes among them that have left a moment ago, and until when they still get answers.
-    departed: BTreeMap<NodeNo, Millis>,
-    /// Links to the cores of peers, by node number and core.
-    links: BTreeMap<(NodeNo, u16), LinkId>,
-    /// Nodes to which a link has failed; not asked until the link is up again.
-    unlinked: BTreeSet<NodeNo>,
+    routes: Routes,
     /// Reachable nodes according to the control plane.
     alive: BTreeSet<NodeNo>,
     identity: PeerIdentity,
@@ -87,7 +80,6 @@ pub(crate) struct ClusterPart {
     held_up: Vec<u64>,
     /// When deadlines were last checked.
     looked_at: Millis,
-    shard_count: u32,
 }
 
 /// Creates the store in which commands run on the values that were read.
@@ -100,10 +92,6 @@ pub(crate) fn scratch(store: &StoreConfig) -> Result<Store, Error> {
 
 /// Most batches of foreign threads that may wait for room.
 const MAX_WAITING: usize = 16 << 10;
-/// Most questions for pages that wait for their turn.
-const MAX_STREAMS: usize = 256;
-/// How long a node that has left gets answers: while it may still wait for them, for its last clients.
-const LAST_ANSWERS_MS: Millis = 2000;
 /// Time between two checks whether further shards fit.
 const ROOM_MS: Millis = 200;
 /// Shortest time between two checks of the operations' deadlines.
@@ -133,19 +121,15 @@ impl ClusterPart {
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             waiting: VecDeque::new(),
-            streams: VecDeque::new(),
+            backlog: Backlog::default(),
             config,
             started: Instant::now(),
-            peers: BTreeMap::new(),
-            departed: BTreeMap::new(),
-            links: BTreeMap::new(),
-            unlinked: BTreeSet::new(),
+            routes: Routes::new(store.keyspace.shards.get()),
             alive: BTreeSet::new(),
             identity,
             unsent: 0,
             held_up: Vec::new(),
             looked_at: 0,
-            shard_count: u32::from(store.keyspace.shards.get()),
         })
     }
 
@@ -265,7 +249,7 @@ impl ClusterPart {
                 work = true;
             }
         }
-        if let Some((from, question)) = self.streams.pop_front() {
+        if let Some((from, question)) = self.backlog.next_page() {
             self.shards.on_message(self.now(), &mut state.store, from, &question, &mut self.out);
             work = true;
         }
@@ -354,17 +338,38 @@ impl ClusterPart {
     }
 
     /// Handles a message of a peer.
-    pub(crate) fn on_message(&mut self, state: &mut CoreState, from: NodeNo, bytes: &[u8]) {
-        match Message::read(bytes) {
-            Ok(Message::Stream(ask, at, busy)) if self.streams.len() < MAX_STREAMS => {
-                self.streams.push_back((from, Message::Stream(ask, at, busy)));
-            }
-            Ok(message) => {
-                let now = self.now();
-                self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);
-            }
-            Err(error) => tracing::warn!(from = from.0, %error, "dropped an invalid message from another node"),
+    pub(crate) fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
+        let message = match Message::read(bytes) {
+            Ok(message) => message,
+            Err(error) => return tracing::warn!(from = from.0, %error, "dropped an invalid message from another node"),
+        };
+        let (now, coming) = (self.now(), self.coming_bytes());
+        if !self.backlog.keeps(now.mono, from, &message, |shard| self.routes.has_room(links, from, shard, coming)) {
+            self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);
         }
+    }
+
+    /// Whether reads of peers wait for room on their links: [`ClusterPart::answer_reads`].
+    pub(crate) fn holds_reads(&self) -> bool {
+        self.backlog.has_reads()
+    }
+
+    /// Answers the reads whose links have room again. Returns whether there were any.
+    pub(crate) fn answer_reads(&mut self, state: &mut CoreState, links: &Links) -> bool {
+        let (now, mut any) = (self.now(), false);
+        loop {
+            let coming = self.coming_bytes();
+            let has_room = |to, shard| self.routes.has_room(links, to, shard, coming);
+            let Some((from, read)) = self.backlog.next_read(now.mono, has_room) else { return any };
+            self.shards.on_message(now, &mut state.store, from, &read.message(), &mut self.out);
+            any = true;
+        }
+    }
+
+    /// Bytes that will be passed to the links before the answer to a further question, at most. The head of a frame
+    /// may nearly double a message.
+    fn coming_bytes(&self) -> usize {
+        2 * (self.out.bytes() + self.shards.awaited_bytes())
     }
 
     /// Replaces the empty stores by new ones with the hash seed of the cluster that this node joins, because
@@ -442,72 +447,29 @@ impl ClusterPart {
     fn adopt(&mut self, state: &mut CoreState, links: &mut Links, map: &Arc<Map>, me: NodeNo) -> bool {
         let now = self.now();
         if self.shards.view().me != me {
-            // Present links were greeted under the node's old number.
-            let dialled: Vec<LinkId> =
-                links.views().filter(|view| view.dialled.is_some()).map(|view| view.link).collect();
-            dialled.into_iter().for_each(|link| links.hang_up(link));
-            self.links.clear();
-            self.unlinked.clear();
+            self.routes.hang_up_all(links);
         }
         self.identity = PeerIdentity { cluster: map.cluster, number: me.0, boot: self.identity.boot, ..self.identity };
         if let Some(member) = map.member(me) {
             self.identity.boot = member.about.boot;
         }
         links.set_identity(self.identity);
-        let owned = self.shards.view().owned.clone();
         let solo = self.is_solo_in(map, me);
         // If no other node has a copy, tombstones are not needed.
         state.store.keep_tombstones(!solo);
         state.store.set_shared(|shard| !is_alone(map.placement(shard), me));
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         state.tell_eviction();
-        let present: Vec<_> =
-            map.present().filter(|m| m.no != me).map(|m| (m.no, (m.about.peer, m.about.cores))).collect();
-        for &no in self.peers.keys().filter(|no| present.iter().all(|(other, _)| other != *no)) {
-            self.departed.entry(no).or_insert(now.mono + LAST_ANSWERS_MS);
-        }
-        self.peers.extend(present.iter().copied());
-        if me != NodeNo(0) {
-            for (no, (addr, cores)) in present {
-                for core in 0..cores {
-                    let theirs = shards_of(usize::from(core), usize::from(cores.max(1)), self.shard_count);
-                    let shared = u32::from(owned.start) < theirs.end && theirs.start < u32::from(owned.end);
-                    if shared && !self.links.contains_key(&(no, core)) {
-                        self.links.insert((no, core), links.dial(addr, core));
-                    }
-                }
-            }
-        }
+        self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
         self.shards.on_map(now, &mut state.store, map.clone(), me, &mut self.out);
         self.tell_alive(state);
         solo
     }
 
-    /// Hangs up on nodes that have left and got their last answers.
-    fn leave_departed(&mut self, links: &mut Links) {
-        let now = self.mono();
-        if self.departed.values().all(|until| now < *until) {
-            return;
-        }
-        let ClusterPart { departed, peers, links: known, .. } = self;
-        departed.retain(|no, until| {
-            let stays = now < *until;
-            if !stays {
-                peers.remove(no);
-            }
-            stays
-        });
-        let (kept, over): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            std::mem::take(known).into_iter().partition(|((no, _), _)| peers.contains_key(no));
-        // A node that has started again may listen at the same address.
-        over.values().filter(|link| kept.values().all(|other| other != *link)).for_each(|link| links.hang_up(*link));
-        *known = kept;
-    }
-
     fn tell_alive(&mut self, state: &mut CoreState) {
         let me = self.shards.view().me;
         let alive: BTreeSet<NodeNo> =
-            self.alive.iter().copied().filter(|no| *no == me || !self.unlinked.contains(no)).collect();
+            self.alive.iter().copied().filter(|no| *no == me || !self.routes.is_broken(*no)).collect();
         if alive != self.shards.view().alive {
             let now = self.now();
             self.shards.on_alive(now, &mut state.store, alive, &mut self.out);
@@ -516,17 +478,15 @@ impl ClusterPart {
 
     /// A link to a peer has come up or gone down.
     pub(crate) fn on_link(&mut self, state: &mut CoreState, link: LinkId, up: bool) {
-        let Some(no) = self.links.iter().find(|(_, known)| **known == link).map(|((no, _), _)| *no) else { return };
-        let changed = if up { self.unlinked.remove(&no) } else { self.unlinked.insert(no) };
-        if changed {
+        if self.routes.on_link(link, up) {
             self.tell_alive(state);
         }
     }
 
     /// Passes messages to the links; answers as far as the gate lets them pass.
     pub(crate) fn send(&mut self, links: &mut Links, gate: &Gate) {
-        if !self.departed.is_empty() {
-            self.leave_departed(links);
+        if self.routes.has_departed() {
+            self.routes.leave_departed(self.mono(), links);
         }
         while let Some((send, bytes)) = self.unlogged.next_answer(gate) {
             self.send_one(links, send, &bytes);
@@ -547,17 +507,17 @@ impl ClusterPart {
 
     fn send_one(&mut self, links: &mut Links, send: Send, bytes: &[u8]) {
         debug_assert_ne!(send.to, self.shards.view().me, "a core does not write to its own node");
-        let Some(&(_, cores)) = self.peers.get(&send.to) else {
+        if !self.routes.knows(send.to) {
             self.unsent += 1;
             return;
-        };
-        let link = self.links.get(&(send.to, owner(send.shard.0, cores, self.shard_count))).copied();
+        }
+        let link = self.routes.link(send.to, send.shard);
         let priority = match send.class {
             Class::Answer => Priority::Answer,
             Class::Request => Priority::Request,
             Class::Background | Class::Bulk => Priority::Background,
         };
-        match link.map(|link| links.send(link, priority, &[&prefix(DATA), bytes])) {
+        match link.map(|link| links.send(link, priority, bytes)) {
             Some(Ok(())) => return,
             Some(Err(SendError::TooLong)) => tracing::error!(
                 to = send.to.0,
@@ -574,7 +534,7 @@ impl ClusterPart {
                 let mut busy = Vec::new();
                 Message::Refused(ask, Why::Busy).write(&mut busy);
                 // If this fails too, the link is down, and the peer knows that.
-                let _ = links.send(link, Priority::Answer, &[&prefix(DATA), &busy]);
+                let _ = links.send(link, Priority::Answer, &busy);
             }
             (Class::Bulk | Class::Answer, _) => {}
         }
@@ -598,6 +558,11 @@ impl ClusterPart {
         self.shards.sweep()
     }
 
+    /// Whether a link to this node has ended or failed. That tells of a killed process seconds before gossip does.
+    pub(crate) fn has_lost(&self, node: NodeNo) -> bool {
+        self.routes.is_broken(node)
+    }
+
     /// Metrics of the state machines.
     pub(crate) fn stats(&self) -> gridkv_cluster::shards::ShardStats {
         self.shards.stats()
@@ -613,14 +578,6 @@ pub(crate) fn is_alone(placement: &Placement, me: NodeNo) -> bool {
 fn version_at(us: u64) -> Version {
     // A millisecond has 65,536 counter values for 1000 microseconds: 65 versions for each.
     Version { hlc: Hlc::new(us / 1000, (us % 1000 * 65) as u16), node: 0 }
-}
-
-/// The core that owns a shard on a node with `cores` cores.
-fn owner(shard: u16, cores: u16, shards: u32) -> u16 {
-    let cores = cores.max(1);
-    let guess = (u32::from(shard) * u32::from(cores) / shards) as u16;
-    let owns = |core: &u16| shards_of(usize::from(*core), usize::from(cores), shards).contains(&u32::from(shard));
-    [guess, guess.saturating_add(1), guess.saturating_sub(1)].into_iter().filter(|c| *c < cores).find(owns).unwrap_or(0)
 }
 
 /// Limits and timeouts of a core's links.

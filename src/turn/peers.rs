@@ -14,9 +14,9 @@ use gridkv_net::peer::{HandOver, Hello, LinkEvent, LinkId, Links, PeerIdentity, 
 use gridkv_net::ring::{RingEvent, RingPort};
 
 use crate::clients::connections::Connections;
+use crate::cluster::ClusterPart;
 use crate::cluster::control::ControlNews;
 use crate::cluster::requests::EndedRequests;
-use crate::cluster::{CONTROL, ClusterPart, DATA, PREFIX};
 use crate::commands;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{Core, CoreRc};
@@ -70,22 +70,15 @@ impl Peers for PeerEvents<'_> {
     }
 
     fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
-        let Some((head, bytes)) = body.split_at_checked(PREFIX) else { return };
-        match head[0] {
-            DATA => {
-                let Some(from) = links.peer(link).map(|peer| NodeNo(peer.number)).filter(|no| *no != NodeNo(0)) else {
-                    return;
-                };
-                if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
-                    part.on_message(&mut self.core.state.borrow_mut(), from, bytes);
-                }
-            }
-            CONTROL => {
-                if let Some(control) = &mut *self.core.control.borrow_mut() {
-                    control.on_message(bytes);
-                }
-            }
-            _ => {}
+        let Some(from) = links.peer(link).map(|peer| NodeNo(peer.number)).filter(|no| *no != NodeNo(0)) else { return };
+        if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
+            part.on_message(&mut self.core.state.borrow_mut(), links, from, body);
+        }
+    }
+
+    fn on_control(&mut self, _: &mut Links, _: LinkId, body: &[u8]) {
+        if let Some(control) = &mut *self.core.control.borrow_mut() {
+            control.on_message(body);
         }
     }
 }
@@ -139,6 +132,11 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     let EndedRequests { here, siblings, foreign, slow } = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return work };
+        if part.holds_reads()
+            && let Some((links, _)) = core.connections.borrow_mut().as_mut().and_then(Connections::links)
+        {
+            work |= part.answer_reads(&mut core.state.borrow_mut(), links);
+        }
         work |= part.pump(&mut core.state.borrow_mut(), clock_due);
         part.take_ended()
     };

@@ -3,14 +3,14 @@
 //! ```text
 //!   0       4       8       12      16
 //!   +-------+-------+-------+-------+--------------+-----------------+
-//!   | len   | kind  | seq   | check | body (len)   | zeros up to 16  |
+//!   | len   | kind  | seq   | check | body (len)   | zeros up to 8   |
 //!   +-------+-------+-------+-------+--------------+-----------------+
-//!   all integers little endian; every frame is a multiple of 16 bytes
+//!   all integers little endian; every frame is a multiple of 8 bytes
 //! ```
 //!
 //! Contract:
 //!
-//! - A body starts at an address that is a multiple of 16, so that archived heads can be read in place. If a frame
+//! - A body starts at an address that is a multiple of 8, so that archived heads can be read in place. If a frame
 //!   came in one piece at such an address, the body is the received memory itself, otherwise a copy.
 //! - Memory grows with the bytes that arrive, not with the length in a head.
 //! - `check` covers only the head, and `seq` counts the frames of a direction. So a shifted or foreign stream is
@@ -21,8 +21,10 @@
 
 use rkyv::util::AlignedVec;
 
-/// Bytes of a head. The length of every frame is a multiple of it.
-pub const ALIGN: usize = 16;
+/// The length of every frame is a multiple of this.
+pub const ALIGN: usize = 8;
+/// Bytes of a head.
+const HEAD: usize = 16;
 /// A reader keeps up to this much memory between frames, and up to the second number while its link is idle.
 const KEEP: usize = 1 << 20;
 pub(super) const KEEP_RESTING: usize = 64 << 10;
@@ -45,6 +47,8 @@ pub enum LinkFrameKind {
     Renew = 6,
     /// Empty; all that the dialer sent before its Renew has arrived.
     Drained = 7,
+    /// A message of the link's owner that was sent with [`Priority::Control`](super::Priority::Control).
+    Control = 8,
 }
 
 impl LinkFrameKind {
@@ -57,6 +61,7 @@ impl LinkFrameKind {
             5 => LinkFrameKind::Message,
             6 => LinkFrameKind::Renew,
             7 => LinkFrameKind::Drained,
+            8 => LinkFrameKind::Control,
             _ => return None,
         })
     }
@@ -108,7 +113,7 @@ fn check(len: u32, kind: u32, seq: u32) -> u32 {
 
 /// Length of a frame with that body.
 pub const fn frame_len(body: usize) -> usize {
-    ALIGN + body.next_multiple_of(ALIGN)
+    HEAD + body.next_multiple_of(ALIGN)
 }
 
 /// Numbers the frames of one direction and appends them to a buffer.
@@ -118,22 +123,18 @@ pub struct FrameWriter {
 }
 
 impl FrameWriter {
-    /// Appends a frame whose body is the concatenation of `parts`.
+    /// Appends a frame.
     ///
     /// # Panics
     /// If the body has 4 GiB or more. Other limits are far below.
-    pub fn push(&mut self, out: &mut Vec<u8>, kind: LinkFrameKind, parts: &[&[u8]]) {
-        const ZEROS: [u8; ALIGN] = [0; ALIGN];
-        let body: usize = parts.iter().map(|part| part.len()).sum();
-        let len = u32::try_from(body).expect("bodies are bounded by the configuration");
-        out.reserve(frame_len(body));
-        for word in [len, kind as u32, self.seq, check(len, kind as u32, self.seq)] {
-            out.extend_from_slice(&word.to_le_bytes());
-        }
-        for part in parts {
-            out.extend_from_slice(part);
-        }
-        out.extend_from_slice(&ZEROS[..body.wrapping_neg() & (ALIGN - 1)]);
+    pub fn push(&mut self, out: &mut Vec<u8>, kind: LinkFrameKind, body: &[u8]) {
+        let len = u32::try_from(body.len()).expect("bodies are bounded by the configuration");
+        let end = out.len() + frame_len(body.len());
+        out.reserve(frame_len(body.len()));
+        let head = [len, kind as u32, self.seq, check(len, kind as u32, self.seq)];
+        out.extend_from_slice(head.map(u32::to_le_bytes).as_flattened());
+        out.extend_from_slice(body);
+        out.resize(end, 0);
         self.seq = self.seq.wrapping_add(1);
     }
 }
@@ -206,7 +207,7 @@ impl FrameReader {
         match step? {
             FoundFrame::Nothing => Ok(None),
             FoundFrame::InPlace(head, body) => Ok(Some((head.kind, body))),
-            FoundFrame::Held(head) => Ok(Some((head.kind, &self.held[ALIGN..ALIGN + head.len]))),
+            FoundFrame::Held(head) => Ok(Some((head.kind, &self.held[HEAD..HEAD + head.len]))),
         }
     }
 
@@ -219,18 +220,18 @@ impl FrameReader {
                 self.held.clear();
             }
         }
-        if self.held.is_empty() && bytes.len() >= ALIGN && bytes.as_ptr().addr().is_multiple_of(ALIGN) {
+        if self.held.is_empty() && bytes.len() >= HEAD && bytes.as_ptr().addr().is_multiple_of(ALIGN) {
             let head = self.read_head(bytes)?;
             if let Some((frame, rest)) = bytes.split_at_checked(frame_len(head.len)) {
                 *bytes = rest;
                 self.seq = self.seq.wrapping_add(1);
-                return Ok(FoundFrame::InPlace(head, &frame[ALIGN..ALIGN + head.len]));
+                return Ok(FoundFrame::InPlace(head, &frame[HEAD..HEAD + head.len]));
             }
         }
         loop {
             let whole = match self.head {
                 Some(head) => frame_len(head.len),
-                None => ALIGN,
+                None => HEAD,
             };
             let (more, rest) = bytes.split_at(bytes.len().min(whole - self.held.len()));
             self.held.extend_from_slice(more);
@@ -295,19 +296,19 @@ mod tests {
     #[test]
     fn a_frame_in_one_aligned_piece_is_not_copied() {
         let mut out = Vec::new();
-        FrameWriter::default().push(&mut out, LinkFrameKind::Message, &[b"body"]);
+        FrameWriter::default().push(&mut out, LinkFrameKind::Message, b"body");
         let mut aligned = AlignedVec::<16>::new();
         aligned.extend_from_slice(&out);
         let mut reader = FrameReader::new(100);
         let mut bytes: &[u8] = &aligned;
         let (_, body) = reader.next(&mut bytes).unwrap().unwrap();
-        assert_eq!((body, body.as_ptr()), (&b"body"[..], aligned[ALIGN..].as_ptr()));
+        assert_eq!((body, body.as_ptr()), (&b"body"[..], aligned[HEAD..].as_ptr()));
     }
 
     #[test]
     fn an_announced_length_takes_no_memory() {
         let mut out = Vec::new();
-        FrameWriter::default().push(&mut out, LinkFrameKind::Message, &[&vec![0; 8 << 20]]);
+        FrameWriter::default().push(&mut out, LinkFrameKind::Message, &vec![0; 8 << 20]);
         let mut reader = FrameReader::new(64 << 20);
         assert_eq!(reader.next(&mut &out[..100]), Ok(None));
         assert!(reader.held() == 100 && reader.held.capacity() < 1000);
@@ -340,8 +341,7 @@ mod tests {
         ) {
             let (mut out, mut writer) = (Vec::new(), FrameWriter::default());
             for body in &bodies {
-                let (left, right) = body.split_at(body.len() / 2);
-                writer.push(&mut out, LinkFrameKind::Message, &[left, right]);
+                writer.push(&mut out, LinkFrameKind::Message, body);
             }
             let (mut reader, mut got, mut rest) = (FrameReader::new(100), Vec::new(), &out[..]);
             for cut in cuts.iter().cycle() {
@@ -357,9 +357,9 @@ mod tests {
         }
 
         #[test]
-        fn a_changed_head_is_refused(at in 0usize..ALIGN, bit in 0u8..8) {
+        fn a_changed_head_is_refused(at in 0usize..HEAD, bit in 0u8..8) {
             let mut out = Vec::new();
-            FrameWriter::default().push(&mut out, LinkFrameKind::Message, &[b"some body"]);
+            FrameWriter::default().push(&mut out, LinkFrameKind::Message, b"some body");
             out[at] ^= 1 << bit;
             prop_assert!(FrameReader::new(1000).next(&mut &out[..]).is_err());
         }

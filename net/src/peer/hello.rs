@@ -19,7 +19,7 @@ use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
 /// This node's protocol version. Links are only possible between equal versions.
-pub const PROTOCOL: u16 = 3;
+pub const PROTOCOL: u16 = 4;
 /// `gridlink` in ASCII.
 const MAGIC: u64 = u64::from_le_bytes(*b"gridlink");
 /// Bytes of a Hello and of a Welcome.
@@ -84,10 +84,10 @@ struct HelloBytes {
     boot: u64,
     cluster: u64,
     reserved2: u64,
-    node: u128,
+    node: [u8; 16],
     ip: [u8; 16],
 }
-const _: () = assert!(size_of::<ArchivedHelloBytes>() == HELLO_LEN);
+const _: () = assert!(size_of::<ArchivedHelloBytes>() == HELLO_LEN && align_of::<ArchivedHelloBytes>() <= super::ALIGN);
 
 impl Hello {
     /// The bytes of this Hello, or of a Welcome from `from`.
@@ -113,14 +113,14 @@ impl Hello {
             boot: self.from.boot,
             cluster: self.from.cluster,
             reserved2: 0,
-            node: self.from.node,
+            node: self.from.node.to_le_bytes(),
             ip,
         };
         let bytes = rkyv::to_bytes::<Failure>(&wire).expect("fixed fields are always archived");
         *bytes.first_chunk().expect("the size is asserted above")
     }
 
-    /// Reads a greeting, whose bytes must start at a multiple of 16.
+    /// Reads a greeting, whose bytes must start at a multiple of 8.
     ///
     /// # Errors
     /// See [`HelloError`]. Another version is recognised, whatever else has changed in it.
@@ -146,7 +146,7 @@ impl Hello {
         let from = PeerIdentity {
             cluster: wire.cluster.to_native(),
             number: wire.number.to_native(),
-            node: wire.node.to_native(),
+            node: u128::from_le_bytes(wire.node),
             boot: wire.boot.to_native(),
             shards: wire.shards.to_native(),
             cores: wire.cores.to_native(),

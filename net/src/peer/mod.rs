@@ -71,6 +71,9 @@ use crate::trust::TlsKeys;
 const SECRET_NEEDED: &[u8] = &[0x15, 3, 3, 0, 2, 2, 0x28];
 /// Most connections waiting to be accepted.
 const BACKLOG: i32 = 256;
+/// Messages of up to this many bytes are limited by their number only. Otherwise one long value on a link would make it
+/// refuse the confirmations of all other writes.
+const SHORT: usize = 256;
 /// Larger send buffers are freed at once, smaller ones when their link is idle.
 const KEEP_BUFFER: usize = 2 << 20;
 
@@ -79,7 +82,7 @@ const KEEP_BUFFER: usize = 2 << 20;
 pub struct LinkConfig {
     /// Most bytes in a message, sent or received.
     pub max_frame: usize,
-    /// Most bytes queued on a link before it is full. A single message may exceed it.
+    /// Most bytes queued on a link before it is full. A single long message may exceed it, and short ones.
     pub max_queued_bytes: usize,
     /// Most messages queued on a link before it is full.
     pub max_queued_frames: usize,
@@ -131,7 +134,7 @@ pub enum Priority {
     Request,
     /// All: the work is done, and its result would be lost.
     Answer,
-    /// All and a reserve: messages that everything else depends on.
+    /// All and a reserve: messages that everything else depends on. They arrive at [`Peers::on_control`].
     Control,
 }
 
@@ -250,6 +253,11 @@ pub trait Peers {
 
     /// Handles a message. Its bytes start at a multiple of [`ALIGN`] and are borrowed for the call.
     fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]);
+
+    /// The same for a message that was sent with [`Priority::Control`].
+    fn on_control(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
+        self.on_frame(links, link, body);
+    }
 }
 
 /// Why a message was not accepted. Nothing of it was sent.
@@ -502,12 +510,9 @@ impl Links {
         }
     }
 
-    /// Sends a message, the concatenation of `parts`. It leaves with the next [`Links::flush`].
-    ///
-    /// # Errors
-    /// See [`SendError`].
-    pub fn send(&mut self, link: LinkId, priority: Priority, parts: &[&[u8]]) -> Result<(), SendError> {
-        self.enqueue(link, parts, priority)
+    /// Bytes of answers that a link takes until it is full. One that is down is never full.
+    pub fn room(&self, link: LinkId) -> usize {
+        self.config.max_queued_bytes.saturating_sub(self.get(link).map_or(0, PeerLink::queued_bytes))
     }
 
     /// Whether the link is up.
@@ -529,7 +534,7 @@ impl Links {
                 addr: link.addr,
                 dialled: link.target.map(|(_, core)| core),
                 peer: link.peer,
-                queued_bytes: link.out.len() + link.flying,
+                queued_bytes: link.queued_bytes(),
             })
         })
     }
@@ -734,7 +739,7 @@ impl Links {
         let Some((_, core)) = link.target else { return };
         link.stage = LinkStage::Greeting;
         let mut out = std::mem::take(&mut link.spare);
-        link.writer.push(&mut out, LinkFrameKind::Hello, &[&Hello { from, core }.encode()]);
+        link.writer.push(&mut out, LinkFrameKind::Hello, &Hello { from, core }.encode());
         // It is only refused if the connection is ending, which is reported.
         let _ = port.send(conn, out);
     }
@@ -772,7 +777,7 @@ impl Links {
         text.truncate(end);
         let conn = link.conn.expect("only who was heard is refused");
         self.let_go(conn);
-        link.writer.push(&mut link.out, LinkFrameKind::Refuse, &[text.as_bytes()]);
+        link.writer.push(&mut link.out, LinkFrameKind::Refuse, text.as_bytes());
         // These few bytes fit into the kernel's buffer, even if the peer never reads them.
         let _ = port.send(conn, link.out);
         port.finish(conn);
@@ -783,7 +788,7 @@ impl Links {
     fn welcome(&mut self, id: LinkId, hello: &Hello, peers: &mut impl Peers) {
         let body = Hello { from: self.me, core: 0 }.encode();
         let link = self.get_mut(id).expect("the caller has just found it");
-        link.writer.push(&mut link.out, LinkFrameKind::Welcome, &[&body]);
+        link.writer.push(&mut link.out, LinkFrameKind::Welcome, &body);
         self.awaiting -= 1;
         self.mark(id);
         self.up(id, hello.from, peers);
@@ -820,8 +825,8 @@ impl Links {
         link.peer = Some(peer);
         (link.silent, link.sent_at, link.up_since) = (0, now, now);
         let (dialled, renewal) = (link.target.is_some(), link.renewal.take());
-        for message in renewal.iter().flat_map(|renewal| &renewal.held) {
-            link.writer.push(&mut link.out, LinkFrameKind::Message, &[message]);
+        for (kind, message) in renewal.iter().flat_map(|renewal| &renewal.held) {
+            link.writer.push(&mut link.out, *kind, message);
             link.out_frames += 1;
         }
         self.due(now + self.config.ping_after / 2);
@@ -946,10 +951,13 @@ impl Links {
             match reader.next(&mut bytes) {
                 Ok(None) => break,
                 Ok(Some((kind, body))) => match (stage, kind) {
-                    (LinkStage::Up, LinkFrameKind::Message) => {
+                    (LinkStage::Up, LinkFrameKind::Message | LinkFrameKind::Control) => {
                         self.counters.frames_in += 1;
                         self.counters.bytes_in += body.len() as u64;
-                        peers.on_frame(self, id, body);
+                        match kind {
+                            LinkFrameKind::Control => peers.on_control(self, id, body),
+                            _ => peers.on_frame(self, id, body),
+                        }
                     }
                     (LinkStage::Up, LinkFrameKind::Ping) => {}
                     (LinkStage::Up, LinkFrameKind::Renew) => self.on_renew(id),
@@ -978,7 +986,11 @@ impl Links {
         }
     }
 
-    fn enqueue(&mut self, id: LinkId, parts: &[&[u8]], priority: Priority) -> Result<(), SendError> {
+    /// Sends a message. It leaves with the next [`Links::flush`].
+    ///
+    /// # Errors
+    /// See [`SendError`].
+    pub fn send(&mut self, id: LinkId, priority: Priority, body: &[u8]) -> Result<(), SendError> {
         let LinkConfig { max_frame, max_queued_bytes, max_queued_frames, control_bytes, .. } = self.config;
         let (bytes, frames) = match priority {
             Priority::Control => (max_queued_bytes + control_bytes, max_queued_frames + max_queued_frames / 8 + 1),
@@ -986,32 +998,32 @@ impl Links {
             Priority::Request => (max_queued_bytes / 4 * 3, max_queued_frames / 4 * 3),
             Priority::Background => (max_queued_bytes / 2, max_queued_frames / 2),
         };
-        let body: usize = parts.iter().map(|part| part.len()).sum();
+        let kind = if priority == Priority::Control { LinkFrameKind::Control } else { LinkFrameKind::Message };
         let link = self.get_mut(id).filter(|link| link.is_up()).ok_or(SendError::Down)?;
-        if body > max_frame {
+        if body.len() > max_frame {
             return Err(SendError::TooLong);
         }
-        let (held, held_bytes) =
-            link.renewal.as_ref().map_or((0, 0), |renewal| (renewal.held.len(), renewal.held_bytes));
-        if link.out.len() + link.flying + held_bytes >= bytes || link.out_frames + link.flying_frames + held >= frames {
+        let held = link.renewal.as_ref().map_or(0, |renewal| renewal.held.len());
+        let is_long = body.len() > SHORT;
+        if is_long && link.queued_bytes() >= bytes || link.out_frames + link.flying_frames + held >= frames {
             self.counters.full += 1;
             return Err(SendError::Full);
         }
         match &mut link.renewal {
             None => {
-                link.writer.push(&mut link.out, LinkFrameKind::Message, parts);
+                link.writer.push(&mut link.out, kind, body);
                 link.out_frames += 1;
             }
             // An accepted link ends with its connection.
             Some(_) if link.target.is_none() => return Err(SendError::Down),
             Some(renewal) => {
-                renewal.held.push(parts.concat());
-                renewal.held_bytes += body;
+                renewal.held.push((kind, body.to_vec()));
+                renewal.held_bytes += body.len();
             }
         }
         self.counters.frames_out += 1;
-        self.counters.bytes_out += body as u64;
-        self.counters.bytes_out_at[priority as usize] += body as u64;
+        self.counters.bytes_out += body.len() as u64;
+        self.counters.bytes_out_at[priority as usize] += body.len() as u64;
         self.mark(id);
         Ok(())
     }
@@ -1145,6 +1157,10 @@ impl fmt::Debug for Links {
 impl PeerLink {
     fn is_up(&self) -> bool {
         self.stage == LinkStage::Up || self.renewal.is_some()
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.out.len() + self.flying + self.renewal.as_ref().map_or(0, |renewal| renewal.held_bytes)
     }
 
     /// Frees send buffers that grew while there was much to send.

@@ -30,7 +30,7 @@ pub(super) struct LinkRenewal {
     /// Who must answer on the new one.
     pub(super) peer: Option<PeerIdentity>,
     /// The messages of a dialer since its Renew, and their bytes.
-    pub(super) held: Vec<Vec<u8>>,
+    pub(super) held: Vec<(LinkFrameKind, Vec<u8>)>,
     pub(super) held_bytes: usize,
     /// The listener has sent its Drained.
     is_drained: bool,

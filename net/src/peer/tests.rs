@@ -40,7 +40,7 @@ impl Peers for Owner {
         assert!(body.as_ptr().addr().is_multiple_of(ALIGN) && links.is_up(link));
         self.frames.push(body.to_vec());
         if self.echo {
-            links.send(link, Priority::Answer, &[body]).unwrap();
+            links.send(link, Priority::Answer, body).unwrap();
         }
     }
 }
@@ -124,7 +124,7 @@ fn me(node: u128) -> PeerIdentity {
 
 fn frame(writer: &mut FrameWriter, kind: LinkFrameKind, body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    writer.push(&mut out, kind, &[body]);
+    writer.push(&mut out, kind, body);
     out
 }
 
@@ -216,7 +216,7 @@ fn a_dialled_link_comes_up_on_both_sides_and_carries_messages_both_ways() {
     server.owner.echo = true;
     let link = client.links.dial(addr, 0);
     assert_eq!(client.links.dial(addr, 0), link, "one link for one core of one node");
-    assert_eq!(client.links.send(link, Priority::Answer, &[b"early"]), Err(SendError::Down));
+    assert_eq!(client.links.send(link, Priority::Answer, b"early"), Err(SendError::Down));
     both(0, &mut client, &mut server, |client, server| client.up().is_some() && server.up().is_some());
     assert_eq!(client.owner.events, [LinkEvent::Up { link, peer: me(1), dialled: true }]);
     let accepted = server.up().unwrap();
@@ -224,7 +224,7 @@ fn a_dialled_link_comes_up_on_both_sides_and_carries_messages_both_ways() {
 
     for body in &bodies() {
         let (left, right) = body.split_at(body.len() / 3);
-        client.links.send(link, Priority::Answer, &[left, right]).unwrap();
+        client.links.send(link, Priority::Answer, &[left, right].concat()).unwrap();
     }
     both(0, &mut client, &mut server, |client, _| client.owner.frames.len() == SIZES.len());
     assert!(client.owner.frames == bodies() && server.owner.frames == bodies());
@@ -241,7 +241,7 @@ fn everything_sent_in_a_turn_leaves_with_one_send() {
     both(0, &mut client, &mut server, |client, server| client.up().is_some() && server.up().is_some());
     both(0, &mut client, &mut server, |client, server| !client.ring.has_work() && !server.ring.has_work());
     for _ in 0..100 {
-        client.links.send(link, Priority::Answer, &[b"message"]).unwrap();
+        client.links.send(link, Priority::Answer, b"message").unwrap();
     }
     let before = client.ring.counters().completions;
     both(0, &mut client, &mut server, |_, server| server.owner.frames.len() == 100);
@@ -263,7 +263,7 @@ fn a_link_to_another_core_is_handed_over_and_goes_on_there() {
     drop(first);
     both(0, &mut client, &mut second, |client, _| client.up().is_some());
     for body in &bodies() {
-        client.links.send(link, Priority::Answer, &[body]).unwrap();
+        client.links.send(link, Priority::Answer, body).unwrap();
     }
     both(0, &mut client, &mut second, |client, _| client.owner.frames.len() == SIZES.len());
     assert!(client.owner.frames == bodies());
@@ -350,7 +350,7 @@ fn a_link_whose_peer_does_not_read_becomes_full_and_empties_again() {
     let mut sent = 0;
     let mut full_turns = 0;
     client.until(0, |client| {
-        match client.links.send(link, Priority::Answer, &[&body]) {
+        match client.links.send(link, Priority::Answer, &body) {
             Ok(()) => (sent, full_turns) = (sent + 1, 0),
             Err(error) => {
                 assert_eq!(error, SendError::Full);
@@ -361,22 +361,24 @@ fn a_link_whose_peer_does_not_read_becomes_full_and_empties_again() {
     });
     let queued = client.links.views().next().unwrap().queued_bytes;
     assert!((256 << 10..(256 << 10) + frame_len(body.len())).contains(&queued), "{queued}");
+    assert_eq!(client.links.room(link), 0);
+    client.links.send(link, Priority::Answer, b"a short answer").unwrap();
     let mut reserve = 0;
-    while client.links.send(link, Priority::Control, &[&body]).is_ok() {
+    while client.links.send(link, Priority::Control, &body).is_ok() {
         reserve += 1;
     }
     assert!((control / (65 << 10)..=1 + control / (64 << 10)).contains(&reserve), "{reserve}");
-    assert_eq!(client.links.send(link, Priority::Answer, &[&vec![0; (65 << 20) + 1]]), Err(SendError::TooLong));
+    assert_eq!(client.links.send(link, Priority::Answer, &vec![0; (65 << 20) + 1]), Err(SendError::TooLong));
 
     let reader = std::thread::spawn(move || {
-        let mut all = vec![0; (sent + reserve) * frame_len(64 << 10)];
+        let mut all = vec![0; (sent + reserve) * frame_len(64 << 10) + frame_len(14)];
         stream.read_exact(&mut all).unwrap();
         stream
     });
     client.until(0, |_| reader.is_finished());
     let _stream = reader.join().unwrap();
     client.until(0, |client| client.links.views().next().unwrap().queued_bytes == 0);
-    client.links.send(link, Priority::Answer, &[&body]).unwrap();
+    client.links.send(link, Priority::Answer, &body).unwrap();
 
     // Small messages are limited by their number, less important ones by a part of it. One is already queued.
     let mut queued = 1;
@@ -386,7 +388,7 @@ fn a_link_whose_peer_does_not_read_becomes_full_and_empties_again() {
         (Priority::Answer, 1000),
         (Priority::Control, 1000 + 1000 / 8 + 1),
     ] {
-        while client.links.send(link, priority, &[b""]).is_ok() {
+        while client.links.send(link, priority, b"").is_ok() {
             queued += 1;
         }
         assert_eq!(queued, most, "{priority:?}");
@@ -403,7 +405,7 @@ fn a_closed_link_is_dialled_again_and_begins_anew() {
         let mut stream = accept(&listener, &mut client, now);
         stream.write_all(&welcome()).unwrap();
         client.until(now, |client| client.links.is_up(link));
-        client.links.send(link, Priority::Answer, &[&[round]]).unwrap();
+        client.links.send(link, Priority::Answer, &[round]).unwrap();
         client.links.flush(now, &mut client.ring.port(), &mut client.owner);
         client.until(now, |client| !client.ring.has_work());
         let mut got = vec![0; frame_len(1)];
@@ -413,7 +415,7 @@ fn a_closed_link_is_dialled_again_and_begins_anew() {
         drop(stream);
         client.until(now, |client| !client.links.is_up(link));
         assert_eq!(client.owner.events.last(), Some(&LinkEvent::Down { link, reason: Reason::Closed }));
-        assert_eq!(client.links.send(link, Priority::Answer, &[b"lost"]), Err(SendError::Down));
+        assert_eq!(client.links.send(link, Priority::Answer, b"lost"), Err(SendError::Down));
         assert_eq!(client.links.counters().dialled, u64::from(round), "not before the pause is over");
         now = client.links.next_deadline().unwrap();
     }
@@ -470,7 +472,7 @@ fn who_breaks_the_format_is_cut_off() {
     stream.write_all(&hello(0)).unwrap();
     server.until(0, |server| server.up().is_some());
     let link = server.up().unwrap();
-    stream.write_all(&second(LinkFrameKind::Message, &vec![0; (64 << 20) + (512 << 10) + 1])[..ALIGN]).unwrap();
+    stream.write_all(&second(LinkFrameKind::Message, &vec![0; (64 << 20) + (512 << 10) + 1])[..frame_len(0)]).unwrap();
     server.until(0, |_| ended(&mut stream, &mut Vec::new()));
     let (len, max) = ((64 << 20) + (512 << 10) + 1, (64 << 20) + (512 << 10));
     let reason = Reason::Format(LinkFrameError::TooLong { len, max });
@@ -502,7 +504,7 @@ fn an_idle_link_is_kept_alive_and_a_silent_one_is_ended() {
         calm(now, &mut client, &mut server);
     }
     assert_eq!((client.owner.events.len(), server.owner.events.len()), (1, 1), "thirty seconds without a message");
-    let pings = (server.ring.counters().received - before) / ALIGN as u64;
+    let pings = (server.ring.counters().received - before) / frame_len(0) as u64;
     assert!((15..=30).contains(&pings), "{pings}");
 
     // This core did not run for an hour. That says nothing about the peer.
@@ -566,11 +568,11 @@ fn a_link_that_is_hung_up_ends_quietly_here_and_is_seen_there() {
     let mut client = Core::new(2, 0);
     let link = client.links.dial(addr, 0);
     both(0, &mut client, &mut server, |client, server| client.up().is_some() && server.up().is_some());
-    client.links.send(link, Priority::Answer, &[b"dropped"]).unwrap();
+    client.links.send(link, Priority::Answer, b"dropped").unwrap();
     client.links.hang_up(link);
     client.links.hang_up(link);
     assert_eq!(
-        (client.links.send(link, Priority::Answer, &[b""]), client.links.is_up(link)),
+        (client.links.send(link, Priority::Answer, b""), client.links.is_up(link)),
         (Err(SendError::Down), false)
     );
     both(0, &mut client, &mut server, |client, server| {
@@ -607,7 +609,7 @@ fn an_owner_may_hang_up_while_it_reads() {
         stream.write_all(&hello(0)).unwrap();
         stream.read_exact(&mut vec![0; frame_len(HELLO_LEN)]).unwrap();
         let (mut out, mut frames) = (Vec::new(), second_writer());
-        (0..10).for_each(|n| frames.push(&mut out, LinkFrameKind::Message, &[&[n]]));
+        (0..10).for_each(|n| frames.push(&mut out, LinkFrameKind::Message, &[n]));
         stream.write_all(&out).unwrap();
         let _ = stream.read(&mut [0]);
     });
@@ -720,7 +722,7 @@ fn whatever_the_owners_do_messages_keep_their_order_and_nothing_is_left_over() {
                     }
                     let mut body = vec![0; 4 + random.below(20_000)];
                     body[..4].copy_from_slice(&next.1.to_le_bytes());
-                    next.1 += u32::from(node.links.send(view.link, Priority::Answer, &[&body]).is_ok());
+                    next.1 += u32::from(node.links.send(view.link, Priority::Answer, &body).is_ok());
                 }
             }
             80..83 => now += random.below(600) as u64,
@@ -779,7 +781,7 @@ fn an_encrypted_link_carries_the_same_messages_and_can_be_handed_over() {
     second.links.adopt(0, &mut second.ring.port(), handed, &mut second.owner);
     both(0, &mut client, &mut second, |client, _| client.up() == Some(link));
     for body in &bodies() {
-        client.links.send(link, Priority::Answer, &[body]).unwrap();
+        client.links.send(link, Priority::Answer, body).unwrap();
     }
     both(0, &mut client, &mut second, |client, _| client.owner.frames.len() == SIZES.len());
     assert!(client.owner.frames == bodies() && second.owner.frames == bodies());
@@ -936,7 +938,7 @@ fn a_link_of_an_old_secret_is_replaced_without_losing_a_message() {
         both(now, &mut client, &mut server, |client, server| {
             if sent.len() < 1000 {
                 sent.push(sent.len().to_le_bytes().to_vec());
-                client.links.send(link, Priority::Request, &[&sent[sent.len() - 1]]).unwrap();
+                client.links.send(link, Priority::Request, &sent[sent.len() - 1]).unwrap();
             }
             server.owner.frames.len() == 1000 && outdated(client) + outdated(server) == 0
         });

@@ -1,0 +1,122 @@
+//! Which link of a core leads to the copy of a shard on another node, and which nodes have a broken one.
+//!
+//! A core dials each core of each member that owns one of its shards. A node that has left keeps its links a little
+//! longer, for the answers that its last clients wait for.
+//!
+//! Not here: greeting and dialling again ([`Links`]), and what is sent (`part`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+use gridkv_net::peer::{LinkId, Links};
+
+use crate::cluster::Map;
+use crate::data::owners::shards_of;
+
+/// How long a node that has left gets answers: while it may still wait for them, for its last clients.
+const LAST_ANSWERS_MS: Millis = 2000;
+
+/// See the file's head.
+pub(crate) struct Routes {
+    shards: u32,
+    /// Number of cores of each other node.
+    cores: BTreeMap<NodeNo, u16>,
+    /// Nodes among them that have left a moment ago, and until when they still get answers.
+    departed: BTreeMap<NodeNo, Millis>,
+    /// Links by node and core. A node that has started again at the same address shares them with its former life.
+    links: BTreeMap<(NodeNo, u16), LinkId>,
+    /// Nodes to which a link has failed, until one is up again.
+    broken: BTreeSet<NodeNo>,
+}
+
+impl Routes {
+    pub(crate) fn new(shards: u16) -> Routes {
+        let (cores, departed, links, broken) = Default::default();
+        Routes { shards: u32::from(shards), cores, departed, links, broken }
+    }
+
+    /// Dials the members of a new map, for a core that owns these shards.
+    pub(crate) fn on_map(&mut self, now: Millis, links: &mut Links, map: &Map, me: NodeNo, owned: Range<u16>) {
+        let others = || map.present().filter(|member| member.no != me);
+        for &no in self.cores.keys().filter(|no| others().all(|member| member.no != **no)) {
+            self.departed.entry(no).or_insert(now + LAST_ANSWERS_MS);
+        }
+        self.cores.extend(others().map(|member| (member.no, member.about.cores)));
+        for member in others().filter(|_| me != NodeNo(0)) {
+            for core in 0..member.about.cores {
+                let theirs = shards_of(usize::from(core), usize::from(member.about.cores), self.shards);
+                if u32::from(owned.start) < theirs.end && theirs.start < u32::from(owned.end) {
+                    self.links.entry((member.no, core)).or_insert_with(|| links.dial(member.about.peer, core));
+                }
+            }
+        }
+    }
+
+    /// Ends all dialled links: they were greeted under this node's old number.
+    pub(crate) fn hang_up_all(&mut self, links: &mut Links) {
+        let dialled: Vec<LinkId> = links.views().filter(|view| view.dialled.is_some()).map(|view| view.link).collect();
+        dialled.into_iter().for_each(|link| links.hang_up(link));
+        self.links.clear();
+        self.broken.clear();
+    }
+
+    /// Whether [`Routes::leave_departed`] may have something to do.
+    pub(crate) fn has_departed(&self) -> bool {
+        !self.departed.is_empty()
+    }
+
+    /// Hangs up on nodes that have left and got their last answers.
+    pub(crate) fn leave_departed(&mut self, now: Millis, links: &mut Links) {
+        while let Some((&gone, _)) = self.departed.iter().find(|(_, until)| **until <= now) {
+            self.departed.remove(&gone);
+            self.broken.remove(&gone);
+            for core in 0..self.cores.remove(&gone).unwrap_or(0) {
+                let link = self.links.remove(&(gone, core));
+                if let Some(link) = link.filter(|link| self.links.values().all(|kept| kept != link)) {
+                    links.hang_up(link);
+                }
+            }
+        }
+    }
+
+    /// A link has come up or gone down. Returns whether [`Routes::is_broken`] has changed for a node.
+    pub(crate) fn on_link(&mut self, link: LinkId, up: bool) -> bool {
+        let mut changed = false;
+        for (&(no, _), _) in self.links.iter().filter(|(_, known)| **known == link) {
+            changed |= if up { self.broken.remove(&no) } else { self.broken.insert(no) };
+        }
+        changed
+    }
+
+    /// Whether a link to this node has ended or failed, and none has come up since.
+    pub(crate) fn is_broken(&self, node: NodeNo) -> bool {
+        self.broken.contains(&node)
+    }
+
+    /// Whether a node is a member, or was one a moment ago.
+    pub(crate) fn knows(&self, node: NodeNo) -> bool {
+        self.cores.contains_key(&node)
+    }
+
+    /// The link to the core of a node that owns a shard.
+    #[inline]
+    pub(crate) fn link(&self, to: NodeNo, shard: ShardId) -> Option<LinkId> {
+        self.links.get(&(to, owner(shard.0, *self.cores.get(&to)?, self.shards))).copied()
+    }
+
+    /// Whether that link takes an answer after so many `coming` bytes. If there is no link, waiting does not help.
+    pub(crate) fn has_room(&self, links: &Links, to: NodeNo, shard: ShardId, coming: usize) -> bool {
+        self.link(to, shard).is_none_or(|link| coming < links.room(link))
+    }
+}
+
+/// The core that owns a shard on a node with `cores` cores.
+fn owner(shard: u16, cores: u16, shards: u32) -> u16 {
+    let cores = cores.max(1);
+    let guess = (u32::from(shard) * u32::from(cores) / shards) as u16;
+    let owns = |core: &u16| shards_of(usize::from(*core), usize::from(cores), shards).contains(&u32::from(shard));
+    [guess, guess.saturating_add(1), guess.saturating_sub(1)].into_iter().filter(|c| *c < cores).find(owns).unwrap_or(0)
+}
