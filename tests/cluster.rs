@@ -387,6 +387,42 @@ fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
     assert!(said.contains("ERROR") && said.contains("data is lost") && said.contains("shards=32"), "{said}");
 }
 
+/// For three seconds after a kill the others once said that all is well, and that the next node may be restarted.
+#[test]
+fn the_end_of_a_process_shows_as_soon_as_requests_notice_it() {
+    let (_places, mut nodes) = three();
+    let mut client = nodes[0].connect();
+    until("all is well", || (nodes[0].http_get("/safe-to-restart")?.0 == 200).then_some(()));
+    for node in &mut nodes[1..] {
+        node.signal(libc::SIGKILL);
+        node.wait();
+    }
+    let is_refused = |reply| matches!(reply, Reply::Error(text) if text.starts_with("CLUSTERDOWN"));
+    until("requests notice it", || is_refused(client.call(&["GET", "key:1"])).then_some(()));
+    assert_eq!(nodes[0].http_get("/safe-to-restart").expect("an answer").0, 503);
+    let status = status(&nodes[0]).expect("a status");
+    assert_eq!((&status["members"]["alive"], &status["shards"]["blocked"]), (&1.into(), &32.into()), "{status}");
+}
+
+/// A link takes 4 MB. Further answers were once lost, each time they were asked for, until the command timed out.
+#[test]
+fn one_command_reads_more_from_another_node_than_a_link_holds() {
+    let places = [Place::new(), Place::new()];
+    let flags = ["--replicas", "1", "--cluster-timeout", "2s"];
+    let mut nodes = [places[0].deploy_with(&[], &flags), places[1].deploy_with(&[&places[0]], &flags)];
+    nodes.iter_mut().for_each(Node::until_ready);
+    until("each node has half", || (copies(&nodes[1]) == (16, 0)).then_some(()));
+    whole(&nodes[0], 2);
+    let (mut client, value) = (nodes[0].connect(), "v".repeat(1 << 20));
+    let keys: Vec<String> = (0..100).map(|key| format!("key:{key}")).collect();
+    (0..keys.len()).for_each(|key| set(&mut client, key, &value));
+    let mut call = |name| client.call(&[name].into_iter().chain(keys.iter().map(String::as_str)).collect::<Vec<_>>());
+    let values = call("MGET");
+    assert!(!values.is_error(), "{values:?}");
+    assert!(values.elements().len() == keys.len() && values.elements().iter().all(|v| v.bytes() == value.as_bytes()));
+    assert_eq!([call("EXISTS"), call("DEL"), call("EXISTS")], [100, 100, 0].map(Reply::Integer));
+}
+
 #[test]
 fn a_node_without_a_quorum_says_so() {
     let (_places, mut nodes) = three();

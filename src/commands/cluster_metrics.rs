@@ -31,11 +31,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
     let mut page = page(node);
     if core.cluster_part.borrow().is_some() {
         let cores = each_core(core, numbers).await;
-        let seen = |core: &CoreRc| {
-            let control = core.control.borrow();
-            let control = control.as_ref()?;
-            Some((control.view()?, control.gossiped()?))
-        };
+        let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));
         let seen = on_core(core, 0, seen).await.flatten();
         if let Some((view, gossiped)) = seen {
             write(&mut page, &view, &gossiped, &cores.into_iter().flatten().collect::<Vec<_>>());

@@ -15,9 +15,17 @@ use crate::cores::gather::{each_core, on_core};
 pub(crate) async fn gather(core: &CoreRc) -> Option<ClusterView> {
     core.cluster_part.borrow().as_ref()?;
     let stats = each_core(core, |core| core.cluster_part.borrow().as_ref().map(ClusterPart::stats)).await;
-    let view = on_core(core, 0, |core| core.control.borrow().as_ref()?.view()).await??;
+    let view = on_core(core, 0, seen).await??;
     let memory_full = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
     Some(ClusterView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
+}
+
+/// The cluster as core 0 sees it. A node whose link is broken is not in reach, whatever gossip still says.
+pub(crate) fn seen(core: &CoreRc) -> Option<ClusterView> {
+    let (mut view, part) = (core.control.borrow().as_ref()?.view()?, core.cluster_part.borrow());
+    let part = part.as_ref()?;
+    view.alive.retain(|node| !part.has_lost(*node));
+    Some(view)
 }
 
 /// Proposes a change of the map.
