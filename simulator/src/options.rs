@@ -475,6 +475,22 @@ fn week(r: &mut Random, options: &Options) -> Vec<Fault> {
     // If one of two nodes is killed, nothing is promised.
     let (habit, manners) = (r.below(5), if options.nodes == 2 { 0 } else { r.below(3) });
     let (mut at, end, mut faults) = (2 * FOUNDING_MS, options.seconds * 1000, Vec::new());
+    if options.nodes >= 4 && r.chance(250) {
+        // A machine fails, and one or two others are told to stop, perhaps before anybody has noticed. In the other
+        // order nothing may be promised: a stopped node leaves two copies of three.
+        at += 10_000;
+        faults.push(Fault { at, kind: Kind::Redeploy { pick: r.below(8) as usize, polite: false, down_ms } });
+        for _ in 0..r.within(1, 2).min(options.nodes as u64 - 3) {
+            let pick = r.below(8) as usize;
+            let kind = match r.chance(500) {
+                true => Kind::Redeploy { pick, polite: true, down_ms },
+                false => Kind::Restart { pick, down_ms },
+            };
+            at += r.within(10, 3000);
+            faults.push(Fault { at, kind });
+        }
+        return faults;
+    }
     for turn in 0.. {
         if at >= end || turn >= 20 {
             break;

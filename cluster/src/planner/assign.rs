@@ -290,10 +290,10 @@ impl Table {
             }
             let gives = |&&node: &&usize| !self.is_up(node) && self.may_give(shard, node);
             let Some(&leaving) = self.slots[shard].iter().find(gives) else { continue };
-            if self.slots[shard].len() > self.copies {
-                self.exchange(shard, Some(leaving), None);
-            } else if let Some(node) = self.taker(shard, Some(leaving)) {
-                self.exchange(shard, Some(leaving), Some(node));
+            let staying = self.slots[shard].iter().filter(|&&node| self.is_up(node)).count();
+            let taker = self.taker(shard, Some(leaving)).filter(|_| staying < self.copies);
+            if taker.is_some() || self.slots[shard].len() > self.copies {
+                self.exchange(shard, Some(leaving), taker);
             }
         }
     }

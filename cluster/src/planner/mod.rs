@@ -111,6 +111,12 @@ impl PlannerView {
         self.alive.contains(&node) && !self.leaving.contains_key(&node)
     }
 
+    /// Whether both lives are stopping and never return. Each waits then while the other hands over a shard that they
+    /// share: a node that will return is not held up by moves.
+    fn go_for_good(&self, nodes: [Option<NodeNo>; 2]) -> bool {
+        nodes.iter().all(|node| node.and_then(|no| self.leaving.get(&no)) == Some(&false))
+    }
+
     /// Whether a life can order conditional commands.
     fn can_order(&self, node: NodeNo) -> bool {
         self.stays(node) && !self.quarantined.contains(&node)
@@ -166,12 +172,16 @@ impl Planner {
         if view.leaving.is_empty() {
             return None;
         }
+        if self.found_at != map.epoch {
+            // A shard has one exchange at a time. When it is done, another stopping node may need the next.
+            self.found_for.clear();
+        }
         self.find_exchanges(map, view);
         let exchanges = &self.exchanges;
         let hands_over = |no: NodeNo| {
-            let may_begin = |e: &&Exchange| matches!(begin(map, view, e), Begin::Now(_));
-            let is_its = |e: &&Exchange| e.leaving == Some(no) && e.joining.is_some();
-            view.leaving.get(&no) == Some(&false) && exchanges.iter().filter(is_its).any(|e| may_begin(&e))
+            let shares = |e: &&Exchange| map.placements[usize::from(e.shard)].names(no);
+            let takes_over = |e: &&Exchange| e.joining.is_some() && view.go_for_good([e.leaving, Some(no)]);
+            exchanges.iter().filter(takes_over).filter(shares).any(|e| matches!(begin(map, view, e), Begin::Now(_)))
         };
         let waiting: BTreeMap<NodeNo, Millis> = view
             .leaving
@@ -364,7 +374,9 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
         return Begin::Later;
     }
     let alive = placement.replicas.iter().filter(|r| view.alive.contains(&r.node)).count();
-    if placement.replicas.iter().any(|r| Some(r.node) != leaving && view.leaving.contains_key(&r.node)) {
+    let is_held_up =
+        |no| Some(no) != leaving && view.leaving.contains_key(&no) && !view.go_for_good([leaving, Some(no)]);
+    if placement.replicas.iter().any(|r| is_held_up(r.node)) {
         return Begin::Later;
     }
     if joining.is_none() {
@@ -437,7 +449,8 @@ fn is_silent(map: &Map, view: &PlannerView, no: NodeNo, epoch: u64) -> bool {
 
 /// Chooses the voters for the map: 1, 3 or 5 seats, depending on the number of nodes. Current voters are preferred
 /// if they are alive and stay. Of the others, one in each zone comes first. Nodes that joined a moment ago or hold
-/// no complete copy are not chosen, because they may soon be gone again.
+/// no complete copy are not chosen, because they may soon be gone again. A stopping node votes as the third
+/// beside two that stay.
 fn voters(now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
     if !map.next_voters.is_empty() {
         return Some(MapChange::VotersDone);
@@ -465,6 +478,11 @@ fn voters(now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
         kept = map.present().filter(waits).collect();
         kept.sort_by_key(|m| (!map.voters.contains(&m.seat), m.seat));
         kept.truncate(1);
+    }
+    if kept.len() + others.len() == 2 && kept.iter().all(|m| view.stays(m.no)) {
+        // A stopping node may run for a minute, and one of the two may fail meanwhile. They decide without it.
+        let runs = |m: &&Member| goes(m) && view.alive.contains(&m.no) && holders.contains(&m.no);
+        kept.extend(map.present().filter(runs).min_by_key(|m| (!map.voters.contains(&m.seat), m.seat)));
     }
     let there = kept.iter().filter(|m| view.alive.contains(&m.no)).count() + others.len();
     let seats_for = |nodes: usize| match nodes {
@@ -539,7 +557,8 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             // Abort if a node that must be filled is down, because writes would wait for nothing, or if it can never
             // be filled completely. A node that is stopping waits for a copy to join only if it must.
             let is_to_stop = |no| {
-                view.leaving.contains_key(&no) && placement.leaving != Some(no) && !needs(map, view, placement, no)
+                let waits = placement.leaving == Some(no) || view.go_for_good([placement.leaving, Some(no)]);
+                view.leaving.contains_key(&no) && !waits && !needs(map, view, placement, no)
             };
             let is_in_vain = match placement.joining {
                 Some(joining) => !is_up(joining) || old().any(is_to_stop),

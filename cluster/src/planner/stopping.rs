@@ -5,6 +5,7 @@
 //!   spared by all its shards ─▶ Leave
 //!   needed, others hold the shard ─▶ Begin{leaving}: they take over what it has, and go on with one copy less
 //!   needed, nobody else holds it  ─▶ Begin{joining, leaving}: another node takes the copy
+//!   needed, another holder is down ▶ Begin{joining, leaving}: another node takes the place of that one
 //!   all nodes are stopping        ─▶ the one with the lowest number takes all copies, and waits for a node to return
 //! ```
 //!
@@ -131,7 +132,7 @@ impl Departures {
                 continue;
             }
             let Some((joining, leaving)) = exchange(map, view, shard, placement) else { continue };
-            if !view.leaving.contains_key(&leaving) {
+            if is_lost(map, leaving) {
                 let since = *self.since.get_or_insert(since.unwrap_or(now));
                 if since + REPLACED_MS > now {
                     due = Some(since + REPLACED_MS);
@@ -163,21 +164,23 @@ fn exchange(map: &Map, view: &PlannerView, shard: u16, placement: &Placement) ->
     if placement.stage != Stage::Normal || set.iter().any(|r| r.filling) {
         return None;
     }
-    // A node that is only unreachable may return with its copy, and is waited for.
-    let there = nodes().filter(|&no| is_there(map, view, no)).count();
-    if there < map.quorums.sources(set.len()) || !nodes().all(|no| is_gone(no) || is_there(map, view, no)) {
+    if nodes().filter(|&no| is_there(map, view, no)).count() < map.quorums.sources(set.len()) {
         return None;
+    }
+    let there = || map.present().filter(|m| m.standing == Standing::Up && view.alive.contains(&m.no));
+    let stays = |m: &&Member| view.stays(m.no);
+    let outside = there().filter(stays).filter(|m| !placement.names(m.no));
+    let best = || outside.max_by_key(|m| score(shard, Salt::of(m.about.id), m.about.weight)).map(|m| m.no);
+    if let Some(down) = nodes().find(|&no| !is_gone(no) && !is_there(map, view, no)) {
+        // It may return with its copy, so the set does not get smaller. But a stopping node cannot wait for that.
+        return is_urgent.then(best)?.map(|taker| (Some(taker), down));
     }
     let is_other = |no: NodeNo| no != leaving && is_there(map, view, no);
     if nodes().any(|no| is_other(no) && view.stays(no)) {
         return Some((None, leaving));
     }
-    let there = || map.present().filter(|m| m.standing == Standing::Up && view.alive.contains(&m.no));
-    let stays = |m: &&Member| view.stays(m.no);
-    let best = || there().filter(stays).filter(|m| !placement.names(m.no));
-    let best = best().max_by_key(|m| score(shard, Salt::of(m.about.id), m.about.weight));
     // If all are stopping, one of them takes everything, so that the others may go. It waits until a node returns.
     let last = || there().map(|m| m.no).min().filter(|&no| !there().any(|m| stays(&m)) && !placement.names(no));
-    let taker = best.map(|m| m.no).or_else(last);
+    let taker = best().or_else(last);
     (taker.is_some() || nodes().any(is_other)).then_some((taker, leaving))
 }

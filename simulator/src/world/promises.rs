@@ -552,3 +552,68 @@ fn instances_that_die_young_are_forgotten() {
         }
     }
 }
+
+/// Each key is read at the nodes in turn, and written there.
+fn assert_served(story: &mut Story, nodes: &[usize], values: &mut [u64]) {
+    for (key, node) in turn(nodes) {
+        assert_eq!(story.get(node, key), Some(values[key as usize]), "key {key} at node {node} of {nodes:?}");
+        values[key as usize] = story.set(node, key);
+    }
+}
+
+/// The node used to wait until the dead one was given up, half a minute later, before anything moved. With a shorter
+/// `shutdown_timeout`, or much data, it ended with a loss, beside five healthy nodes.
+#[test]
+fn a_node_hands_over_at_once_although_another_replica_is_dead() {
+    for returns in [false, true] {
+        let mut story = Story::new(7);
+        let mut values: Vec<u64> = turn(&[0, 1, 2, 3, 4, 5, 6]).map(|(key, node)| story.set(node, key)).collect();
+        story.stop(4);
+        story.pass(300);
+        let took = story.leave(2, returns);
+        assert!(took < 8_000, "{took} ms");
+        assert_served(&mut story, &[0, 1, 3, 5, 6], &mut values);
+    }
+}
+
+/// Each of the two used to leave the shards that they shared to the other one: the first went at once, and the next
+/// failure left one complete copy.
+#[test]
+fn nodes_that_stop_together_hand_over_before_the_first_one_ends() {
+    for nodes in [4, 5, 7] {
+        let mut story = Story::new(nodes);
+        [1, 2].into_iter().for_each(|node| story.world.ask_to_stop(node, false));
+        story.until("one has ended", |story| !story.world.nodes[1].up || !story.world.nodes[2].up);
+        let stays = |no| !matches!(story.world.lives[&no].0, 1 | 2);
+        for placement in &story.map().placements {
+            let complete = placement.read_set().iter().filter(|r| !r.filling && stays(r.node)).count();
+            assert!(complete >= 2, "of {nodes} nodes: {placement:?}");
+        }
+        let at = story.now_ms();
+        story.until("both have ended", |story| !story.world.nodes[1].up && !story.world.nodes[2].up);
+        assert!(story.now_ms() < at + 8_000, "{} ms", story.now_ms() - at);
+    }
+}
+
+/// Two of four nodes were told to stop, and at once a single node voted. When that one was killed, the map could never
+/// change again, although three nodes with all data were running.
+#[test]
+fn a_node_may_fail_while_two_of_four_hand_over() {
+    for victim in [0, 3] {
+        let mut story = Story::new(4);
+        story.pass(10_000);
+        let mut values: Vec<u64> = turn(&[0, 1, 2, 3]).map(|(key, node)| story.set(node, key)).collect();
+        [1, 2].into_iter().for_each(|node| story.world.ask_to_stop(node, false));
+        let is_moving = |story: &Story| story.map().placements.iter().any(|p| p.joining.is_some());
+        story.until("they hand over", |story| is_moving(story) || story.map().voters.len() == 1);
+        story.stop(victim);
+        story.world.nodes[victim].gone = true;
+        for node in 4..7 {
+            story.world.nodes.push(crate::node::Node::new(node, 0));
+            story.start(node);
+        }
+        story.until("the new nodes have taken over", |story| story.is_whole(4));
+        assert!(story.map().placements.iter().all(|p| p.losses == 0));
+        assert_served(&mut story, &[3 - victim, 4, 5, 6], &mut values);
+    }
+}
