@@ -9,6 +9,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use gridkv_net::trust::client::TrustedServers;
 use gridkv_net::trust::{ClusterSecret, TlsKeys};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
@@ -44,6 +45,19 @@ pub(crate) struct SecureArgs {
     place: PlaceArgs,
     #[command(flatten)]
     rounds: RoundArgs,
+    /// Measure only this
+    #[arg(long, value_enum, value_name = "WHAT")]
+    only: Option<SecuredPart>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum SecuredPart {
+    /// TLS on the port for clients.
+    Clients,
+    /// The check of rights.
+    Users,
+    /// Links between three nodes.
+    Links,
 }
 
 /// Connections, and the CPU time of the servers behind them.
@@ -208,8 +222,12 @@ impl SecureRun {
 /// Measures and prints.
 pub(crate) fn run(args: SecureArgs) -> Result<(), RunFailure> {
     let mut run = SecureRun { args, files: ScratchFolder::new(&std::env::temp_dir())?, verdicts: Vec::new() };
-    for part in [SecureRun::clients, SecureRun::users, SecureRun::links] {
-        part(&mut run)?;
+    for part in run.args.only.as_ref().map_or(SecuredPart::value_variants(), std::slice::from_ref).to_vec() {
+        match part {
+            SecuredPart::Clients => run.clients()?,
+            SecuredPart::Users => run.users()?,
+            SecuredPart::Links => run.links()?,
+        }
         if interrupt::requested() {
             return Ok(());
         }
