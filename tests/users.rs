@@ -153,6 +153,9 @@ fn the_log_says_who_gave_which_order_and_no_log_has_a_password() {
     assert_eq!(ask(&mut operator, "ACL DRYRUN ann AUTH secret-4"), Reply::ok());
     assert_eq!(ask(&mut operator, "CONFIG SET requirepass secret-5"), Reply::ok());
     assert!(ask(&mut operator, "CONFIG SET masterauth my secret-6 x").is_error());
+    for mistake in ["AUTH secret-7 default", "HELLO 3 auht default secret-8", "COMMAND GETKEYS AUTH secret-9"] {
+        assert!(ask(&mut operator, mistake).is_error(), "{mistake}");
+    }
     let mut ann = node.connect();
     assert!(matches!(ask(&mut ann, "HELLO 2 AUTH ann secret-2"), Reply::Array(_)));
     assert!(ask(&mut ann, "FLUSHALL").is_error());

@@ -243,7 +243,10 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn refused(&mut self, client: &Client, refusal: AccessRefusal<'_>) {
-        let CoreState { refusals, now, settings, .. } = &mut *self.state;
+        let CoreState { refusals, now, settings, users, .. } = &mut *self.state;
+        // Name and password may have been exchanged.
+        let user = if users.get(refusal.user).is_some() { refusal.user } else { b"(unknown)" };
+        let refusal = AccessRefusal { user, ..refusal };
         refusals.record(*now, refusal, (client.id, &self.client.addr, &client.name), settings.config.acllog_len);
     }
 

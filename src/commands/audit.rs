@@ -68,7 +68,9 @@ fn sender(core: &CoreRc, caller: &Caller) -> String {
 /// The command line without passwords. Of `ACL SETUSER` the slow log shows nothing; here the rules matter.
 fn shown(spec: &Spec, args: &[&[u8]]) -> String {
     let words: Vec<String> = if spec.name == "acl|setuser" {
-        let name = String::from_utf8_lossy(args[2]).into_owned();
+        // The name may have been forgotten.
+        let name =
+            if args[2].starts_with(b">") { shown_rule(args[2]) } else { String::from_utf8_lossy(args[2]).into_owned() };
         ["ACL SETUSER".to_owned(), name].into_iter().chain(args[3..].iter().map(|rule| shown_rule(rule))).collect()
     } else {
         slowlog::shown(args).iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()

@@ -163,7 +163,13 @@ fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
         // The command may be AUTH.
         from = 4;
     } else if is(0, "hello") {
-        from = (1..args.len()).find(|&at| is(at, "auth")).map_or(usize::MAX, |at| at + 1);
+        // AUTH may be mistyped.
+        let is_known = |at: usize| at == 1 || is(at, "setname") || is(at - 1, "setname");
+        from = (1..args.len())
+            .find(|&at| is(at, "auth") || !is_known(at))
+            .map_or(usize::MAX, |at| at + usize::from(is(at, "auth")));
+    } else if is(0, "command") && (is(1, "getkeys") || is(1, "getkeysandflags")) {
+        from = 3;
     } else if is(0, "config") && is(1, "set") {
         // A name may be mistyped, and names and values may be shifted. Then only known names are shown.
         let is_unsafe = |at: usize| Parameter::find(args[at]).map_or(at.is_multiple_of(2), Parameter::is_password);

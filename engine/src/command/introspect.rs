@@ -255,7 +255,7 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
         "getdel" => &["RW access delete"],
         "setnx" | "msetnx" => &["OW insert"],
         "setex" | "psetex" | "mset" | "msetex" | "restore" => &["OW update"],
-        "delex" | "delifeq" => &["RW delete"],
+        "delex" | "delifeq" => &["RW access delete"],
         "append" => &["RW insert"],
         "setrange" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => &["RW update"],
         "set" => &["RW access update variable_flags"],
@@ -266,12 +266,18 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
     }
 }
 
-/// As [`accesses`], for a command line: `SET` reads with `GET` only, and `BITFIELD` may only read.
+/// As [`accesses`], for a command line: `SET` reads with `GET` only, and `BITFIELD` may only read. A condition on the
+/// value reads it: its result tells whether a guess was right.
 pub(super) fn accesses_of<A: AsRef<[u8]>>(spec: &Spec, line: &[A]) -> &'static [&'static str] {
     let is = |at: usize, word: &str| line.get(at).is_some_and(|arg| arg.as_ref().eq_ignore_ascii_case(word.as_bytes()));
     match spec.name {
-        "set" if (3..line.len()).any(|at| is(at, "get")) => &["RW access update"],
+        "set"
+            if (3..line.len()).any(|at| ["get", "ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|word| is(at, word))) =>
+        {
+            &["RW access update"]
+        }
         "set" => &["OW update"],
+        "delex" if line.len() == 2 => &["RM delete"],
         "bitfield" => {
             let mut at = 2;
             loop {

@@ -173,7 +173,7 @@ static NEEDS: LazyLock<Box<[KeyNeeds]>> = LazyLock::new(|| {
         KeyNeeds {
             first: needed(each[0]),
             others: needed(each[each.len() - 1]),
-            varies: matches!(spec.name, "set" | "bitfield"),
+            varies: matches!(spec.name, "set" | "delex" | "bitfield"),
             one: spec.name == "move",
         }
     };
@@ -599,6 +599,10 @@ mod tests {
             ("+@all %R~r* %W~w*", "RENAME r w", key(1)),
             ("+@all %R~r* %W~w*", "SET w v", Ok(())),
             ("+@all %R~r* %W~w*", "SET w v GET", key(1)),
+            ("+@all %R~r* %W~w*", "SET w v IFEQ guess", key(1)),
+            ("+@all %R~r* %W~w*", "DELEX w IFEQ guess", key(1)),
+            ("+@all %R~r* %W~w*", "DELIFEQ w guess", key(1)),
+            ("+@all %R~r* %W~w*", "DELEX w", Ok(())),
             ("+@all %R~r* %W~w*", "BITFIELD r GET u4 0", Ok(())),
             ("+@all %R~r* %W~w*", "BITFIELD r GET u4 0 SET u4 0 1", key(1)),
             ("+@all %R~r* %W~w*", "EXISTS r w", Ok(())),
