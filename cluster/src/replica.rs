@@ -160,7 +160,8 @@ fn ask_for_page(cx: &mut Context<'_>, message: &Message<'_>, ticket: u64) -> Res
 
 /// Answers a question that was admitted, and whose values are at hand.
 fn answer(cx: &mut Context<'_>, stats: &mut ReplicaStats, fences: &mut Fences, from: NodeNo, message: &Message<'_>) {
-    let ask = message.ask();
+    let left = cx.view.ends_at.map_or(0, |at| at.saturating_sub(cx.now.mono).clamp(1, u32::MAX.into()));
+    let ask = Ask { left_ms: left as u32, ..message.ask() };
     match *message {
         Message::Write(_, stored) => {
             let lets_in = ask.op & MACHINES == PURGE && fences.lets_in(from, &ask);

@@ -53,6 +53,8 @@ pub struct View {
     pub isolated: bool,
     /// This node's clock is wrong: it makes no versions.
     pub quarantined: bool,
+    /// When this node will end although others need its copies, if it is stopping.
+    pub ends_at: Option<Millis>,
 }
 
 impl View {
@@ -278,7 +280,15 @@ impl Shards {
     /// client operations fail with [`Failure::NotAdmitted`].
     pub fn new(owned: Range<u16>, map: Arc<Map>, limits: Limits, planted: Planted) -> Shards {
         Shards {
-            view: View { me: NodeNo(0), map, alive: BTreeSet::new(), owned, isolated: false, quarantined: false },
+            view: View {
+                me: NodeNo(0),
+                map,
+                alive: BTreeSet::new(),
+                owned,
+                isolated: false,
+                quarantined: false,
+                ends_at: None,
+            },
             coordinator: Coordinator::new(limits.coordinator),
             hints: Hints::new(limits.hints),
             cold: ColdQuestions::default(),
@@ -584,6 +594,12 @@ impl Shards {
     /// copy is enough for: others may have gone on without it.
     pub fn set_isolated(&mut self, isolated: bool) {
         self.view.isolated = isolated;
+    }
+
+    /// Until when this node waits for others to take over its copies, while it does. Those that fill from it then stop
+    /// giving way to clients.
+    pub fn set_ends_at(&mut self, at: Option<Millis>) {
+        self.view.ends_at = at;
     }
 
     /// Whether this node's clock is wrong, and by how much it is behind the others. Then it makes no versions: what

@@ -278,7 +278,8 @@ pub struct Ask {
     pub shard: ShardId,
     /// The shard epoch it is asked in.
     pub epoch: u64,
-    /// Milliseconds that are left for the answer; 0 = no deadline.
+    /// In a question the milliseconds that are left for the answer. In a replica's answer those until it ends with
+    /// copies that are needed. 0 = no deadline.
     pub left_ms: u32,
 }
 

@@ -71,7 +71,8 @@ impl Replica {
         let shard = keyspace.shard(keyspace.locate(b"{tag}"));
         let orderer = map.placement(shard).orderer().unwrap();
         let me = map.placement(shard).replicas[1].node;
-        let view = View { me, map, alive: BTreeSet::new(), owned: 0..32, isolated: false, quarantined: false };
+        let view =
+            View { me, map, alive: BTreeSet::new(), owned: 0..32, isolated: false, quarantined: false, ends_at: None };
         let hints = Hints::new(hints::Limits::default());
         let fences = Fences::new(&Limits { slice: SLICE, ..Limits::default() });
         Replica { view, store, hints, fences, out: Outbox::new(), mono: 1, shard, orderer }

@@ -17,10 +17,12 @@
 //! that is slow, they come late at any rate. A source says in each answer whether clients work with its core; keys are
 //! spread over all cores, so where there are clients each core soon has some.
 //!
+//! **While a source is about to end** with copies that are needed, the rate is the most, too: slow clients are better
+//! than lost data.
+//!
 //! It never falls below a floor, or copies would be missing for as long as there is work. The floor doubles every ten
-//! seconds of filling, three times: on a busy machine answers are late whatever the rate is, and a node that stops
-//! waits a minute for others to have its data. With the first floor alone, restarts in a row under a light load lost
-//! data. A path that becomes longer for good is known as such after half a minute.
+//! seconds of filling, three times: on a busy machine answers are late whatever the rate is. A path that becomes longer
+//! for good is known as such after half a minute.
 //!
 //! A question takes a page's worth of tokens when it is asked, not only when the answer is here: otherwise all streams
 //! would ask in the moment in which there is one token.
@@ -45,6 +47,8 @@ const FLOOR: u64 = 2 << 20;
 /// How long it takes until the least rate doubles, and how often it does: 600 MiB are filled within the first minute.
 const PATIENCE_MS: Millis = 10_000;
 const DOUBLINGS: u64 = 3;
+/// How long a source that is about to end is remembered. Other shards may be filled from other sources meanwhile.
+const HURRY_MS: Millis = 10_000;
 /// The rate at the beginning: four cuts from the floor, and two thirds of a second from 100 MiB.
 const START: u64 = 8 << 20;
 /// The rate is cut once in that time.
@@ -97,6 +101,8 @@ pub(crate) struct Bucket {
     bases: BTreeMap<NodeNo, Base>,
     /// A client worked with one of the two cores when the last answer was made, or nobody knows.
     busy: bool,
+    /// Until when it gives way to nobody.
+    hurries_until: Millis,
     /// When a question had to wait.
     waited: Option<Millis>,
     /// When an answer came last, when one was slow, when the rate was cut.
@@ -119,6 +125,7 @@ impl Bucket {
             since: 0,
             bases: BTreeMap::new(),
             busy: true,
+            hurries_until: 0,
             waited: None,
             answered: 0,
             slow: None,
@@ -157,7 +164,15 @@ impl Bucket {
 
     /// The floor now.
     fn least(&self, now: Millis) -> u64 {
+        if now < self.hurries_until {
+            return self.most;
+        }
         (self.floor << (now.saturating_sub(self.since) / PATIENCE_MS).min(DOUBLINGS)).min(self.most)
+    }
+
+    /// A source will end in so many milliseconds, filled or not.
+    pub(crate) fn hurry(&mut self, now: Millis, left: Millis) {
+        self.hurries_until = now + left.min(HURRY_MS);
     }
 
     /// Whether something may be asked now.
@@ -204,6 +219,7 @@ impl Bucket {
         let tried = now.saturating_sub(self.answered).min(STEP_MS);
         self.answered = now;
         let late = took > self.base(now, peer, took) + TARGET_MS;
+        let busy = busy && now >= self.hurries_until;
         if busy && !self.busy {
             // What was free until now is no measure for what is.
             self.rate = self.rate.min(START);
@@ -309,7 +325,6 @@ mod tests {
         assert_eq!(bucket.rate(), MOST);
     }
 
-    /// A node that stops waits a minute for others to have its data, on a busy machine too.
     #[test]
     fn what_takes_long_gets_faster_though_answers_stay_slow() {
         let (mut bucket, mut now) = (Bucket::yielding(MOST), 5000);

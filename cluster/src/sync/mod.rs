@@ -322,6 +322,9 @@ impl Session {
         if ask.epoch != self.epoch {
             return None;
         }
+        if ask.left_ms > 0 {
+            shared.bucket.hurry(cx.now.mono, ask.left_ms.into());
+        }
         let taken = match (*message, self.step) {
             (Message::Digested(_, digest, floor), Step::Digest) => self.on_digested(cx, shared, &digest, floor),
             (Message::Listed(_, next, _, items), Step::List(at)) => {

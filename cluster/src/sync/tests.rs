@@ -347,6 +347,21 @@ fn questions_that_could_not_be_sent_are_asked_again_at_once() {
     assert!(world.all_filled(4), "{:?}", world.nodes[&NodeNo(4)].shards.stats().fill);
 }
 
+/// Under load a core took over 600 MB in the minute that a stopping node waits. With more the data was lost.
+#[test]
+fn a_fill_gives_way_to_clients_unless_a_source_is_about_to_end() {
+    for is_stopping in [false, true] {
+        let mut world = World::new(9);
+        let value = vec![b'v'; 20_000];
+        (0..1000).for_each(|n| world.put(&[1, 2, 3], &format!("k{n}"), Some(&value), world.version(9000, n)));
+        world.input(NodeNo(3), |node, now, _| node.shards.set_ends_at(is_stopping.then_some(now.mono + 60_000)));
+        world.restart_second();
+        world.write(1, 0, "of a client", Some(b"v"));
+        world.run(200);
+        assert_eq!(world.all_filled(4), is_stopping, "{:?}", world.nodes[&NodeNo(4)].shards.stats().fill);
+    }
+}
+
 #[test]
 fn with_one_source_an_acknowledged_write_may_be_missed() {
     let planted = Planted::with(Bug::OneSource);
