@@ -370,7 +370,7 @@ fn nodes_that_stop_one_by_one_leave_the_last_one_with_everything() {
 #[test]
 fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
     let places = [Place::new(), Place::new(), Place::new()];
-    let first = places[0].start(&[]);
+    let mut first = places[0].start(&[]);
     let mut flags = vec!["--cores", "1", "--shards", SHARDS, "--peer-listen", &places[1].peer];
     flags.extend(["--seed", &places[0].peer, "--shutdown-timeout", "2s"]);
     let mut second = Node::start(&flags);
@@ -385,6 +385,11 @@ fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
     assert_eq!(second.wait().code(), Some(1));
     let said = second.output();
     assert!(said.contains("ERROR") && said.contains("data is lost") && said.contains("shards=32"), "{said}");
+    first.signal(libc::SIGTERM);
+    until("it waits", || first.output().contains("this node waits before it stops").then_some(()));
+    first.signal(libc::SIGINT);
+    assert_eq!(first.wait().code(), Some(130));
+    assert!(first.output().contains("ERROR a second signal"), "{}", first.output());
 }
 
 /// For three seconds after a kill the others once said that all is well, and that the next node may be restarted.
@@ -402,6 +407,40 @@ fn the_end_of_a_process_shows_as_soon_as_requests_notice_it() {
     assert_eq!(nodes[0].http_get("/safe-to-restart").expect("an answer").0, 503);
     let status = status(&nodes[0]).expect("a status");
     assert_eq!((&status["members"]["alive"], &status["shards"]["blocked"]), (&1.into(), &32.into()), "{status}");
+}
+
+/// A node was once given up, and the voters went from three to one, without a line in any log.
+#[test]
+fn the_log_tells_each_change_of_members_and_each_move_once() {
+    let places = [Place::new(), Place::new(), Place::new()];
+    let flags = ["--replace-after", "2s"];
+    let mut first = places[0].deploy_with(&[], &flags);
+    first.until_ready();
+    let others = [1, 2].map(|at| places[at].deploy_with(&[&places[0]], &flags));
+    let count = |words: &str| first.output().lines().filter(|line| line.contains(words)).count();
+    let is_at_rest = || count("shards begin to move") == count("no shard moves any more");
+    whole(&first, 3);
+    until("three vote", || (status(&first)?["voters"].as_array()?.len() == 3 && is_at_rest()).then_some(()));
+    let moves = count("shards begin to move");
+    assert!((1..=2).contains(&moves) && count("given up") == 0, "{}", first.output());
+    others[1].signal(libc::SIGKILL);
+    until("the sets are smaller", || (count("fewer nodes are left than copies") == 1 && is_at_rest()).then_some(()));
+    let given_up = format!("a node is given up: the cluster goes on without its copies at={}", places[2].peer);
+    assert_eq!([count(&given_up), count("one node votes alone")], [1, 1], "{}", first.output());
+}
+
+/// Readiness was once noted only when somebody asked: a node that nobody had asked was not ready when another died.
+#[test]
+fn a_node_that_was_ready_stays_so_although_nobody_has_asked() {
+    let places = [Place::new(), Place::new(), Place::new()];
+    let mut first = places[0].start(&[]);
+    let others = [1, 2].map(|at| places[at].begin(&[&places[0]]));
+    whole(&first, 3);
+    until("it says so", || others[0].output().contains("this node is ready for traffic").then_some(()));
+    first.signal(libc::SIGKILL);
+    first.wait();
+    until("its end is noticed", || (status(&others[0])?["members"]["alive"] == 2).then_some(()));
+    assert_eq!(others[0].http_get("/readyz").expect("an answer").0, 200);
 }
 
 /// A link takes 4 MB. Further answers were once lost, each time they were asked for, until the command timed out.

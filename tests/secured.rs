@@ -130,6 +130,10 @@ fn only_nodes_with_the_secret_join_and_others_learn_why() {
         let refusal = refused(&[&common[..], &place, &[seed], keys].concat());
         assert!(!refusal.status.success() && refusal.output.contains(why), "{}", refusal.output);
     }
+    for why in ["it has no secret", "it has another secret"] {
+        let is_told = |line: &str| line.contains("this node refuses another one") && line.contains(why);
+        until("the member's log has the reason", || first.output().lines().any(is_told).then_some(()));
+    }
     // Whoever speaks no TLS gets an alert and no text.
     let mut socket = TcpStream::connect(&one).expect("the port is open");
     socket.write_all(&encode(&["PING"])).expect("a few bytes");
@@ -137,6 +141,29 @@ fn only_nodes_with_the_secret_join_and_others_learn_why() {
     let _ = socket.read_to_end(&mut answer);
     assert_eq!(answer.first(), Some(&0x15), "{answer:?}");
     assert_eq!(status(&first)["members"]["present"], 2);
+}
+
+/// Its links went on, so the others said that all is well. The next node that restarted could not reach it.
+#[test]
+fn a_wrong_secret_on_a_running_node_is_noticed_by_all() {
+    let (folder, right) = (Folder::new("wrong"), secret(&[]));
+    let peers = [0; 2].map(|_| free_peer_address().to_string());
+    let start = |at: usize, more: &[&str]| {
+        let file = folder.write(&at.to_string(), &right);
+        let flags = ["--cores", "1", "--shards", "32", "--peer-listen", &peers[at], "--secret-file", &file];
+        Node::start(&[&flags[..], more].concat())
+    };
+    let nodes = [start(0, &[]), start(1, &["--seed", &peers[0]])];
+    let all_say = |code| nodes.iter().all(|node| node.http_get("/safe-to-restart").is_some_and(|got| got.0 == code));
+    let is_heard = |node: &Node| status(node)["secret"]["behind"] == serde_json::json!([]);
+    until("all is well", || (all_say(200) && nodes.iter().all(is_heard)).then_some(()));
+    folder.write("1", &secret(&[]));
+    until("no node may be restarted", || all_say(503).then_some(()));
+    let advice = status(&nodes[0])["to_do"].to_string();
+    assert!(advice.contains("the same secret file") && advice.contains(&peers[1]), "{advice}");
+    assert!(nodes[1].output().contains("is not the next step"), "{}", nodes[1].output());
+    folder.write("1", &right);
+    until("all is well again", || all_say(200).then_some(()));
 }
 
 #[test]

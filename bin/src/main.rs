@@ -145,11 +145,23 @@ fn watch_signals(sender: mpsc::Sender<End>) -> std::io::Result<()> {
                     let _ = sender.send(End::Signal(signal));
                 }
                 Some(at) if at.elapsed() < ONE_ORDER => {}
-                Some(_) => low_level::exit(128 + signal),
+                Some(_) => end_at_once(signal),
             }
         }
     })?;
     Ok(())
+}
+
+fn end_at_once(signal: i32) -> ! {
+    // Writing the log may be what hangs.
+    let (logged, is_logged) = mpsc::channel();
+    let _ = std::thread::Builder::new().spawn(move || {
+        let signal = name_of(signal);
+        tracing::error!(signal, "a second signal ends this node at once: what only it has in memory is lost");
+        logged.send(())
+    });
+    let _ = is_logged.recv_timeout(Duration::from_millis(100));
+    low_level::exit(128 + signal)
 }
 
 fn name_of(signal: i32) -> &'static str {

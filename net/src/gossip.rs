@@ -145,6 +145,7 @@ impl Gossip {
         let bytes = match self.seal.as_mut().filter(|_| may_seal) {
             Some(seal) if bytes.len() + SEAL_LEN <= MAX_DATAGRAM => {
                 seal.seal(bytes, &mut self.sealed);
+                seal.on_sent(to);
                 &self.sealed
             }
             Some(_) => {

@@ -47,6 +47,9 @@ const WINDOW: u64 = 64;
 /// Most senders remembered; the one that was silent for longest is forgotten.
 const MOST_SENDERS: usize = 4096;
 
+/// A node that has not answered so many datagrams is taken to have another secret.
+const UNANSWERED: u8 = 8;
+
 type SenderSalt = [u8; 16];
 
 /// Why a datagram was dropped.
@@ -76,8 +79,8 @@ pub struct Seal {
     roots: Vec<KeyRoot>,
     stage: SecretStage,
     file: FileMark,
-    /// The files of others, by address.
-    files: BTreeMap<SocketAddr, FileMark>,
+    /// The files of others, by address, and how many datagrams were sent there since the last one came.
+    files: BTreeMap<SocketAddr, (FileMark, u8)>,
     salt: SenderSalt,
     own: LessSafeKey,
     number: u64,
@@ -144,9 +147,14 @@ impl Seal {
     }
 
     /// Whether the node that sends datagrams from this address has the same secret file as this one. `None` if it was
-    /// not heard.
+    /// never heard. The datagrams of a node that has got an unrelated secret do not open, so silence counts as no.
     pub fn has_same_file(&self, from: SocketAddr) -> Option<bool> {
-        self.files.get(&from).map(|file| *file == self.file)
+        self.files.get(&from).map(|(file, unanswered)| *file == self.file && *unanswered < UNANSWERED)
+    }
+
+    /// Counts a datagram that is sent to this address.
+    pub fn on_sent(&mut self, to: SocketAddr) {
+        self.files.entry(to).and_modify(|(_, unanswered)| *unanswered = unanswered.saturating_add(1));
     }
 
     /// Whether a datagram looks sealed.
@@ -183,7 +191,7 @@ impl Seal {
         if self.files.len() >= MOST_SENDERS && !self.files.contains_key(&from) {
             self.files.clear();
         }
-        self.files.insert(from, file);
+        self.files.insert(from, (file, 0));
         Ok(plain)
     }
 

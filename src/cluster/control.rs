@@ -23,17 +23,18 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::gossip::{Gossip, GossipCounters};
-use gridkv_net::peer::{LinkEvent, Links, Priority};
+use gridkv_net::peer::{LinkEvent, Links, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
 
 use crate::clock::unix_ms;
 use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
+use crate::cluster::history::{MapHistory, MapLine};
 use crate::cluster::holdings::Holdings;
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
-use crate::cluster::{ClusterView, SecretView};
+use crate::cluster::{ClusterPart, ClusterView, SecretView};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::{Error, StartError};
@@ -78,6 +79,8 @@ pub(crate) enum ControlNews {
     Alive { alive: BTreeSet<NodeNo>, isolated: bool },
     /// Whether this node's clock is wrong, and by how much it is behind.
     Clock { quarantined: bool, behind: Millis },
+    /// This node is stopping: how long it still waits, if others need its copies.
+    Stopping(Option<Duration>),
 }
 
 /// Input for the control plane from the rest of its node.
@@ -132,6 +135,7 @@ pub(crate) struct ControlDriver {
     control: Control,
     seeds: Seeds,
     door: JoinDoor,
+    history: MapHistory,
     started: Instant,
     gossip: Gossip,
     disk: DiskThread,
@@ -192,6 +196,7 @@ impl ControlDriver {
             control: Control::new(opening.settings, opening.remembered, opening.seed),
             seeds: opening.seeds,
             door: JoinDoor::default(),
+            history: MapHistory::default(),
             started: Instant::now(),
             gossip,
             disk: opening.disk,
@@ -248,6 +253,10 @@ impl ControlDriver {
         let address = |link| links.views().find(|view| view.link == link).map(|view| view.addr);
         match event {
             LinkEvent::Failed { link, reason } => address(*link).iter().for_each(|&at| self.door.on_failed(at, reason)),
+            LinkEvent::TurnedAway { from, reason: Reason::Untrusted(why) } => {
+                let now = self.now().mono;
+                self.door.on_untrusted(now, *from, why);
+            }
             LinkEvent::Up { link, dialled: true, .. } => address(*link).iter().for_each(|&at| self.door.on_up(at)),
             _ => {}
         }
@@ -334,15 +343,16 @@ impl ControlDriver {
     }
 
     /// A stopping node logs what it waits for, and stops when its time is over.
-    fn look_whether_to_end(&mut self, lifecycle: &Lifecycle) {
+    fn look_whether_to_end(&mut self, part: &ClusterPart, lifecycle: &Lifecycle, orders: &mut ControlOrders) {
         let Some(stopping) = &mut self.stopping else { return };
         let now = Instant::now();
         if now < stopping.tell_at.min(stopping.until) || lifecycle.is_stopping() {
             return;
         }
-        let shards = self.control.needing();
+        let shards = self.control.needing(|no| part.has_lost(no));
         if now < stopping.until {
             stopping.tell_at = now + TELL;
+            orders.news.push(ControlNews::Stopping((shards > 0).then(|| stopping.until - now)));
             if shards == 0 {
                 return;
             }
@@ -377,7 +387,13 @@ impl ControlDriver {
     }
 
     /// Runs a turn of the control plane. Returns whether there was any work, and what the node must do.
-    pub(crate) fn turn(&mut self, clock_due: bool, lifecycle: &Lifecycle, flushes: &Flushes) -> (bool, ControlOrders) {
+    pub(crate) fn turn(
+        &mut self,
+        clock_due: bool,
+        part: &ClusterPart,
+        lifecycle: &Lifecycle,
+        flushes: &Flushes,
+    ) -> (bool, ControlOrders) {
         let (mut work, mut orders) = (false, ControlOrders::default());
         self.touched = false;
         self.spread(flushes, &mut orders);
@@ -395,7 +411,8 @@ impl ControlDriver {
             }
             if clock_due {
                 self.look_at_door(&mut orders);
-                self.look_whether_to_end(lifecycle);
+                self.look_whether_to_end(part, lifecycle, &mut orders);
+                self.history.on_deadline(now.mono).iter().for_each(MapLine::log);
             }
             let out = std::mem::take(&mut self.out);
             if !self.act(out, lifecycle, flushes, &mut orders) {
@@ -436,6 +453,7 @@ impl ControlDriver {
             if *me != NodeNo(0) {
                 let holdings = self.data.clone().map(|data| (data, Holdings::of(map, self.control.about().id)));
                 self.disk.map(map.encode(), holdings);
+                self.history.on_map(self.now().mono, map, self.control.alive()).iter().for_each(MapLine::log);
             }
             let alone = map.placements.iter().all(|placement| is_alone(placement, *me));
             self.adopting = Some((map.epoch, alone, self.cores));
@@ -570,10 +588,11 @@ impl ControlDriver {
         let control = &self.control;
         let map = control.map()?.clone();
         let secret = self.gossip.seal().map(|seal| {
-            let others = map.present().filter(|member| member.no != control.me()).map(|member| member.about.peer);
+            let others = || map.present().filter(|member| member.no != control.me()).map(|member| member.about.peer);
             SecretView {
                 stage: seal.stage(),
-                behind: others.filter(|at| seal.has_same_file(*at) != Some(true)).collect(),
+                behind: others().filter(|at| seal.has_same_file(*at) != Some(true)).collect(),
+                differing: others().filter(|at| seal.has_same_file(*at) == Some(false)).collect(),
             }
         });
         Some(ClusterView {
@@ -617,7 +636,10 @@ fn tell(event: &ClusterEvent, control: &Control) {
         member.map(|m| m.about.peer).or_else(seen).map_or_else(|| "a former member".to_owned(), |peer| peer.to_string())
     };
     match event {
-        ClusterEvent::Admitted(no) => tracing::info!(number = no.0, "this node is a member of its cluster"),
+        ClusterEvent::Admitted(no) => {
+            let cluster = control.map().map(|map| format!("{:016x}", map.cluster));
+            tracing::info!(number = no.0, cluster, "this node is a member of its cluster");
+        }
         ClusterEvent::Founds { cluster, with } => tracing::warn!(
             cluster = format!("{cluster:016x}"),
             ?with,
@@ -666,7 +688,7 @@ fn tell(event: &ClusterEvent, control: &Control) {
             "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is replaced"
         ),
         ClusterEvent::Released if control.about().storage.lasts() => tracing::info!(
-            shards = control.needing(),
+            shards = control.needing(|_| false),
             "this node keeps its shards on disk, and nobody serves them until it is back; to remove a node, drain it first"
         ),
         ClusterEvent::Released => tracing::info!("the other nodes no longer need this one"),

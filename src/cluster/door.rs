@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 use gridkv_net::peer::Reason;
 
+use crate::metrics::seldom::Seldom;
+
 /// How often a node that is not a member yet logs what it waits for.
 const TELL_MS: Millis = 5000;
 /// How often a member checks whether its seeds belong to another cluster.
@@ -33,6 +35,8 @@ pub(crate) struct JoinDoor {
     answers: BTreeMap<SocketAddr, JoinRefusal>,
     /// Nodes that were refused here: when that was logged, and why.
     turned_away: BTreeMap<SocketAddr, (Millis, String)>,
+    /// By reason, of which the ring has a few fixed ones.
+    untrusted: BTreeMap<String, Seldom>,
     tell_at: Millis,
     look_at: Millis,
 }
@@ -69,6 +73,13 @@ impl JoinDoor {
         if !known && self.turned_away.len() < MOST {
             self.turned_away.insert(peer, (now, why.to_owned()));
             tracing::warn!(%peer, why, "this node refuses another one");
+        }
+    }
+
+    /// A connection has not proved the secret. Anybody can cause that, so each reason is logged now and then only.
+    pub(crate) fn on_untrusted(&mut self, now: Millis, from: SocketAddr, why: &str) {
+        if let Some(left_out) = self.untrusted.entry(why.to_owned()).or_default().due(now) {
+            tracing::warn!(from = %from.ip(), why, left_out, "this node refuses another one");
         }
     }
 

@@ -18,6 +18,7 @@
 //! | `backlog` | questions of peers that wait, because their answers may be long |
 //! | `requests` | how client requests on replicated data become operations, and their results replies |
 //! | `control` | input and output of the control plane |
+//! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `holdings` | which shards a data directory has |
 //! | `seeds` | the addresses that a new node asks |
@@ -34,6 +35,7 @@ mod backlog;
 pub(crate) mod control;
 pub(crate) mod directory;
 pub(crate) mod door;
+mod history;
 pub(crate) mod holdings;
 pub(crate) mod part;
 pub(crate) mod requests;

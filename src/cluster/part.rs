@@ -436,6 +436,9 @@ impl ClusterPart {
                 self.alive = alive;
                 self.tell_alive(state);
             }
+            ControlNews::Stopping(left) => {
+                self.shards.set_ends_at(left.map(|left| self.mono() + left.as_millis() as Millis));
+            }
             ControlNews::Clock { quarantined, behind } => {
                 self.shards.set_quarantined(self.now(), &mut state.store, quarantined, behind);
             }

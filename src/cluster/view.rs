@@ -45,6 +45,8 @@ pub struct SecretView {
     /// Members that have another file, or have not been heard since this node started. The next step of a change must
     /// wait for them.
     pub behind: Vec<SocketAddr>,
+    /// Those of them that were heard before: they have another file, or their datagrams no longer arrive.
+    pub differing: Vec<SocketAddr>,
 }
 
 /// Whether a quorum of reachable nodes can serve reads, and whether one can serve writes.

@@ -10,7 +10,7 @@
 //! | `LINKS RESET` | how many links this node replaces, one by one, because they began with an old secret |
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
 //!
-//! An `id` is the number of a member, or the id of a node in 32 or 40 digits.
+//! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
 //!
 //! **Orders that lose data are refused if they are not necessary.** A reachable member that holds copies must be
 //! drained before it is removed. Losses are accepted only for shards without a quorum, and only after their
@@ -150,7 +150,7 @@ fn in_part(done: usize, all: usize, why: Refused) -> Refused {
     format!("ERR {done} of {all} shards were changed, the others not: {why}").into()
 }
 
-/// Finds the member that `id` names: the number of a life, or the id of a node.
+/// Finds the member that `id` names: the number of a life, an address, or the id of a node.
 fn find<'a>(map: &'a Map, id: &[u8]) -> Result<&'a Member, Refused> {
     let text = String::from_utf8_lossy(id);
     let by_number = || map.members.iter().find(|member| member.no.to_string() == text);
@@ -159,8 +159,17 @@ fn find<'a>(map: &'a Map, id: &[u8]) -> Result<&'a Member, Refused> {
         let named = text.len() == 32 || text.eq_ignore_ascii_case(&node_id(map, id));
         if named { map.life_of(id) } else { None }
     };
-    let member = by_number().or_else(by_node).filter(|member| member.standing != Standing::Lost);
-    member.ok_or_else(|| format!("ERR there is no member {text:?}; CLUSTER GRIDKV MEMBERS lists them").into())
+    let by_address = || {
+        let at = text.parse().ok()?;
+        let is_there = |member: &&Member| {
+            member.standing != Standing::Lost && [member.about.peer, member.about.client].contains(&at)
+        };
+        let there: Vec<&Member> = map.members.iter().filter(is_there).collect();
+        // Nodes on different machines may all listen for clients on 127.0.0.1.
+        there.first().copied().filter(|_| there.len() == 1)
+    };
+    let member = by_number().or_else(by_node).or_else(by_address).filter(|member| member.standing != Standing::Lost);
+    member.ok_or_else(|| format!("ERR there is no member {text:?}; `gridkv-node admin members` lists them").into())
 }
 
 /// The change of the map for an order about a member.

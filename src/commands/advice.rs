@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::Member;
+use gridkv_cluster::map::{Map, Member, Standing};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, shard_counts};
@@ -58,6 +58,11 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             format!("{}, or `gridkv-node admin remove {}`", start(), away[0].no)
         }
         () if !away.is_empty() => format!("{}, or another node in its place", start()),
+        () if map.members.iter().any(|member| is_awaited(map, member)) => {
+            let awaited = map.members.iter().filter(|member| is_awaited(map, member));
+            format!("start {} again, or wait until it is replaced", list(awaited.map(|member| member.about.peer)))
+        }
+        () if other_secret(view).is_some() => return other_secret(view),
         () if view.memory_full => FULL.to_owned(),
         () if missing > 0 => {
             let peer = map.member(view.me)?.about.peer;
@@ -66,6 +71,19 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         }
         () => return None,
     })
+}
+
+/// Whether a node has stopped with the promise to return, and a copy or a vote waits for it.
+pub(crate) fn is_awaited(map: &Map, member: &Member) -> bool {
+    member.standing == Standing::Away
+        && (map.voters.contains(&member.seat) || map.placements.iter().any(|placement| placement.names(member.no)))
+}
+
+/// What to do if members have different secret files. Their links go on, but a node that restarts may get none.
+pub(crate) fn other_secret(view: &ClusterView) -> Option<String> {
+    let differing = &view.secret.as_ref().filter(|secret| !secret.differing.is_empty())?.differing;
+    let at = list(differing.iter().copied());
+    Some(format!("give all nodes the same secret file: {at} and this node differ, or UDP does not pass between them"))
 }
 
 fn list(addresses: impl Iterator<Item = SocketAddr>) -> String {
@@ -98,6 +116,9 @@ mod tests {
         );
         let full = ClusterView { memory_full: true, ..whole.clone() };
         assert!(advice(&full).unwrap().contains("raise maxmemory"), "{:?}", advice(&full));
+        let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
+        let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
+        assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");
         let cut_off = ClusterView { isolated: true, ..seen(&[2]) };
         assert!(advice(&cut_off).unwrap().starts_with("start 10.0.0.1:7380"), "{:?}", advice(&cut_off));
 

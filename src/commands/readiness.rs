@@ -13,9 +13,13 @@ use crate::cluster::ClusterView;
 use crate::cluster::view::shard_counts;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
+use crate::executor;
 
 /// How long a member waits for copies that no other node can provide, or that other nodes lack.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often a new node looks whether it is ready.
+const LOOK: Duration = Duration::from_millis(100);
 
 /// The facts that decide whether a node is ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,10 +69,24 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
     let seen = on_core(core, 0, seen).await.flatten();
     let ready = seen.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
     let ready = ready.is_some_and(Readiness::is_ready);
-    if ready {
-        core.topology.lifecycle.set_ready();
+    if ready && core.topology.lifecycle.set_ready() {
+        tracing::info!("this node is ready for traffic");
     }
     core.topology.lifecycle.is_ready()
+}
+
+/// Starts the task that looks until this node is ready, so that the answer does not depend on when somebody asks.
+pub(crate) fn watch(core: &CoreRc) {
+    let core = std::rc::Rc::downgrade(core);
+    executor::spawn(async move {
+        loop {
+            executor::sleep(LOOK).await;
+            let Some(core) = core.upgrade().filter(|core| !core.stopping()) else { return };
+            if look(&core).await {
+                return;
+            }
+        }
+    });
 }
 
 #[cfg(test)]

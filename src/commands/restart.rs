@@ -4,10 +4,9 @@
 //! has at least two: whichever node stops next, another one holds all of its data. A script that restarts nodes in
 //! turn asks any running node before each restart. On disk one copy is enough.
 
-use gridkv_cluster::map::Standing;
-
 use crate::cluster::ClusterView;
 use crate::cluster::view::shard_counts;
+use crate::commands::advice::{is_awaited, other_secret};
 
 /// Whether the next node may stop.
 ///
@@ -17,7 +16,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
     let map = &view.map;
     let (shards, present) = (shard_counts(view), map.present().count());
     let in_reach = map.present().filter(|member| view.alive.contains(&member.no)).count();
-    let returning = map.members.iter().find(|member| member.standing == Standing::Away);
+    let returning = map.members.iter().find(|member| is_awaited(map, member));
     let away = map.present().find(|member| !view.alive.contains(&member.no)).or(returning);
     Err(match () {
         () if view.me.0 == 0 => "this node is not a member yet".into(),
@@ -35,7 +34,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
         () if !map.is_on_disk() && map.placements.iter().any(|placement| placement.replicas.len() < 2) => {
             "some shards have one copy only (--replicas 1, or the cluster is growing)".into()
         }
-        () => return Ok(()),
+        () => return other_secret(view).map_or(Ok(()), Err),
     })
 }
 
@@ -43,13 +42,20 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
 mod tests {
     use std::sync::Arc;
 
+    use gridkv_cluster::map::{MapChange, Standing};
+
     use super::*;
-    use crate::commands::cluster::tests::three;
+    use crate::commands::cluster::tests::{candidate, three};
 
     #[test]
     fn a_node_may_be_restarted_only_while_every_copy_is_complete_and_in_reach() {
         let whole = three();
         assert_eq!(safe_to_restart(&whole), Ok(()));
+
+        let mut drained = whole.map.apply(&MapChange::Admit(candidate(4))).unwrap();
+        drained.members[3].standing = Standing::Away;
+        let drained = ClusterView { map: Arc::new(drained), ..whole.clone() };
+        assert_eq!(safe_to_restart(&drained), Ok(()), "nothing waits for a node without copies");
 
         let refused = |change: &dyn Fn(&mut ClusterView)| {
             let mut view = whole.clone();

@@ -69,7 +69,7 @@ impl Lifecycle {
         self.answered.load(Ordering::Acquire) >= self.signals.len()
     }
 
-    /// Whether clients may use this node: `/readyz` has once found it ready (a node that stands alone is ready
+    /// Whether clients may use this node: it was once found ready (a node that stands alone is ready
     /// from the start), and it is not in trouble.
     pub(crate) fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Relaxed) && !self.in_trouble.load(Ordering::Relaxed)
@@ -80,8 +80,8 @@ impl Lifecycle {
         self.in_trouble.store(in_trouble, Ordering::Relaxed);
     }
 
-    /// Marks the node as ready, for the rest of its life.
-    pub(crate) fn set_ready(&self) {
-        self.ready.store(true, Ordering::Relaxed);
+    /// Marks the node as ready, for the rest of its life. Returns whether that is new.
+    pub(crate) fn set_ready(&self) -> bool {
+        !self.ready.swap(true, Ordering::Relaxed)
     }
 }

@@ -258,6 +258,12 @@ impl NodeKeys {
             shared.replace(keys);
         }
         if let Some(secret) = secret.filter(|_| files.secret != self.files.secret) {
+            if self.files.secret(&self.config)?.is_some_and(|before| !before.understands(&secret)) {
+                tracing::warn!(
+                    "the new secret file is not the next step of the one before: until all nodes have it, this node \
+                     gets no new link with the others; if it is the wrong file, put the right one back"
+                );
+            }
             let replace = CoreMessage::Run(Box::new(move |core| {
                 if let Some(control) = &mut *core.control.borrow_mut() {
                     control.replace_secret(&secret);

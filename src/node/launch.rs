@@ -95,7 +95,7 @@ pub(crate) fn start_core(
                     background::start(&core);
                     watch::start(&core, pulse);
                     if core.clustered {
-                        peers::start_timer(&core);
+                        peers::start(&core);
                     }
                     let _ = ready.send(Ok(()));
                     drop(ready);

@@ -18,7 +18,10 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     let mut control = core.control.borrow_mut();
     let Some(control) = control.as_mut().filter(|control| control.has_work(clock_due)) else { return false };
     let topology = &core.topology;
-    let (work, orders) = control.turn(clock_due, &topology.lifecycle, &topology.flushes);
+    let (work, orders) = match &*core.cluster_part.borrow() {
+        Some(part) => control.turn(clock_due, part, &topology.lifecycle, &topology.flushes),
+        None => return false,
+    };
     for vote in orders.votes {
         let topology = topology.clone();
         control.vote(vote.voter, move || {

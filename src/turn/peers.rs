@@ -59,7 +59,7 @@ impl Peers for PeerEvents<'_> {
                 tracing::debug!(core = self.core.id.0, %reason, "a peer link is down");
                 (*link, false)
             }
-            LinkEvent::TurnedAway { from, reason: reason @ (Reason::Format(_) | Reason::Untrusted(_)) } => {
+            LinkEvent::TurnedAway { from, reason: reason @ Reason::Format(_) } => {
                 return self.core.state.borrow_mut().log_stranger(from, &reason.to_string());
             }
             _ => return,
@@ -188,8 +188,16 @@ fn mono(core: &Core) -> u64 {
     core.cluster_part.borrow().as_ref().map_or(0, |part| part.now().mono)
 }
 
+/// Starts the tasks of a core in a cluster.
+pub(crate) fn start(core: &CoreRc) {
+    start_timer(core);
+    if core.id.0 == 0 {
+        commands::readiness::watch(core);
+    }
+}
+
 /// Starts the task that makes a sleeping core check its deadlines.
-pub(crate) fn start_timer(core: &CoreRc) {
+fn start_timer(core: &CoreRc) {
     let weak = Rc::downgrade(core);
     let idle = Cell::new(0u32);
     executor::spawn(async move {

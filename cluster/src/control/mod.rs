@@ -1637,10 +1637,11 @@ impl Control {
         self.status_at = self.status_at.min(now.mono);
     }
 
-    /// Number of shards that would lose data if this node ended now; 0 if it is not a member.
-    pub fn needing(&self) -> usize {
+    /// Number of shards that would lose data if this node ended now; 0 if it is not a member. Gossip takes seconds to
+    /// notice a death, so nodes with a broken link (`is_lost`) do not count either.
+    pub fn needing(&self, is_lost: impl Fn(NodeNo) -> bool) -> usize {
         let map = self.map.as_ref().filter(|_| self.me != NodeNo(0));
-        map.map_or(0, |map| map.needing(self.me, |no| self.alive.contains(&no)))
+        map.map_or(0, |map| map.needing(self.me, |no| self.alive.contains(&no) && !is_lost(no)))
     }
 
     /// Tells the others that this node leaves.

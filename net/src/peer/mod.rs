@@ -340,7 +340,7 @@ impl PeerIdentity {
         }
         if self.cluster != 0 && other.cluster != 0 && self.cluster != other.cluster {
             return Err(format!(
-                "cluster {:016x} does not take a node of cluster {:016x}: remove the directory of that node, or correct its seeds",
+                "cluster {:016x} does not take a node of cluster {:016x}: remove the directory of the node whose cluster you do not want (`admin status` shows it), or correct the seeds",
                 self.cluster, other.cluster
             ));
         }

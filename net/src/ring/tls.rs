@@ -31,7 +31,7 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedConnectionCommon, UnbufferedStatus,
 };
-use rustls::{AlertDescription, Error as TlsLibraryError};
+use rustls::{AlertDescription, Error as TlsLibraryError, PeerIncompatible};
 
 use crate::trust::TlsKeys;
 
@@ -86,6 +86,9 @@ pub(super) enum TlsFault {
     /// One side does not trust the other. That remains so until somebody changes a file.
     #[error("{0}")]
     Untrusted(&'static str),
+    /// The peer speaks without TLS, and may not.
+    #[error("it has no secret, or is no node: copy the same `secret_file` to all nodes")]
+    NoTls,
     /// The peer has ended the connection during the handshake.
     #[error(
         "it ended the connection during the handshake: perhaps it has no secret; a running cluster gets its first one \
@@ -107,6 +110,7 @@ impl TlsFault {
             TlsFault::CutOff => {
                 "it ended the connection during the handshake: perhaps it distrusts the certificate".into()
             }
+            TlsFault::NoTls => "it does not speak TLS".into(),
             TlsFault::NotAccepted(why) => format!("its certificate is not accepted: {why}"),
             other => return other,
         })
@@ -119,7 +123,7 @@ impl TlsFault {
     /// The same for the owner of a connection.
     pub(super) fn into_io(self) -> io::Error {
         let kind = match &self {
-            TlsFault::Untrusted(_) | TlsFault::NotAccepted(_) => io::ErrorKind::PermissionDenied,
+            TlsFault::Untrusted(_) | TlsFault::NoTls | TlsFault::NotAccepted(_) => io::ErrorKind::PermissionDenied,
             TlsFault::Broken(_) | TlsFault::CutOff => io::ErrorKind::InvalidData,
         };
         io::Error::new(kind, self)
@@ -259,7 +263,7 @@ impl Tls {
                 (_, None) => return Ok(OpenedBytes::Plain),
                 (_, Some(text)) => {
                     self.own.extend_from_slice(text);
-                    return Err(TlsFault::Untrusted("it does not speak TLS"));
+                    return Err(TlsFault::NoTls);
                 }
             }
         }
@@ -561,6 +565,10 @@ fn explain(error: TlsLibraryError) -> TlsFault {
         TlsLibraryError::AlertReceived(AlertDescription::UnknownCA) => {
             TlsFault::Untrusted("it does not accept this side's key: it has another secret, or another ca.crt")
         }
+        TlsLibraryError::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension) => TlsFault::Broken(
+            "it mistakes the port: nodes connect to --peer-listen, which seeds must name, and clients to --listen"
+                .into(),
+        ),
         TlsLibraryError::AlertReceived(alert) => TlsFault::Broken(format!("it ended TLS with the alert {alert:?}")),
         error => TlsFault::Broken(format!("TLS failed: {error}")),
     }

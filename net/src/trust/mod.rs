@@ -214,6 +214,11 @@ impl ClusterSecret {
         KeyRoot::new(&lines, "file").key(b"")
     }
 
+    /// Whether a node with this secret and one with the `other` accept each other.
+    pub fn understands(&self, other: &ClusterSecret) -> bool {
+        self.lines.contains(&other.lines[0]) && other.lines.contains(&self.lines[0])
+    }
+
     /// How far a change of the secret is.
     pub fn stage(&self) -> SecretStage {
         self.stage
