@@ -20,6 +20,7 @@
 //! | [`sleeper`] | how a core waits, and what ends the wait |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
+mod copy;
 pub mod feed;
 pub mod frame;
 pub mod gossip;

@@ -21,6 +21,8 @@
 
 use rkyv::util::AlignedVec;
 
+use crate::copy;
+
 /// The length of every frame is a multiple of this.
 pub const ALIGN: usize = 8;
 /// Bytes of a head.
@@ -133,7 +135,7 @@ impl FrameWriter {
         out.reserve(frame_len(body.len()));
         let head = [len, kind as u32, self.seq, check(len, kind as u32, self.seq)];
         out.extend_from_slice(head.map(u32::to_le_bytes).as_flattened());
-        out.extend_from_slice(body);
+        copy::append(out, body);
         out.resize(end, 0);
         self.seq = self.seq.wrapping_add(1);
     }
