@@ -58,6 +58,7 @@ mod buffers;
 mod conn;
 mod error;
 mod kernel;
+mod records;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -903,6 +904,7 @@ impl RingState {
                     if place.tls.as_ref().is_some_and(|tls| !tls.is_up() && !tls.is_undecided()) {
                         self.fail(conn, TlsFault::CutOff);
                     } else {
+                        place.tls.iter_mut().for_each(|tls| tls.on_cut());
                         on(&mut RingPort { inner: self }, RingEvent::Eof { conn });
                     }
                 }
@@ -1018,7 +1020,7 @@ impl RingState {
                 place.tls = None;
                 on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes: wire });
             }
-            Ok(OpenedBytes::Tls { up, eof }) => {
+            Ok(OpenedBytes::Tls { up, eof, in_place }) => {
                 let shown =
                     if up && !is_dialled && place.class == ConnectionClass::Client { tls.shown() } else { None };
                 let certificate = shown.map(<[u8]>::to_vec);
@@ -1029,8 +1031,10 @@ impl RingState {
                 if let Some(certificate) = certificate.filter(|_| self.hears(conn)) {
                     on(&mut RingPort { inner: self }, RingEvent::Certified { conn, certificate: &certificate });
                 }
-                if !plain.is_empty() && self.hears(conn) {
-                    on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes: &plain });
+                for bytes in [&plain[..], &wire[..in_place]] {
+                    if !bytes.is_empty() && self.hears(conn) {
+                        on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes });
+                    }
                 }
                 if eof && self.hears(conn) {
                     self.places.get_mut(conn).expect("it hears").eof = true;

@@ -13,6 +13,8 @@
 //! - Own bytes leave before the owner's next part. The notice of the end leaves last.
 //! - Kept at most: of input a record that is not complete yet, during the handshake [`MOST_GREETING`] bytes; of
 //!   output a part of [`PART`] bytes and the owner's buffer.
+//! - With the usual cipher, links and accepted connections leave the library after the handshake, and go on with
+//!   [`TlsRecords`].
 //!
 //! Only this file knows the library's connections. Its next version has two functions like [`Tls::open`] and
 //! [`Tls::next`], and drops those that are used here.
@@ -31,23 +33,17 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedConnectionCommon, UnbufferedStatus,
 };
-use rustls::{AlertDescription, Error as TlsLibraryError, PeerIncompatible};
+use rustls::{AlertDescription, CipherSuite, Error as TlsLibraryError, PeerIncompatible};
 
+use super::records::{KeySchedule, RECORD_HEAD, TlsRecords};
 use crate::trust::TlsKeys;
 
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 0x16;
-/// Bytes in front of a record; the last two are its length.
-const RECORD_HEAD: usize = 5;
 /// Most bytes of input kept during a handshake: a long chain of certificates, and a record.
 const MOST_GREETING: usize = 34 << 10;
 /// Plain bytes that are sealed at once: the kernel sends them while nothing else of the buffer is copied.
 const PART: usize = 64 << 10;
-/// The library copies plain bytes to five bytes behind the start of a new allocation. Long allocations tend to begin
-/// where a page does, and `rep movsb` of AMD Zen 3 moves 3 GB/s instead of 55 if the target lies 1 to 31 bytes further
-/// in its page than the source. So a longer part begins with a record of [`LEAD`] bytes, which shifts the source.
-const LONG_COPY: usize = 6 << 10;
-const LEAD: usize = 64;
 /// What sealing adds to a part, at most: 32 bytes for each record of 16 KiB, and a change of keys.
 const ADDED: usize = 32 * (PART / (16 << 10) + 1) + 64;
 
@@ -77,6 +73,8 @@ pub(super) enum OpenedBytes {
         up: bool,
         /// The peer has said that it will send no more.
         eof: bool,
+        /// So many further plain bytes lie at the start of the received ones.
+        in_place: usize,
     },
 }
 
@@ -134,6 +132,8 @@ enum TlsSide {
     Undecided(Encryption),
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
+    /// With what the peer has shown.
+    Own(Box<TlsRecords>, Vec<CertificateDer<'static>>),
 }
 
 /// The state of one connection.
@@ -150,8 +150,12 @@ pub struct Tls {
     part: usize,
     /// The handshake is complete.
     up: bool,
+    /// The library would hand out its keys after the handshake.
+    may_leave: bool,
     /// A notice of the end must leave after everything else.
     ending: bool,
+    /// See [`Tls::on_cut`].
+    is_cut: bool,
     /// The ring goes on with the handshake in the next turn.
     pub(super) waits: bool,
     /// Why the ring ends the connection.
@@ -175,7 +179,9 @@ impl Tls {
             sealed: 0,
             part: 0,
             up: false,
+            may_leave: false,
             ending: false,
+            is_cut: false,
             waits: false,
             fault: None,
         })
@@ -193,20 +199,25 @@ impl Tls {
     pub(super) fn dial(keys: &TlsKeys, addr: SocketAddr) -> Result<Box<Tls>, TlsFault> {
         let config = keys.client().ok_or_else(|| TlsFault::Broken("these keys are for servers only".into()))?;
         // Clients look for the address in the certificate. Nodes know each other by their key alone.
+        let may_leave = config.enable_secret_extraction;
         let conn = UnbufferedClientConnection::new(config, ServerName::from(addr.ip())).map_err(explain)?;
         let mut tls = Tls::new(TlsSide::Client(conn));
+        tls.may_leave = may_leave;
         tls.open(&mut [], &mut Vec::new())?;
         Ok(tls)
     }
 
     /// Whether nothing was received yet. The owner speaks plain then, if it speaks first.
     pub(super) fn is_undecided(&self) -> bool {
-        matches!(self.side, TlsSide::Undecided(_)) && self.rest.is_empty()
+        matches!(self.side, TlsSide::Undecided(Encryption::Tls { .. })) && self.rest.is_empty()
     }
 
     /// Whether this side began the connection.
     pub(super) fn is_dialled(&self) -> bool {
-        matches!(self.side, TlsSide::Client(_))
+        match &self.side {
+            TlsSide::Own(records, _) => matches!(records.schedule, KeySchedule::Client(_)),
+            side => matches!(side, TlsSide::Client(_)),
+        }
     }
 
     /// Whether the handshake is complete.
@@ -219,6 +230,7 @@ impl Tls {
         match &self.side {
             TlsSide::Client(conn) => conn.peer_certificates().unwrap_or_default(),
             TlsSide::Server(conn) => conn.peer_certificates().unwrap_or_default(),
+            TlsSide::Own(_, shown) => shown,
             TlsSide::Undecided(_) => &[],
         }
     }
@@ -247,16 +259,22 @@ impl Tls {
         self.rest.first().or(wire.first()).copied()
     }
 
-    /// Opens received bytes, in place, and appends the plain ones to `plain`.
+    /// Opens received bytes, in place, and puts the plain ones into the empty `plain`; more may follow in `wire`.
     ///
     /// # Errors
     /// The connection must end, after what [`Tls::next`] still has for the peer.
     pub(super) fn open(&mut self, wire: &mut [u8], plain: &mut Vec<u8>) -> Result<OpenedBytes, TlsFault> {
+        if let TlsSide::Own(records, _) = &mut self.side {
+            let had_ended = records.has_ended;
+            let in_place = records.open(&mut self.rest, wire, plain).map_err(explain)?;
+            return Ok(OpenedBytes::Tls { up: false, eof: records.has_ended && !had_ended, in_place });
+        }
         if let TlsSide::Undecided(Encryption::Tls { keys, refusal }) = &self.side {
             match (self.first(wire), refusal) {
                 (Some(HANDSHAKE), _) => {
                     let config = keys.server();
                     let config = config.ok_or_else(|| TlsFault::Broken("these keys are for clients only".into()))?;
+                    self.may_leave = config.enable_secret_extraction;
                     let conn = UnbufferedServerConnection::new(config).map_err(explain)?;
                     self.side = TlsSide::Server(conn);
                 }
@@ -300,7 +318,38 @@ impl Tls {
             // An idle connection holds no memory for input.
             self.rest = Vec::new();
         }
-        Ok(OpenedBytes::Tls { up: self.up && !was_up, eof })
+        if self.up && !eof && std::mem::take(&mut self.may_leave) && self.has_usual_cipher() {
+            self.leave_library().map_err(explain)?;
+        }
+        Ok(OpenedBytes::Tls { up: self.up && !was_up, eof, in_place: 0 })
+    }
+
+    fn has_usual_cipher(&self) -> bool {
+        let suite = match &self.side {
+            TlsSide::Client(conn) => conn.negotiated_cipher_suite(),
+            TlsSide::Server(conn) => conn.negotiated_cipher_suite(),
+            TlsSide::Undecided(_) | TlsSide::Own(..) => None,
+        };
+        suite.is_some_and(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256)
+    }
+
+    /// Takes over the keys of a connection whose handshake is complete.
+    #[cold]
+    fn leave_library(&mut self) -> Result<(), TlsLibraryError> {
+        let shown = self.chain().to_vec();
+        // If this fails, nothing more is sealed.
+        self.up = false;
+        let (secrets, schedule) = match std::mem::replace(&mut self.side, TlsSide::Undecided(Encryption::Plain)) {
+            TlsSide::Client(conn) => {
+                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Client(keys)))?
+            }
+            TlsSide::Server(conn) => {
+                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Server(keys)))?
+            }
+            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has done the handshake"),
+        };
+        (self.side, self.up) = (TlsSide::Own(Box::new(TlsRecords::new(secrets, schedule)?), shown), true);
+        Ok(())
     }
 
     /// Returns how many bytes are done with, and whether the peer has said that it ends.
@@ -311,7 +360,7 @@ impl Tls {
         let driven = catch_unwind(AssertUnwindSafe(|| match side {
             TlsSide::Client(conn) => drive(&mut **conn, wire, own, plain, up),
             TlsSide::Server(conn) => drive(&mut **conn, wire, own, plain, up),
-            TlsSide::Undecided(_) => unreachable!("the first byte has decided"),
+            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has this connection"),
         }));
         driven.map_err(|_| TlsFault::Broken("the TLS library panicked".into()))?.map_err(|error| match error {
             // This side offers the keys of nodes only, and a port for clients knows certificates only.
@@ -340,12 +389,19 @@ impl Tls {
 
     /// Announces the end of the connection after everything else.
     pub(super) fn end(&mut self) {
-        self.ending = self.up;
+        self.ending = self.up && !self.is_cut;
+    }
+
+    /// The peer has closed its side without a notice, as most clients of Redis do. It expects none then.
+    pub(super) fn on_cut(&mut self) {
+        self.is_cut = true;
     }
 
     /// Whether [`Tls::next`] would return bytes.
     pub(super) fn has_output(&self) -> bool {
-        !self.own.is_empty() || self.up && (self.sealed < self.plain.len() || self.ending)
+        // After its handshake this side has only a ticket to send, which leaves with the first reply.
+        let can_wait = matches!(self.side, TlsSide::Own(..)) && !self.is_dialled();
+        !self.own.is_empty() && !can_wait || self.up && (self.sealed < self.plain.len() || self.ending)
     }
 
     /// Replaces the content of `wire` by the next bytes for the kernel: own ones, then a part of the owner's buffer.
@@ -353,8 +409,8 @@ impl Tls {
     /// # Errors
     /// The connection must end.
     pub(super) fn next(&mut self, wire: &mut Vec<u8>) -> Result<(), TlsFault> {
-        let mut start = self.own.len();
-        // Otherwise sealing writes over the old bytes, which saves zeroing the room for it.
+        let start = self.own.len();
+        // Otherwise the library writes over the old bytes, which saves zeroing the room for it.
         if start > 0 || !self.up || self.sealed == self.plain.len() {
             wire.clone_from(&std::mem::take(&mut self.own));
         }
@@ -362,29 +418,24 @@ impl Tls {
         if !self.up {
             return Ok(());
         }
-        let Tls { side, rest, plain, sealed, .. } = self;
+        let Tls { side, rest, plain, sealed, ending, .. } = self;
         let part = &plain[*sealed..plain.len().min(*sealed + PART)];
-        let (lead, body) = part.split_at(if part.len() > LONG_COPY { LEAD } else { 0 });
-        for part in [lead, body].into_iter().filter(|part| !part.is_empty()) {
-            start = match side {
-                TlsSide::Client(conn) => seal(&mut **conn, rest, part, wire, start),
-                TlsSide::Server(conn) => seal(&mut **conn, rest, part, wire, start),
-                TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
+        *sealed += part.len();
+        let ends = *sealed == plain.len() && std::mem::take(ending);
+        match side {
+            TlsSide::Client(conn) => seal_part(&mut **conn, rest, (part, ends), wire, start),
+            TlsSide::Server(conn) => seal_part(&mut **conn, rest, (part, ends), wire, start),
+            TlsSide::Own(records, _) => {
+                wire.truncate(start);
+                records.seal(part, wire).map(|()| {
+                    if ends {
+                        records.say_end(wire)
+                    }
+                })
             }
-            .map_err(explain)?;
-            *sealed += part.len();
+            TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
         }
-        wire.truncate(start);
-        if self.ending && self.sealed == self.plain.len() {
-            self.ending = false;
-            let Tls { side, rest, .. } = self;
-            match side {
-                TlsSide::Client(conn) => say_end(&mut **conn, rest, wire),
-                TlsSide::Server(conn) => say_end(&mut **conn, rest, wire),
-                TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
-            }
-        }
-        Ok(())
+        .map_err(explain)
     }
 
     /// The kernel has taken all that [`Tls::next`] gave. Returns the owner's buffer, empty, if it is sent.
@@ -492,6 +543,24 @@ fn drive<Side>(
         }
         used += done;
     }
+}
+
+/// Lets the library seal a part behind the first `start` bytes of `wire`, and then the notice if it `ends`.
+fn seal_part<Side>(
+    conn: &mut impl Records<Side>,
+    rest: &mut [u8],
+    (part, ends): (&[u8], bool),
+    wire: &mut Vec<u8>,
+    mut start: usize,
+) -> Result<(), TlsLibraryError> {
+    if !part.is_empty() {
+        start = seal(conn, rest, part, wire, start)?;
+    }
+    wire.truncate(start);
+    if ends {
+        say_end(conn, rest, wire);
+    }
+    Ok(())
 }
 
 /// Seals `part` behind the first `start` bytes of `wire`. Returns where it ends; `wire` may be longer.
@@ -605,6 +674,14 @@ mod tests {
         wire
     }
 
+    /// The plain bytes of `wire`, and whether they end the connection.
+    fn hear(to: &mut Tls, wire: &mut [u8]) -> Result<(Vec<u8>, bool), TlsFault> {
+        let mut plain = Vec::new();
+        let OpenedBytes::Tls { in_place, eof, .. } = to.open(wire, &mut plain)? else { panic!("it is TLS") };
+        plain.extend_from_slice(&wire[..in_place]);
+        Ok((plain, eof))
+    }
+
     /// Passes output to and fro until there is none, in pieces of these lengths. Returns what each side heard.
     fn talk(one: &mut Tls, two: &mut Tls, cuts: &[usize]) -> Result<[Vec<u8>; 2], TlsFault> {
         let mut heard = [Vec::new(), Vec::new()];
@@ -618,7 +695,7 @@ mod tests {
                 let mut rest = &mut bytes[..];
                 while !rest.is_empty() {
                     let (piece, next) = rest.split_at_mut(cuts.next().unwrap_or(usize::MAX).min(rest.len()));
-                    assert_ne!(to.open(piece, heard)?, OpenedBytes::Plain);
+                    heard.append(&mut hear(to, piece)?.0);
                     rest = next;
                 }
             }
@@ -628,6 +705,122 @@ mod tests {
     fn pair() -> (Box<Tls>, Box<Tls>) {
         let keys = links(&ClusterSecret::random().unwrap());
         (Tls::dial(&keys, ANYWHERE).unwrap(), Tls::accept(&door(&keys)).unwrap())
+    }
+
+    /// The two ends of a link. Those that are named keep their records in the library.
+    fn link_with_library(at: [bool; 2]) -> [Box<Tls>; 2] {
+        let (mut one, mut two) = pair();
+        hear(&mut two, &mut output(&mut one)).unwrap();
+        (one.may_leave, two.may_leave) = (!at[0], !at[1]);
+        talk(&mut one, &mut two, &[]).unwrap();
+        assert_eq!([&one, &two].map(|end| !matches!(end.side, TlsSide::Own(..))), at);
+        [one, two]
+    }
+
+    fn update_key(tls: &mut Tls) {
+        fn ask<Side>(conn: &mut impl Records<Side>, own: &mut Vec<u8>) {
+            let Ok(ConnectionState::WriteTraffic(traffic)) = conn.process(&mut []).state else { panic!("it is up") };
+            traffic.refresh_traffic_keys().unwrap();
+            drive(conn, &mut [], own, &mut Vec::new(), &mut true).unwrap();
+        }
+        match &mut tls.side {
+            TlsSide::Client(conn) => ask(&mut **conn, &mut tls.own),
+            TlsSide::Server(conn) => ask(&mut **conn, &mut tls.own),
+            TlsSide::Own(records, _) => records.update_key(),
+            TlsSide::Undecided(_) => panic!("it is up"),
+        }
+    }
+
+    #[test]
+    fn the_records_of_a_link_are_those_of_the_library_through_changes_of_keys_to_the_end() {
+        for at in [[false, true], [true, false], [false, false]] {
+            let [mut one, mut two] = link_with_library(at);
+            assert!(one.is_dialled() && !two.is_dialled() && one.shown().is_some() && one.shown() == two.shown());
+            for round in 0..8 {
+                let said = [1, 2].map(|end| vec![end * round as u8; 1 + 9000 * round]);
+                if round % 3 < 2 {
+                    update_key([&mut one, &mut two][round % 3]);
+                }
+                two.put(said[0].clone());
+                one.put(said[1].clone());
+                assert!(talk(&mut one, &mut two, &[7000]).unwrap() == said, "{at:?}, round {round}");
+                assert!(one.on_sent().is_some() && two.on_sent().is_some());
+            }
+            one.put(b"last".to_vec());
+            one.end();
+            assert_eq!(hear(&mut two, &mut output(&mut one)), Ok((b"last".to_vec(), true)), "{at:?}");
+        }
+    }
+
+    #[test]
+    fn a_peer_with_the_keys_cannot_do_what_it_likes() {
+        let heard = |records: &[(u8, &[u8])]| {
+            let [mut one, mut two] = link_with_library([false; 2]);
+            let TlsSide::Own(own, _) = &mut one.side else { unreachable!() };
+            hear(
+                &mut two,
+                &mut records.iter().flat_map(|(kind, bytes)| own.any_record(*kind, bytes)).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(heard(&[(23, b""), (0, b"padded\x17\0\0"), (23, b"\0")]), Ok((b"padded\0".to_vec(), false)));
+        assert_eq!(heard(&[(21, &[1, 90]), (21, &[1, 0]), (23, b"after the end")]), Ok((Vec::new(), true)));
+        for wrong in
+            [(0, &[0u8, 0][..]), (20, &[1]), (21, &[2, 40]), (21, &[1]), (22, &[4, 0, 0, 0]), (22, &[24, 0, 0, 1, 2])]
+        {
+            assert!(heard(&[wrong]).is_err(), "{wrong:?}");
+        }
+        let [mut one, mut two] = link_with_library([false; 2]);
+        let TlsSide::Own(own, _) = &mut one.side else { unreachable!() };
+        let mut flood = Vec::new();
+        for _ in 0..100 {
+            own.update_key();
+            own.seal(b"x", &mut flood).unwrap();
+        }
+        assert!(hear(&mut two, &mut flood).unwrap_err().to_string().contains("too many changes"));
+    }
+
+    /// Whatever a client offers, it is understood: by the library, or with the usual cipher by our own records.
+    #[test]
+    fn a_client_is_served_with_each_version_and_cipher() {
+        let secret = ClusterSecret::random().unwrap();
+        let keys = Arc::new(TlsKeys::new(
+            certificate::made_from(&secret, &["localhost".into()], None, SystemTime::now()).unwrap(),
+        ));
+        let roots =
+            Arc::new(crate::trust::client::roots(certificate::authorities(&secret).unwrap().as_bytes()).unwrap());
+        let is_for_ecdsa = |suite: &rustls::SupportedCipherSuite| !format!("{suite:?}").contains("_RSA_");
+        for suite in cryptography().cipher_suites.into_iter().filter(is_for_ecdsa) {
+            let provider = rustls::crypto::CryptoProvider { cipher_suites: vec![suite], ..cryptography() };
+            let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider))
+                .with_protocol_versions(&[suite.version()]);
+            let config = Arc::new(config.unwrap().with_root_certificates(roots.clone()).with_no_client_auth());
+            let conn = UnbufferedClientConnection::new(config, ServerName::try_from("localhost").unwrap()).unwrap();
+            let (mut client, mut node) = (Tls::new(TlsSide::Client(conn)), Tls::accept(&door(&keys)).unwrap());
+            hear(&mut client, &mut []).unwrap();
+            let said = [b"answer".repeat(9000), b"question".repeat(9000)];
+            node.put(said[0].clone());
+            client.put(said[1].clone());
+            assert!(talk(&mut client, &mut node, &[5000]).unwrap() == said, "{suite:?}");
+            assert_eq!(matches!(node.side, TlsSide::Own(..)), suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
+        }
+    }
+
+    #[test]
+    fn a_record_of_a_link_is_heard_once_in_its_order_and_direction() {
+        let says = |from: &mut Tls| {
+            from.put(b"pay 7".to_vec());
+            let wire = output(from);
+            from.on_sent().map(|_| wire).unwrap()
+        };
+        let [mut one, mut two] = link_with_library([false; 2]);
+        let (first, second) = (says(&mut one), says(&mut one));
+        assert_ne!(first, second);
+        assert!(hear(&mut one, &mut first.clone()).is_err(), "reflected");
+        assert!(hear(&mut two, &mut first.clone()).is_ok());
+        assert!(hear(&mut two, &mut first.clone()).is_err(), "repeated");
+        let [mut one, mut two] = link_with_library([false; 2]);
+        says(&mut one);
+        assert!(hear(&mut two, &mut says(&mut one)).is_err(), "one was left out");
     }
 
     #[test]
@@ -762,10 +955,7 @@ mod tests {
             let mut wire = output(&mut one);
             let at = at.index(wire.len());
             wire[at] ^= 1 << bit;
-            let mut heard = Vec::new();
-            let _ = two.open(&mut wire, &mut heard);
-            // The first three bytes are the same in each record, and say nothing.
-            prop_assert!(heard.is_empty() || at < 3 && heard == b"pay 7");
+            prop_assert!(hear(&mut two, &mut wire).map_or(true, |(heard, eof)| heard.is_empty() && !eof));
         }
     }
 }

@@ -260,6 +260,8 @@ fn keys(
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 1;
     server.ignore_client_order = true;
+    // For `ring::records`.
+    server.enable_secret_extraction = true;
     Ok(TlsKeySet { server: Some(Arc::new(server)), client: None, members: None, judge })
 }
 

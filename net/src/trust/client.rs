@@ -25,7 +25,7 @@ impl std::fmt::Debug for TrustedServers {
 }
 
 /// The authorities in a PEM file.
-pub(super) fn roots(pem: &[u8]) -> Result<RootCertStore, TrustError> {
+pub(crate) fn roots(pem: &[u8]) -> Result<RootCertStore, TrustError> {
     let none = || {
         let hint = "give the PEM file that `gridkv-node secret ca cluster.secret` prints, or that of your authority";
         TrustError::new("there is no certificate of an authority in the file", hint)

@@ -19,7 +19,7 @@
 //! - No text of this module contains any part of a secret: not `Debug`, and no error.
 //! - [`TlsKeys`] is shared by all cores, and replaced as a whole. Connections keep what they began with.
 //!
-//! Not here: connections (`ring::tls`). These two are the only modules that know the TLS library.
+//! Not here: connections (`ring::tls`, `ring::records`). These are the only modules that know the TLS library.
 
 pub mod certificate;
 pub mod client;
@@ -248,10 +248,7 @@ impl ClusterSecret {
         let provider = Arc::new(CryptoProvider {
             // Keys of X25519 are the cheapest to exchange, and all nodes have them.
             kx_groups: vec![provider::kx_group::X25519],
-            cipher_suites: vec![
-                provider::cipher_suite::TLS13_AES_128_GCM_SHA256,
-                provider::cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-            ],
+            cipher_suites: vec![provider::cipher_suite::TLS13_AES_128_GCM_SHA256],
             ..cryptography()
         });
         let accepted = members.iter().map(|key| key.to_vec()).collect();
@@ -273,6 +270,8 @@ impl ClusterSecret {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(shown)));
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.enable_sni = false;
+        // For `ring::records`.
+        (server.enable_secret_extraction, client.enable_secret_extraction) = (true, true);
         client.resumption = Resumption::disabled();
         Ok(TlsKeySet {
             server: Some(Arc::new(server)),
