@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Both halves of a pair follow each other, so a busy machine changes them equally. The strangers come at a fixed rate,
-//! and use the cores of the client. So the CPU time that the node takes for each request says more than the rate where
-//! there are few cores.
+//! and use the cores of the client. So the client loses their part of a CPU even if the node notices nothing; the table
+//! shows that part beside the rates.
 
 use std::collections::VecDeque;
 use std::io::{Read, Write};
@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use gridkv_net::trust::certificate::authorities;
 use gridkv_net::trust::client::TrustedServers;
 use gridkv_net::trust::{ClusterSecret, TrustError};
+use nix::time::ClockId;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use serde::Serialize;
@@ -125,6 +126,8 @@ struct HostileRow {
     port: &'static str,
     /// Connections or datagrams that the strangers have sent.
     strangers: u64,
+    /// The part of a CPU that the strangers took from the client, in this process.
+    strangers_cpu: f64,
     quiet: ClientFigures,
     harassed: ClientFigures,
 }
@@ -143,6 +146,7 @@ fn text(rows: &[HostileRow]) -> String {
         "quiet",
         "harassed",
         "ratio",
+        "client's CPU they took",
         "p99 quiet",
         "p99 harassed",
         "node CPU/request",
@@ -155,6 +159,7 @@ fn text(rows: &[HostileRow]) -> String {
             units::rate(quiet.rate),
             units::rate(harassed.rate),
             units::ratio(harassed.rate / quiet.rate),
+            format!("{:.0} %", 100.0 * row.strangers_cpu),
             units::latency(quiet.p99_us),
             units::latency(harassed.p99_us),
             format!("{:.2} → {:.2} µs", quiet.node_cpu_us_per_request, harassed.node_cpu_us_per_request),
@@ -281,6 +286,7 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
     for ports in node.ports.chunks(if args.together { node.ports.len() } else { 1 }) {
         let name = if args.together { "all" } else { ports[0].name };
         let (mut parts, sent) = ([ClientParts::default(), ClientParts::default()], AtomicU64::new(0));
+        let (took_us, mut harassed_for) = (AtomicU64::new(0), Duration::ZERO);
         for at in 0..2 * pairs {
             if interrupt::requested() {
                 break;
@@ -294,7 +300,7 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
                 limit: RunLimit::Time(if is_harassed { args.part } else { args.part.min(Duration::from_secs(1)) }),
             };
             let ended = AtomicBool::new(!is_harassed);
-            let before = node.server.cpu_time()?;
+            let (before, begun) = (node.server.cpu_time()?, Instant::now());
             let report = std::thread::scope(|scope| {
                 for port in ports {
                     scope.spawn(|| {
@@ -305,6 +311,8 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
                         };
                         pin::while_on(&args.place.client_core.0, harass).expect("the client runs on these cores");
                         sent.fetch_add(came.into_inner(), Ordering::Relaxed);
+                        let own = ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from);
+                        took_us.fetch_add(own.as_micros() as u64, Ordering::Relaxed);
                     });
                 }
                 let report = fleet.run(&run, progress);
@@ -312,13 +320,17 @@ pub(crate) fn run(args: HostileArgs) -> Result<(), RunFailure> {
                 report
             })?;
             let cpu = node.server.cpu_time()? - before;
+            if is_harassed {
+                harassed_for += begun.elapsed();
+            }
             let part = &mut parts[usize::from(is_harassed)];
             part.rates.push(report.rate);
             part.cpu_us.push(cpu.as_secs_f64() * 1e6 / report.operations().max(1) as f64);
             part.latencies.get_or_insert_with(Latencies::new).add(&report.all());
         }
         let [quiet, harassed] = parts.map(|part| part.figures());
-        rows.push(HostileRow { port: name, strangers: sent.into_inner(), quiet, harassed });
+        let strangers_cpu = took_us.into_inner() as f64 / harassed_for.as_micros().max(1) as f64;
+        rows.push(HostileRow { port: name, strangers: sent.into_inner(), strangers_cpu, quiet, harassed });
     }
     match args.json {
         true => println!("{}", serde_json::to_string_pretty(&rows).expect("figures are plain data")),
@@ -334,9 +346,15 @@ mod tests {
     #[test]
     fn the_rate_among_strangers_stands_beside_the_quiet_one() {
         let figures = |rate| ClientFigures { rate, p99_us: 90.0, node_cpu_us_per_request: 2.0 };
-        let row = HostileRow { port: "HTTP", strangers: 5000, quiet: figures(2000.0), harassed: figures(1900.0) };
+        let row = HostileRow {
+            port: "HTTP",
+            strangers: 5000,
+            strangers_cpu: 0.04,
+            quiet: figures(2000.0),
+            harassed: figures(1900.0),
+        };
         let text = text(&[row]);
-        for part in ["HTTP", "2.00 k/s", "1.90 k/s", "0.95"] {
+        for part in ["HTTP", "2.00 k/s", "1.90 k/s", "0.95", "4 %"] {
             assert!(text.contains(part), "no '{part}' in\n{text}");
         }
     }

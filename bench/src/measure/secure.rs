@@ -14,7 +14,7 @@ use gridkv_net::trust::client::TrustedServers;
 use gridkv_net::trust::{ClusterSecret, TlsKeys};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 
-use crate::figures::bars::FigureBar::{self, AtLeast, AtMost};
+use crate::figures::bars::FigureBar::{AtLeast, AtMost};
 use crate::figures::bars::{self, VerdictRow};
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
@@ -25,7 +25,7 @@ use crate::load::options::{DataArgs, PlaceArgs, SizeArgs};
 use crate::load::workload::{OperationKind, OperationMix};
 use crate::measure::rounds::{RoundArgs, each_us, in_turn};
 use crate::servers::child::{ChildServer, ServerRecipe, free_port};
-use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
+use crate::servers::nodes::{NodeArgs, NodePlace, NodeProcesses, loopback};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
 use crate::servers::scratch::ScratchFolder;
@@ -36,6 +36,9 @@ const SHORT: (u64, u32) = (100_000, 64);
 const LONG: (u64, u32) = (2000, 16 << 10);
 /// New connections of each client in a round.
 const GREETINGS: u64 = 8;
+/// Pairs of clusters, each for all rounds. Two equal clusters differ by some percent for as long as they run, which is
+/// as much as their links cost.
+const CLUSTERS: usize = 6;
 const FOUNDING: Duration = Duration::from_secs(60);
 
 /// Measure what TLS, secured links and users' rights cost
@@ -114,37 +117,51 @@ impl SecureRun {
         Ok((fleet, Box::new(|| server.cpu_time())))
     }
 
-    /// Notes how many times as much the first side does in the same CPU time. Returns the median `cost` of that side.
-    fn judge(
-        &mut self,
-        (what, bar): (&'static str, FigureBar),
+    /// The `cost` of two sides, in turn.
+    fn pairs(
+        &self,
         mut cost: impl FnMut(&SecureArgs, usize) -> Result<f64, RunFailure>,
-    ) -> Result<f64, RunFailure> {
+    ) -> Result<Vec<[f64; 2]>, RunFailure> {
         let mut costs = [Vec::new(), Vec::new()];
         for (_, side) in in_turn(self.args.rounds.rounds, 2).take_while(|_| !interrupt::requested()) {
             costs[side].push(cost(&self.args, side)?);
         }
-        let ratios: Vec<f64> = costs[0].iter().zip(&costs[1]).map(|(first, second)| second / first).collect();
-        self.verdicts.push(VerdictRow { what, measured: median(&ratios), bar });
-        Ok(median(&costs[0]))
+        Ok(costs[0].iter().zip(&costs[1]).map(|(first, second)| [*first, *second]).collect())
     }
 
-    fn compare<'a>(
-        &mut self,
-        (what, least): (&'static str, f64),
+    /// The CPU time of a request on two sides, in turn.
+    fn request_pairs<'a>(
+        &self,
+        what: &str,
         (operation, pipeline): (OperationKind, usize),
         sides: [&mut TimedFleet<'a>; 2],
-    ) -> Result<(), RunFailure> {
+    ) -> Result<Vec<[f64; 2]>, RunFailure> {
         let run = self.args.rounds.run(what.to_owned(), &OperationMix::only(operation), pipeline);
-        let cost = |SecureArgs { rounds, .. }: &SecureArgs, side: usize| {
+        self.pairs(|SecureArgs { rounds, .. }, side| {
             let (fleet, cpu_time) = &mut *sides[side];
             let measured = rounds.measure_by(fleet, cpu_time, &run, rounds.progress())?;
             match measured.report.error_count() {
                 0 => Ok(measured.cpu_us()),
                 errors => Err(unusable(format!("{what}: {errors} requests got an error"))),
             }
-        };
-        self.judge((what, AtLeast(least)), cost).map(drop)
+        })
+    }
+
+    /// Notes how many times as much the first side does in the same CPU time.
+    fn judge(&mut self, (what, least): (&'static str, f64), pairs: &[[f64; 2]]) {
+        let ratios: Vec<f64> = pairs.iter().map(|[first, second]| second / first).collect();
+        self.verdicts.push(VerdictRow { what, measured: median(&ratios), bar: AtLeast(least) });
+    }
+
+    fn compare<'a>(
+        &mut self,
+        bar: (&'static str, f64),
+        load: (OperationKind, usize),
+        sides: [&mut TimedFleet<'a>; 2],
+    ) -> Result<(), RunFailure> {
+        let pairs = self.request_pairs(bar.0, load, sides)?;
+        self.judge(bar, &pairs);
+        Ok(())
     }
 
     fn clients(&mut self) -> Result<(), RunFailure> {
@@ -173,7 +190,7 @@ impl SecureRun {
         *theirs = self.loaded(&redis, sealed(redis_at, LONG)?)?;
         self.compare(("GET over TLS : redis, 16 KiB", 1.2), (Get, 1), [tls, theirs])?;
 
-        let each = self.judge(("new TLS connections : redis", AtLeast(2.0)), |args, side| {
+        let pairs = self.pairs(|args, side| {
             let (server, at) = [(&ours, ours.addr), (&redis, redis_at)][side];
             let before = server.cpu_time()?;
             let clients = args.rounds.connections;
@@ -181,6 +198,8 @@ impl SecureRun {
                 .map_err(RunFailure::io("connecting with TLS"))?;
             Ok(each_us(server.cpu_time()? - before, GREETINGS * clients as u64))
         })?;
+        self.judge(("new TLS connections : redis", 2.0), &pairs);
+        let each = median(&pairs.iter().map(|[ours, _]| *ours).collect::<Vec<_>>());
         let what = "part of a core for 500 of them per second";
         self.verdicts.push(VerdictRow { what, measured: 500.0 * each / 1e6, bar: AtMost(0.15) });
         Ok(())
@@ -197,25 +216,45 @@ impl SecureRun {
         self.compare(bar, (OperationKind::Get, 16), [&mut limited?, &mut free?])
     }
 
+    /// Starts three nodes, and writes all keys.
+    fn cluster(
+        &self,
+        name: &str,
+        places: Vec<NodePlace>,
+        secret: Option<&str>,
+    ) -> Result<TimedFleet<'static>, RunFailure> {
+        let each = NodeArgs::in_folder(self.args.place.node.clone(), self.files.folder(name)?);
+        let mut nodes = NodeProcesses::new(&each, places)?;
+        nodes.set("--spin", "0us");
+        secret.into_iter().for_each(|secret| nodes.set("--secret-file", secret));
+        nodes.found(3, FOUNDING)?;
+        let connections = self.args.rounds.connections;
+        let mut fleet =
+            LoadFleet::connect(LoadTarget { connections, sleeps: true, ..target(nodes.clients(), SHORT)? })?;
+        fleet.load(1, self.args.rounds.progress())?;
+        Ok((fleet, Box::new(move || (0..3).map(|at| nodes.cpu_time(at)).sum())))
+    }
+
     fn links(&mut self) -> Result<(), RunFailure> {
+        const LOADS: [(&str, usize); 2] = [("quorum SET, links secured : plain", 1), ("the same, pipeline 16", 16)];
         let secret = self.files.file("secret", &ClusterSecret::random().map_err(unusable)?.to_file())?;
-        let mut places = loopback(6, 1)?;
-        (0..3).for_each(|at| places[at + 3].cores = places[at].cores.clone());
-        let mut cluster = |name, secret: Option<&str>| -> Result<TimedFleet<'_>, RunFailure> {
-            let each = NodeArgs::in_folder(self.args.place.node.clone(), self.files.folder(name)?);
-            let mut nodes = NodeProcesses::new(&each, places.drain(..3).collect())?;
-            nodes.set("--spin", "0us");
-            secret.into_iter().for_each(|secret| nodes.set("--secret-file", secret));
-            nodes.found(3, FOUNDING)?;
-            let connections = self.args.rounds.connections;
-            let mut fleet =
-                LoadFleet::connect(LoadTarget { connections, sleeps: true, ..target(nodes.clients(), SHORT)? })?;
-            fleet.load(1, self.args.rounds.progress())?;
-            Ok((fleet, Box::new(move || (0..3).map(|at| nodes.cpu_time(at)).sum())))
-        };
-        let (secured, plain) = (&mut cluster("secured", Some(&secret))?, &mut cluster("plain", None)?);
-        self.compare(("quorum SET, links secured : plain", 0.95), (OperationKind::Set, 1), [secured, plain])?;
-        self.compare(("the same, pipeline 16", 0.95), (OperationKind::Set, 16), [secured, plain])
+        let mut pairs = [Vec::new(), Vec::new()];
+        for nth in (0..CLUSTERS).take_while(|_| !interrupt::requested()) {
+            let mut places = loopback(6, 1)?;
+            (0..3).for_each(|at| places[at + 3].cores = places[at].cores.clone());
+            // They take turns in starting first.
+            let mut start = |side: usize| {
+                let secret = (side == nth % 2).then_some(secret.as_str());
+                self.cluster(&format!("cluster-{nth}-{side}"), places.drain(..3).collect(), secret)
+            };
+            let mut sides = [start(0)?, start(1)?];
+            sides.rotate_left(nth % 2);
+            for ((what, pipeline), pairs) in LOADS.into_iter().zip(&mut pairs) {
+                pairs.extend(self.request_pairs(what, (OperationKind::Set, pipeline), sides.each_mut())?);
+            }
+        }
+        LOADS.into_iter().zip(&pairs).for_each(|((what, _), pairs)| self.judge((what, 0.95), pairs));
+        Ok(())
     }
 }
 
