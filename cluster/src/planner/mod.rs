@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use gridkv_engine::Millis;
 
 use self::assign::{Exchange, assign};
-use self::stopping::{Departures, Farewells, drained, is_completing, leave, needs};
+use self::stopping::{Departures, Farewells, drained, is_completing, needs, spared};
 use crate::ids::NodeNo;
 use crate::map::{Map, MapChange, Member, Placement, Replica, ShardStep, Stage, Standing, Transition};
 
@@ -153,10 +153,12 @@ impl Planner {
         if view.isolated {
             return None;
         }
+        let spared = self.spared(now, map, view);
+        let release = |&life: &NodeNo| MapChange::Leave { life, returns: view.leaving[&life] };
         Some(view)
             .filter(|view| !view.voters_silent)
-            .and_then(|view| voters(now, map, view))
-            .or_else(|| self.release(now, map, view))
+            .and_then(|view| voters(now, map, view, &spared))
+            .or_else(|| spared.iter().find(|&&no| decides_without(map, view, no)).map(release))
             .or_else(|| self.lose(now, map, view).map(|life| MapChange::GiveUp { life, epoch: map.epoch }))
             .or_else(|| Some(self.steps(now, map, view)).filter(|steps| !steps.is_empty()).map(MapChange::Steps))
     }
@@ -166,11 +168,11 @@ impl Planner {
         self.deadline
     }
 
-    /// Finds a stopping life that may end.
-    fn release(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
+    /// The stopping lives that may end as soon as their votes are not needed.
+    fn spared(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Vec<NodeNo> {
         self.farewells.look(now, view);
         if view.leaving.is_empty() {
-            return None;
+            return Vec::new();
         }
         if self.found_at != map.epoch {
             // A shard has one exchange at a time. When it is done, another stopping node may need the next.
@@ -191,7 +193,7 @@ impl Planner {
             .collect();
         self.deadline = waiting.values().min().copied();
         let farewells = &self.farewells;
-        leave(map, view, |no| waiting.contains_key(&no) || !farewells.others_were_heard(map, view, no))
+        spared(map, view, |no| waiting.contains_key(&no) || !farewells.others_were_heard(map, view, no))
     }
 
     /// Finds a life to give up.
@@ -450,8 +452,8 @@ fn is_silent(map: &Map, view: &PlannerView, no: NodeNo, epoch: u64) -> bool {
 /// Chooses the voters for the map: 1, 3 or 5 seats, depending on the number of nodes. Current voters are preferred
 /// if they are alive and stay. Of the others, one in each zone comes first. Nodes that joined a moment ago or hold
 /// no complete copy are not chosen, because they may soon be gone again. A stopping node votes as the third
-/// beside two that stay.
-fn voters(now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
+/// beside two that stay, until it is `spared`.
+fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Option<MapChange> {
     if !map.next_voters.is_empty() {
         return Some(MapChange::VotersDone);
     }
@@ -481,7 +483,8 @@ fn voters(now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
     }
     if kept.len() + others.len() == 2 && kept.iter().all(|m| view.stays(m.no)) {
         // A stopping node may run for a minute, and one of the two may fail meanwhile. They decide without it.
-        let runs = |m: &&Member| goes(m) && view.alive.contains(&m.no) && holders.contains(&m.no);
+        let runs =
+            |m: &&Member| goes(m) && view.alive.contains(&m.no) && holders.contains(&m.no) && !spared.contains(&m.no);
         kept.extend(map.present().filter(runs).min_by_key(|m| (!map.voters.contains(&m.seat), m.seat)));
     }
     let there = kept.iter().filter(|m| view.alive.contains(&m.no)).count() + others.len();

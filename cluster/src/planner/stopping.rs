@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 use gridkv_engine::Millis;
 
 use super::rendezvous::{Salt, score};
-use super::{MAX_STEPS, PlannerView, decides_without, is_lost};
+use super::{MAX_STEPS, PlannerView, is_lost};
 use crate::ids::NodeNo;
-use crate::map::{Map, MapChange, Member, Placement, Stage, Standing, Transition};
+use crate::map::{Map, Member, Placement, Stage, Standing, Transition};
 
 /// How long the place of a life that is gone stays free for a node that is about to start. Service managers kill a
 /// process ten seconds after they have told it to stop.
@@ -78,9 +78,9 @@ pub(super) fn is_completing(view: &PlannerView, placement: &Placement, life: Nod
     takes_over || placement.is_readable(life) && is_filled()
 }
 
-/// Finds a life whose node is stopping and that can be spared: its copies, its vote, and its role as orderer. `waits`
-/// tells which of them stay a little longer.
-pub(super) fn leave(map: &Map, view: &PlannerView, waits: impl Fn(NodeNo) -> bool) -> Option<MapChange> {
+/// The lives whose nodes are stopping and that can be spared: their copies, and their role as orderer. `waits` tells
+/// which of them stay a little longer.
+pub(super) fn spared(map: &Map, view: &PlannerView, waits: impl Fn(NodeNo) -> bool) -> Vec<NodeNo> {
     let orders = |no: NodeNo| {
         let other = |p: &Placement| p.read_set().iter().any(|r| r.node != no && !r.filling && view.can_order(r.node));
         map.placements.iter().any(|p| p.orderer() == Some(no) && other(p))
@@ -89,12 +89,10 @@ pub(super) fn leave(map: &Map, view: &PlannerView, waits: impl Fn(NodeNo) -> boo
         map.member(no).is_some_and(|m| !m.is_over())
             && !map.placements.iter().any(|placement| needs(map, view, placement, no))
             && map.moving_with(no, |other| view.alive.contains(&other)) == 0
-            && decides_without(map, view, no)
             && !orders(no)
             && !waits(no)
     };
-    let found = view.leaving.iter().find(|(no, _)| can_go(**no));
-    found.map(|(&life, &returns)| MapChange::Leave { life, returns })
+    view.leaving.keys().copied().filter(|&no| can_go(no)).collect()
 }
 
 fn is_there(map: &Map, view: &PlannerView, no: NodeNo) -> bool {

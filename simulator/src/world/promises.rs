@@ -617,3 +617,19 @@ fn a_node_may_fail_while_two_of_four_hand_over() {
         assert_served(&mut story, &[3 - victim, 4, 5, 6], &mut values);
     }
 }
+
+/// It once left as the third voter, and lost the seat only afterwards. If one of the two others died in between, the
+/// cluster could never change again, whichever it was.
+#[test]
+fn a_node_that_leaves_for_good_takes_no_vote_with_it() {
+    for (nodes, stopping) in [(3, &[1][..]), (4, &[1, 2])] {
+        let mut story = Story::new(nodes);
+        story.pass(10_000);
+        stopping.iter().for_each(|&node| story.world.ask_to_stop(node, false));
+        story.until("they have ended", |story| {
+            let map = story.map();
+            assert!(map.voters.iter().all(|&seat| map.seated(seat).is_some()), "of {nodes}: {:?}", map.members);
+            stopping.iter().all(|&node| !story.world.nodes[node].up)
+        });
+    }
+}
