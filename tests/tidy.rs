@@ -203,9 +203,11 @@ fn one_file_names_the_executor_and_one_how_it_sleeps() {
 
 /// Its next version changes these files, and no others.
 #[test]
-fn two_places_name_the_tls_library() {
+fn only_keys_handshakes_and_records_name_the_tls_library() {
     let name = format!("rust{}", "ls::");
-    let is_meant = |path: &PathBuf| path.starts_with("net/src/trust") || path.ends_with("net/src/ring/tls.rs");
+    let is_meant = |path: &PathBuf| {
+        ["net/src/trust", "net/src/ring/tls.rs", "net/src/ring/records.rs"].iter().any(|place| path.starts_with(place))
+    };
     let named = rust_files().into_iter().filter(|path| !is_meant(path) && read(&root().join(path)).contains(&name));
     let named: Vec<String> = named.map(|path| path.display().to_string()).collect();
     complain("use `gridkv_net::trust` here", &named);

@@ -50,6 +50,8 @@ const MARK: [u8; 3] = [DATA, 3, 3];
 /// The message after which its sender uses the next key; with a 1 at its end the receiver must send one, too.
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 const CLOSE_NOTIFY: [u8; 2] = [1, 0];
+/// The level of an alert about an error.
+const FATAL: u8 = 2;
 /// An alert that Java sends before that one.
 const USER_CANCELED: u8 = 90;
 
@@ -156,6 +158,16 @@ impl TlsRecords {
         self.sending.seal(ALERT, &CLOSE_NOTIFY, wire);
     }
 
+    /// Appends the alert for an error of [`TlsRecords::open`], unless that is the peer's own alert.
+    pub(super) fn say_error(&mut self, error: &TlsLibraryError, wire: &mut Vec<u8>) {
+        let alert = match error {
+            TlsLibraryError::AlertReceived(_) => return,
+            TlsLibraryError::DecryptError => AlertDescription::BadRecordMac,
+            _ => AlertDescription::UnexpectedMessage,
+        };
+        self.sending.seal(ALERT, &[FATAL, alert.into()], wire);
+    }
+
     /// Opens received bytes. `rest` is the beginning of a record, before and after the call. If that record is complete
     /// now, `plain`, which must be empty, gets its data. The data of further ones follows at the start of `wire`:
     /// returns its length.
@@ -185,7 +197,7 @@ impl TlsRecords {
                 at += more;
             }
         }
-        while at < wire.len() {
+        while at < wire.len() && !self.has_ended {
             let len = record_len(&wire[at..])?;
             let Some(end) = len.map(|len| at + len).filter(|end| *end <= wire.len()) else {
                 rest.reserve_exact(len.unwrap_or(RECORD_HEAD));
@@ -200,9 +212,6 @@ impl TlsRecords {
 
     /// Opens the record in `bytes[at..]`. Its data goes to the start of `bytes`: returns its length.
     fn open_one(&mut self, bytes: &mut [u8], at: usize) -> Result<usize, TlsLibraryError> {
-        if self.has_ended {
-            return Ok(0);
-        }
         let head: [u8; RECORD_HEAD] = *bytes[at..].first_chunk().expect("the caller has a whole record");
         let nonce = self.receiving.next_nonce();
         let opened = self.receiving.key.open_within(nonce, Aad::from(head), bytes, at + RECORD_HEAD..);
@@ -210,7 +219,7 @@ impl TlsRecords {
         // Zeros may follow the type.
         let len = opened.iter().rposition(|byte| *byte != 0).ok_or_else(|| violation("a record without a type"))?;
         match (opened[len], &opened[..len]) {
-            (DATA, _) => return Ok(len),
+            (DATA, _) if len <= MOST_CONTENT => return Ok(len),
             (HANDSHAKE, _) if self.updates == MOST_UPDATES => return Err(violation("too many changes of its key")),
             (HANDSHAKE, &[24, 0, 0, 1, is_requested @ (0 | 1)]) => {
                 self.updates += 1;

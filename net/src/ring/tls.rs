@@ -13,7 +13,7 @@
 //! - Own bytes leave before the owner's next part. The notice of the end leaves last.
 //! - Kept at most: of input a record that is not complete yet, during the handshake [`MOST_GREETING`] bytes; of
 //!   output a part of [`PART`] bytes and the owner's buffer.
-//! - With the usual cipher, links and accepted connections leave the library after the handshake, and go on with
+//! - With the usual cipher, links and accepted connections leave the library after their first part, and go on with
 //!   [`TlsRecords`].
 //!
 //! Only this file knows the library's connections. Its next version has two functions like [`Tls::open`] and
@@ -150,7 +150,8 @@ pub struct Tls {
     part: usize,
     /// The handshake is complete.
     up: bool,
-    /// The library would hand out its keys after the handshake.
+    /// The connection leaves the library when that has sealed its first part. Until then the library may owe the peer a
+    /// record, which it would forget.
     may_leave: bool,
     /// A notice of the end must leave after everything else.
     ending: bool,
@@ -266,7 +267,10 @@ impl Tls {
     pub(super) fn open(&mut self, wire: &mut [u8], plain: &mut Vec<u8>) -> Result<OpenedBytes, TlsFault> {
         if let TlsSide::Own(records, _) = &mut self.side {
             let had_ended = records.has_ended;
-            let in_place = records.open(&mut self.rest, wire, plain).map_err(explain)?;
+            let in_place = records.open(&mut self.rest, wire, plain).map_err(|error| {
+                records.say_error(&error, &mut self.own);
+                explain(error)
+            })?;
             return Ok(OpenedBytes::Tls { up: false, eof: records.has_ended && !had_ended, in_place });
         }
         if let TlsSide::Undecided(Encryption::Tls { keys, refusal }) = &self.side {
@@ -318,8 +322,8 @@ impl Tls {
             // An idle connection holds no memory for input.
             self.rest = Vec::new();
         }
-        if self.up && !eof && std::mem::take(&mut self.may_leave) && self.has_usual_cipher() {
-            self.leave_library().map_err(explain)?;
+        if self.up {
+            self.may_leave = self.may_leave && !eof && self.has_usual_cipher();
         }
         Ok(OpenedBytes::Tls { up: self.up && !was_up, eof, in_place: 0 })
     }
@@ -387,9 +391,9 @@ impl Tls {
         self.part + sent.min(self.sealed - self.part)
     }
 
-    /// Announces the end of the connection after everything else.
+    /// Announces the end of the connection after everything else, unless it has failed.
     pub(super) fn end(&mut self) {
-        self.ending = self.up && !self.is_cut;
+        self.ending = self.up && !self.is_cut && self.fault.is_none();
     }
 
     /// The peer has closed its side without a notice, as most clients of Redis do. It expects none then.
@@ -400,7 +404,7 @@ impl Tls {
     /// Whether [`Tls::next`] would return bytes.
     pub(super) fn has_output(&self) -> bool {
         // After its handshake this side has only a ticket to send, which leaves with the first reply.
-        let can_wait = matches!(self.side, TlsSide::Own(..)) && !self.is_dialled();
+        let can_wait = self.up && self.may_leave && !self.is_dialled() && self.fault.is_none();
         !self.own.is_empty() && !can_wait || self.up && (self.sealed < self.plain.len() || self.ending)
     }
 
@@ -418,9 +422,10 @@ impl Tls {
         if !self.up {
             return Ok(());
         }
-        let Tls { side, rest, plain, sealed, ending, .. } = self;
+        let Tls { side, rest, plain, sealed, ending, may_leave, .. } = self;
         let part = &plain[*sealed..plain.len().min(*sealed + PART)];
         *sealed += part.len();
+        let leaves = !part.is_empty() && std::mem::take(may_leave);
         let ends = *sealed == plain.len() && std::mem::take(ending);
         match side {
             TlsSide::Client(conn) => seal_part(&mut **conn, rest, (part, ends), wire, start),
@@ -435,6 +440,7 @@ impl Tls {
             }
             TlsSide::Undecided(_) => unreachable!("a connection that is up is decided"),
         }
+        .and_then(|()| if leaves && !ends { self.leave_library() } else { Ok(()) })
         .map_err(explain)
     }
 
@@ -707,12 +713,19 @@ mod tests {
         (Tls::dial(&keys, ANYWHERE).unwrap(), Tls::accept(&door(&keys)).unwrap())
     }
 
+    /// The handshake, and a first word of each side.
+    fn greet(one: &mut Tls, two: &mut Tls) {
+        [&mut *one, &mut *two].into_iter().for_each(|end| end.put(b"hello".to_vec()));
+        assert_eq!(talk(one, two, &[]).unwrap(), [b"hello"; 2]);
+        assert!(one.on_sent().is_some() && two.on_sent().is_some());
+    }
+
     /// The two ends of a link. Those that are named keep their records in the library.
     fn link_with_library(at: [bool; 2]) -> [Box<Tls>; 2] {
         let (mut one, mut two) = pair();
         hear(&mut two, &mut output(&mut one)).unwrap();
         (one.may_leave, two.may_leave) = (!at[0], !at[1]);
-        talk(&mut one, &mut two, &[]).unwrap();
+        greet(&mut one, &mut two);
         assert_eq!([&one, &two].map(|end| !matches!(end.side, TlsSide::Own(..))), at);
         [one, two]
     }
@@ -752,6 +765,22 @@ mod tests {
         }
     }
 
+    /// The library owes the answer until it next seals. It was once lost with the library, and nothing opened any more.
+    #[test]
+    fn a_change_of_keys_may_be_requested_with_the_end_of_the_handshake() {
+        let (mut one, mut two) = pair();
+        one.may_leave = false;
+        hear(&mut two, &mut output(&mut one)).unwrap();
+        hear(&mut one, &mut output(&mut two)).unwrap();
+        update_key(&mut one);
+        hear(&mut two, &mut output(&mut one)).unwrap();
+        for _ in 0..2 {
+            two.put(b"answer".to_vec());
+            assert_eq!(talk(&mut one, &mut two, &[]).unwrap()[0], b"answer");
+            two.on_sent().unwrap();
+        }
+    }
+
     #[test]
     fn a_peer_with_the_keys_cannot_do_what_it_likes() {
         let heard = |records: &[(u8, &[u8])]| {
@@ -764,9 +793,15 @@ mod tests {
         };
         assert_eq!(heard(&[(23, b""), (0, b"padded\x17\0\0"), (23, b"\0")]), Ok((b"padded\0".to_vec(), false)));
         assert_eq!(heard(&[(21, &[1, 90]), (21, &[1, 0]), (23, b"after the end")]), Ok((Vec::new(), true)));
-        for wrong in
-            [(0, &[0u8, 0][..]), (20, &[1]), (21, &[2, 40]), (21, &[1]), (22, &[4, 0, 0, 0]), (22, &[24, 0, 0, 1, 2])]
-        {
+        for wrong in [
+            (0, &[0u8, 0][..]),
+            (20, &[1]),
+            (21, &[2, 40]),
+            (21, &[1]),
+            (23, &[7; (16 << 10) + 1]),
+            (22, &[4, 0, 0, 0]),
+            (22, &[24, 0, 0, 1, 2]),
+        ] {
             assert!(heard(&[wrong]).is_err(), "{wrong:?}");
         }
         let [mut one, mut two] = link_with_library([false; 2]);
@@ -821,6 +856,7 @@ mod tests {
         let [mut one, mut two] = link_with_library([false; 2]);
         says(&mut one);
         assert!(hear(&mut two, &mut says(&mut one)).is_err(), "one was left out");
+        assert!(hear(&mut one, &mut output(&mut two)).unwrap_err().to_string().contains("BadRecordMac"));
     }
 
     #[test]
@@ -950,7 +986,7 @@ mod tests {
         #[test]
         fn bytes_that_were_changed_are_never_heard(at: prop::sample::Index, bit in 0u8..8) {
             let (mut one, mut two) = pair();
-            talk(&mut one, &mut two, &[]).unwrap();
+            greet(&mut one, &mut two);
             one.put(b"pay 7".to_vec());
             let mut wire = output(&mut one);
             let at = at.index(wire.len());
