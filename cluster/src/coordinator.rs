@@ -43,6 +43,8 @@ pub struct Limits {
     pub operations: usize,
     /// Bytes that those operations hold, at most.
     pub bytes: usize,
+    /// Bytes of the values that one command over several keys reads, at most.
+    pub found_bytes: usize,
     /// How long an operation may take.
     pub timeout_ms: Millis,
     /// When those that have not answered are asked again, or others instead; then after twice that time, and so on.
@@ -51,7 +53,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { operations: 16 << 10, bytes: 256 << 20, timeout_ms: 1000, again_ms: 100 }
+        Limits { operations: 16 << 10, bytes: 256 << 20, found_bytes: 256 << 20, timeout_ms: 1000, again_ms: 100 }
     }
 }
 
@@ -357,7 +359,13 @@ impl Coordinator {
         let own = self.bytes_of(token).unwrap_or(bytes);
         if self.is_too_much(self.bytes - own, own) {
             self.end(cx, number, Outcome::Failed(Failure::Busy));
+        } else if own > self.limits.found_bytes && self.joined.contains_key(&token) {
+            self.end(cx, number, Outcome::Failed(self.too_large()));
         }
+    }
+
+    fn too_large(&self) -> Failure {
+        Failure::TooLarge { mib: self.limits.found_bytes >> 20 }
     }
 
     /// What a command over several keys holds: its other keys are no others.
@@ -589,6 +597,10 @@ impl Coordinator {
         let found = keys.iter().map(nothing).collect();
         self.insert_joined(token, Joined::of(keys.len(), Some(found), payload));
         for (number, (hash, key)) in keys.iter().enumerate() {
+            if self.joined.get(&token).is_some_and(|joined| joined.failed.is_some()) {
+                self.join(cx, token, None);
+                continue;
+            }
             let then = Then::Join(number as u32);
             self.begin_read(cx, *hash, (*key).into(), Reading { token, level, deadline, then });
         }
@@ -1006,6 +1018,13 @@ impl Coordinator {
                 let observed = if reads { cx.store.observe(version, cx.now.wall) } else { Ok(()) };
                 let mut failed = observed.err().map(|_| Outcome::Failed(Failure::Clock));
                 let grown = found.as_ref().filter(|_| reads && live).map_or(0, |held| held.value.len());
+                if self
+                    .joined
+                    .get(&op.token)
+                    .is_some_and(|joined| joined.bytes - joined.payload + grown > self.limits.found_bytes)
+                {
+                    return self.join(cx, op.token, Some(Outcome::Failed(self.too_large())));
+                }
                 if grown > 0 && self.bytes + grown > self.limits.bytes {
                     // Of many keys the values come one by one, and each may have been the last that its read waited
                     // for.

@@ -175,6 +175,14 @@ pub enum Failure {
     /// Too many operations are under way.
     #[error("OVERLOADED too many operations are under way on this core; try again later")]
     Busy,
+    /// The values of a command's keys are too large together.
+    #[error(
+        "ERR in a cluster one command reads at most {mib} MiB of values on each core; nothing was done: send it in parts"
+    )]
+    TooLarge {
+        /// The limit.
+        mib: usize,
+    },
     /// The node has not been admitted to its cluster yet.
     #[error("LOADING the node is not a member of its cluster yet")]
     NotAdmitted,

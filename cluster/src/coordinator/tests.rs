@@ -522,6 +522,34 @@ fn values_found_for_a_command_are_counted_as_they_come() {
     assert_eq!(prepare(&mut node), Some(Outcome::Failed(Failure::Busy)));
 }
 
+/// An MGET of 10 KB once made a node take 7 GB.
+#[test]
+fn one_command_reads_a_bounded_number_of_bytes() {
+    for level in [Level::One, Level::Quorum] {
+        let mut limits = Limits::default();
+        (limits.coordinator.bytes, limits.coordinator.found_bytes) = (1000, 1000);
+        let mut node = Node::within(three(), limits);
+        let version = Version { hlc: gridkv_engine::hlc::Hlc::at(1_000_000_000), node: 2 };
+        let names = [b"a", b"b", b"c", b"d"];
+        for key in names {
+            node.store
+                .merge(Entry { key, value: &[7; 600], version, expires_at: 0, tombstone: false }, node.now.wall)
+                .unwrap();
+        }
+        let keys = names.map(|key| (node.locate(key), key.as_slice()));
+        let prepare = Operation::Prepare { keys: &keys, payload: 0, level, deadline: node.now.mono + 1000 };
+        node.shards.begin(node.now, &mut node.store, TOKEN, prepare, &mut node.out);
+        let asked = node.reads();
+        assert!(asked.len() <= 2, "the other keys are not read: {asked:?}");
+        for (to, ask) in asked {
+            let entry = Entry { key: &[], value: &[], version, expires_at: 0, tombstone: false };
+            node.hear(to, &Message::Found(ask, Some(Stored { hash: keys[0].0, entry }), false));
+        }
+        assert_eq!(node.outcome(), Some(Outcome::Failed(Failure::TooLarge { mib: 0 })), "{level:?}");
+        node.shards.invariants();
+    }
+}
+
 /// In between another orderer may have written what is newer, and the write-back of what is old reaches a quorum just
 /// as well.
 #[test]

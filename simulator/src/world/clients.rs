@@ -248,7 +248,7 @@ fn reason(failure: Failure) -> &'static str {
         Failure::TimedOut { .. } => "timed out",
         Failure::Full => "full",
         Failure::Clock => "clock",
-        Failure::Busy => "busy",
+        Failure::Busy | Failure::TooLarge { .. } => "busy",
         Failure::NotAdmitted => "not admitted",
         #[allow(unreachable_patterns)]
         _ => "other",
