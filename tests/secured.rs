@@ -164,6 +164,8 @@ fn a_wrong_secret_on_a_running_node_is_noticed_by_all() {
     assert!(nodes[1].output().contains("is not the next step"), "{}", nodes[1].output());
     folder.write("1", &right);
     until("all is well again", || all_say(200).then_some(()));
+    std::fs::remove_file(folder.0.join("0")).expect("it was there");
+    until("it could not start", || (nodes[0].http_get("/safe-to-restart")?.0 == 503).then_some(()));
 }
 
 #[test]

@@ -389,7 +389,7 @@ fn members(value: &Value) -> String {
         let state = match (yes("alive"), standing.as_str()) {
             (_, "lost") => "lost".to_owned(),
             (true, _) => standing,
-            (false, "up") => "away".to_owned(),
+            (false, "up" | "away") => "away".to_owned(),
             (false, _) => format!("{standing}, away"),
         };
         let roles: Vec<&str> = [("me", "this"), ("leader", "leader"), ("voter", "voter")]

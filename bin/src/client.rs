@@ -109,7 +109,8 @@ impl NodeAccess {
         if let Some(password) = password {
             let answer = ask(&mut node, &["AUTH", &self.user, &password]).map_err(|error| self.unreachable(error))?;
             if let FeedReply::Error(text) = answer {
-                return Err(refused(&text).with_hint("check --user and the password"));
+                let hint = if text.contains("TLS only") { "add --tls ca.crt" } else { "check --user and the password" };
+                return Err(refused(&text).with_hint(hint));
             }
         }
         Ok(node)

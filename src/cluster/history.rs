@@ -101,10 +101,12 @@ impl MapHistory {
         if let Some(before) = self.last.replace(map.clone()) {
             for was in before.members.iter().filter(|member| member.standing != Standing::Lost) {
                 let (at, standing) = (was.about.peer, map.member(was.no).map_or(Standing::Lost, |is| is.standing));
-                let is_back = || map.life_of(was.about.id).is_some();
+                // Nothing is given up with a node that runs again, or that had been drained.
+                let is_missed =
+                    || map.life_of(was.about.id).is_none() && before.placements.iter().any(|p| p.names(was.no));
                 lines.extend(match (was.standing, standing) {
                     // A node that leaves says so itself.
-                    (_, Standing::Lost) if !alive.contains(&was.no) && !is_back() => Some(MapLine::GivenUp(at)),
+                    (_, Standing::Lost) if !alive.contains(&was.no) && is_missed() => Some(MapLine::GivenUp(at)),
                     (Standing::Up, Standing::Draining) => Some(MapLine::Drain(at, true)),
                     (Standing::Draining, Standing::Up) => Some(MapLine::Drain(at, false)),
                     _ => None,

@@ -35,7 +35,10 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
                     "start {voters} again{how}, or check the network; if their disks are lost, found a new cluster, and \
                      `gridkv-node import` the backups and directories of all nodes"
                 ),
-                voters => format!("start {voters} again, or check the network between them and this node"),
+                voters => format!(
+                    "start {voters} again, or check the network between them and this node; if they have ended without \
+                     a --dir, their votes are lost: found a new cluster"
+                ),
             }
         }
         () if view.quarantined => "correct this machine's clock (NTP)".to_owned(),

@@ -75,6 +75,9 @@ async fn safe_to_restart(core: &CoreRc) -> Result<(), String> {
     if core.stopping() {
         return Err("this node is stopping".into());
     }
+    if core.topology.lifecycle.are_keys_unusable() {
+        return Err("this node cannot use the files of its secret or certificate; its log says why".into());
+    }
     let Some(view) = commands::view::gather(core).await else {
         return Err("this node stands alone, so its clients have no other node".into());
     };

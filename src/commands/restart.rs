@@ -17,7 +17,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
     let (shards, present) = (shard_counts(view), map.present().count());
     let in_reach = map.present().filter(|member| view.alive.contains(&member.no)).count();
     let returning = map.members.iter().find(|member| is_awaited(map, member));
-    let away = map.present().find(|member| !view.alive.contains(&member.no)).or(returning);
+    let away = map.present().find(|member| !view.alive.contains(&member.no));
     Err(match () {
         () if view.me.0 == 0 => "this node is not a member yet".into(),
         () if view.isolated => "this node is cut off from the others".into(),
@@ -26,6 +26,10 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
         () if away.is_some() => {
             let peer = away.map(|member| member.about.peer.to_string()).unwrap_or_default();
             format!("{peer} is away ({in_reach} of {present} nodes are in reach)")
+        }
+        () if returning.is_some() => {
+            let peer = returning.map(|member| member.about.peer.to_string()).unwrap_or_default();
+            format!("{peer} is away: it has stopped, and is expected back")
         }
         () if shards.degraded > 0 => {
             format!("{} of {} shards lack a complete copy", shards.degraded, shards.total)

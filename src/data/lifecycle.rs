@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use gridkv_net::signal::Signal;
 
-/// Each fact is set once and never reset, except `in_trouble`. A count only grows.
+/// Each fact is set once and never reset, except `in_trouble` and `keys_unusable`. A count only grows.
 pub(crate) struct Lifecycle {
     /// One per core; a core checks this struct after its signal was posted.
     signals: Box<[Arc<Signal>]>,
@@ -13,6 +13,7 @@ pub(crate) struct Lifecycle {
     /// See [`Lifecycle::is_ready`].
     ready: AtomicBool,
     in_trouble: AtomicBool,
+    keys_unusable: AtomicBool,
     /// How many cores have answered their clients for the last time.
     answered: AtomicUsize,
     /// Why the node cannot go on, if that is why it stops.
@@ -24,7 +25,15 @@ impl Lifecycle {
     pub(crate) fn new(signals: Box<[Arc<Signal>]>, ready: bool) -> Lifecycle {
         let (stop, ready, in_trouble) = (AtomicBool::new(false), AtomicBool::new(ready), AtomicBool::new(false));
         let answered = AtomicUsize::new(0);
-        Lifecycle { signals, stop, ready, in_trouble, answered, failure: OnceLock::new() }
+        Lifecycle {
+            signals,
+            stop,
+            ready,
+            in_trouble,
+            keys_unusable: AtomicBool::new(false),
+            answered,
+            failure: OnceLock::new(),
+        }
     }
 
     /// Tells every core to stop. Only the first call has an effect.
@@ -78,6 +87,15 @@ impl Lifecycle {
     /// Sets whether the node is cut off, has a wrong clock, or will stop.
     pub(crate) fn set_in_trouble(&self, in_trouble: bool) {
         self.in_trouble.store(in_trouble, Ordering::Relaxed);
+    }
+
+    /// Sets whether the files of the secret or the certificate are missing or do not fit: a start would fail.
+    pub(crate) fn set_keys_unusable(&self, unusable: bool) {
+        self.keys_unusable.store(unusable, Ordering::Relaxed);
+    }
+
+    pub(crate) fn are_keys_unusable(&self) -> bool {
+        self.keys_unusable.load(Ordering::Relaxed)
     }
 
     /// Marks the node as ready, for the rest of its life. Returns whether that is new.

@@ -54,6 +54,8 @@ pub(crate) struct NodeKeys {
     files: KeyFiles,
     /// What was read last and did not fit, so that it is logged once.
     refused: Option<KeyFiles>,
+    /// Whether a file could not be read last time.
+    is_unreadable: bool,
     shared: ConnectionKeys,
     /// When the certificate was made, if the node made it.
     made: Instant,
@@ -174,7 +176,15 @@ impl NodeKeys {
             clients: shared(files.for_clients(config, &names)?),
             tls: config.tls_mode(),
         };
-        let keys = NodeKeys { config: config.clone(), names, files, refused: None, shared, made: Instant::now() };
+        let keys = NodeKeys {
+            config: config.clone(),
+            names,
+            files,
+            refused: None,
+            is_unreadable: false,
+            shared,
+            made: Instant::now(),
+        };
         // A node that could not start would be worse: not all clients look at the dates.
         if let Err(error) = keys.check_dates(&keys.files) {
             let hint = error.hint.as_deref().unwrap_or_default();
@@ -217,17 +227,24 @@ impl NodeKeys {
     pub(crate) fn watch(mut self, topology: &Topology, ended: &flume::Receiver<()>) {
         while let Err(flume::RecvTimeoutError::Timeout) = ended.recv_timeout(LOOK) {
             self.look(topology);
+            topology.lifecycle.set_keys_unusable(self.is_unreadable || self.refused.is_some());
         }
     }
 
     fn look(&mut self, topology: &Topology) {
         let is_due = self.files.certificate.is_none() && self.made.elapsed() >= RENEW;
-        let files = match KeyFiles::read(&self.config) {
-            Ok(files) if files == self.files && !is_due || self.refused.as_ref() == Some(&files) => return,
-            Ok(files) => files,
-            // A file that is just being replaced is there the next time.
-            Err(error) => return tracing::warn!(%error, "the present keys stay in use"),
-        };
+        let read = KeyFiles::read(&self.config);
+        // A file that is just being replaced is there the next time.
+        if let (Err(error), false) = (&read, std::mem::replace(&mut self.is_unreadable, read.is_err())) {
+            tracing::warn!(%error, "the present keys stay in use, but this node could not start again");
+        }
+        let Ok(files) = read else { return };
+        if files == self.files {
+            self.refused = None;
+        }
+        if files == self.files && !is_due || self.refused.as_ref() == Some(&files) {
+            return;
+        }
         match self.take(&files, topology) {
             Ok(()) => {
                 tracing::info!("new connections use the keys of the changed files");
@@ -260,8 +277,8 @@ impl NodeKeys {
         if let Some(secret) = secret.filter(|_| files.secret != self.files.secret) {
             if self.files.secret(&self.config)?.is_some_and(|before| !before.understands(&secret)) {
                 tracing::warn!(
-                    "the new secret file is not the next step of the one before: until all nodes have it, this node \
-                     gets no new link with the others; if it is the wrong file, put the right one back"
+                    "the new secret file is not the next step of the one before: new links work only with nodes that \
+                     have the same file, and TLS clients need its ca.crt; `admin status` says whether all nodes have it"
                 );
             }
             let replace = CoreMessage::Run(Box::new(move |core| {
