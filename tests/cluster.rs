@@ -6,6 +6,8 @@
 mod support;
 
 use std::net::TcpStream;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Mutex;
@@ -441,6 +443,31 @@ fn a_node_that_was_ready_stays_so_although_nobody_has_asked() {
     first.wait();
     until("its end is noticed", || (status(&others[0])?["members"]["alive"] == 2).then_some(()));
     assert_eq!(others[0].http_get("/readyz").expect("an answer").0, 200);
+}
+
+#[test]
+fn systemd_is_told_when_the_copies_are_complete() {
+    let (places, nodes) = three();
+    let (place, resp) = (Place::new(), support::free_address());
+    let name = format!("gridkv-notify-{}", std::process::id());
+    let address = UnixAddress::from_abstract_name(&name).expect("a short name");
+    let systemd = UnixDatagram::bind_addr(&address).expect("nobody else has it");
+    systemd.set_read_timeout(Some(support::PATIENCE)).expect("an option of a socket");
+    let [_first, _second, mut third] = nodes;
+    third.signal(libc::SIGTERM);
+    assert!(third.wait().success());
+    let (listen, dir) = (resp.to_string(), places[2].dir.to_str().expect("a plain path"));
+    let flags = ["--listen", &listen, "--http", "none", "--cores", "1", "--shards", SHARDS, "--dir", dir];
+    let mut command = support::node_command(&flags);
+    command.args(["--peer-listen", &place.peer, "--seed", &places[0].peer]).env("NOTIFY_SOCKET", format!("@{name}"));
+    let mut child = command.stderr(Stdio::null()).spawn().expect("it starts");
+    let mut said = [0; 64];
+    let told = systemd.recv(&mut said).map(|len| (len, Client::connect(resp).call(&["CLUSTER", "GRIDKV", "STATUS"])));
+    child.kill().and_then(|()| child.wait()).expect("our own child");
+    let (len, status) = told.expect("it says something");
+    let status: Value = serde_json::from_slice(status.bytes()).expect("the status is JSON");
+    assert_eq!(&said[..len], b"READY=1");
+    assert_eq!((&status["here"]["copies"], &status["shards"]["filling"]), (&32.into(), &0.into()), "{status}");
 }
 
 /// A link takes 4 MB. Further answers were once lost, each time they were asked for, until the command timed out.

@@ -23,6 +23,7 @@ mod offline;
 mod refusal;
 mod secret;
 mod settings;
+mod systemd;
 
 use std::cmp::Ordering;
 use std::net::Ipv4Addr;
@@ -110,6 +111,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         End::Stopped => unreachable!("nobody watches for it yet"),
     };
     announce(&db, &backend, shards, limit, core_ports);
+    systemd::tell_when_ready(&db);
 
     let watched = db.clone();
     std::thread::spawn(move || {
