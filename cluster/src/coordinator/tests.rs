@@ -522,7 +522,7 @@ fn values_found_for_a_command_are_counted_as_they_come() {
     assert_eq!(prepare(&mut node), Some(Outcome::Failed(Failure::Busy)));
 }
 
-/// An MGET of 10 KB once made a node take 7 GB.
+/// An MGET of 4096 large values once made a node hold all of them.
 #[test]
 fn one_command_reads_a_bounded_number_of_bytes() {
     for level in [Level::One, Level::Quorum] {
