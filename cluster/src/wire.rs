@@ -40,12 +40,12 @@ use gridkv_engine::digest::{Digest, LEAVES};
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::record::{Entry, MAX_VALUE_LEN};
+use rkyv::Archive;
 use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
-use rkyv::{Archive, Serialize};
 
 /// The first head of a message; see the drawing above.
-#[derive(Archive, Serialize, Clone, Copy, Debug, Default)]
+#[derive(Archive, Clone, Copy, Debug, Default)]
 struct AskHead {
     op: u64,
     epoch: u64,
@@ -56,7 +56,7 @@ struct AskHead {
 }
 
 /// The second head.
-#[derive(Archive, Serialize, Clone, Copy, Debug, Default)]
+#[derive(Archive, Clone, Copy, Debug, Default)]
 struct PayloadHead {
     hash: u64,
     hlc: u64,

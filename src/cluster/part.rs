@@ -510,11 +510,11 @@ impl ClusterPart {
 
     fn send_one(&mut self, links: &mut Links, send: Send, bytes: &[u8]) {
         debug_assert_ne!(send.to, self.shards.view().me, "a core does not write to its own node");
-        if !self.routes.knows(send.to) {
+        let link = self.routes.link(send.to, send.shard);
+        if link.is_none() && !self.routes.knows(send.to) {
             self.unsent += 1;
             return;
         }
-        let link = self.routes.link(send.to, send.shard);
         let priority = match send.class {
             Class::Answer => Priority::Answer,
             Class::Request => Priority::Request,
