@@ -45,14 +45,16 @@ impl Farewells {
         view.leaving.keys().for_each(|&no| _ = self.0.entry(no).or_insert(now));
     }
 
-    /// Whether the nodes that share its shards were heard since it began to stop. One that has just died counts as
-    /// alive for some seconds, and nobody may rely on it.
+    /// Whether the voters and the nodes that share its shards were heard since it began to stop. One that has just died
+    /// counts as alive for some seconds, and nobody may rely on it.
     pub(super) fn others_were_heard(&self, map: &Map, view: &PlannerView, no: NodeNo) -> bool {
         let Some(&since) = self.0.get(&no) else { return false };
         let is_heard = |other: NodeNo| {
             other == no || !view.alive.contains(&other) || view.heard.get(&other).is_none_or(|&at| at >= since)
         };
-        map.placements.iter().filter(|p| p.names(no)).flat_map(Placement::read_set).all(|r| is_heard(r.node))
+        let sharing = map.placements.iter().filter(|p| p.names(no)).flat_map(Placement::read_set).map(|r| r.node);
+        let voting = map.voters.iter().filter_map(|&seat| map.seated(seat)).map(|m| m.no);
+        sharing.chain(voting).all(is_heard)
     }
 
     /// Until when a stopping node waits at most, if that time has not come.
