@@ -710,7 +710,7 @@ impl Coordinator {
             op.tally.answer(me);
             asked += 1;
         }
-        let need = op.tally.need();
+        let (need, more) = (op.tally.need(), more || op.tally.is_joint());
         for node in counted.into_iter().filter(|&node| node != me) {
             if op.tally.has(node) {
                 continue;

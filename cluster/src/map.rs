@@ -6,8 +6,8 @@
 //! ```text
 //!              Begin{joining, leaving}          ReadNew                 Finish
 //!   Normal ──────────────────────▶ WriteBoth ─────────────▶ ReadNew ─────────────▶ Normal (the new set)
-//!     ▲  ▲                            │ ▲                      │
-//!     │  └────────── Abort ───────────┘ └──── joiner lost ─────┘
+//!     ▲  ▲                            │                        │
+//!     │  └────────── Abort ───────────┴────────────────────────┘
 //!     └── Replace{old, new}: the slot of an ended life gets a filling replica; Filled{node} makes it count
 //! ```
 //!
@@ -135,7 +135,8 @@ pub enum Stage {
     Normal,
     /// Writes go to the old and the new set, reads to the old one. The joining replica is being filled.
     WriteBoth,
-    /// Writes go to both sets, reads to the new one.
+    /// Writes go to both sets, reads to the new one. If a node joins, reads ask the old set as well, so that the move
+    /// can still be aborted.
     ReadNew,
 }
 
@@ -323,7 +324,7 @@ pub enum Transition {
     ReadNew,
     /// Nobody reads the old set any more: drop it.
     Finish,
-    /// Returns to the old set.
+    /// Returns to the old set. A set that gets smaller can do so only in [`Stage::WriteBoth`].
     Abort,
     /// Makes this replica the orderer of conditional commands.
     First {
@@ -665,11 +666,7 @@ impl Map {
             member.standing = standing;
         }
         for placement in &mut self.placements {
-            if placement.joining == Some(no) && placement.stage == Stage::ReadNew {
-                // Some nodes may still read the new set, with this life in it if it was only given up. So writes
-                // go to both sets until the planner aborts the move.
-                (placement.stage, placement.epoch) = (Stage::WriteBoth, epoch);
-            } else if placement.joining == Some(no) {
+            if placement.joining == Some(no) {
                 placement.normal(epoch);
             } else if placement.leaving == Some(no) && placement.stage == Stage::WriteBoth {
                 // The leaving node's slot goes to the joining node, which is being filled anyway.
@@ -778,7 +775,9 @@ impl Map {
                 placement.replicas = placement.new_set();
                 placement.normal(epoch);
             }
-            Transition::Abort if placement.stage == Stage::WriteBoth => placement.normal(epoch),
+            Transition::Abort if placement.stage == Stage::WriteBoth || placement.joining.is_some() => {
+                placement.normal(epoch);
+            }
             Transition::First { node } => match placement.replicas.iter().position(|r| r.node == node && !r.filling) {
                 Some(at) if at > 0 => placement.replicas.swap(0, at),
                 _ => return Ok(false),

@@ -7,8 +7,10 @@
 //! ```text
 //!   Normal            write: w of old                read: r of old
 //!   WriteBoth         write: w of old and w of new   read: r of old
-//!   ReadNew           write: w of old and w of new   read: r of new
+//!   ReadNew           write: w of old and w of new   read: r of new, and r of old if a node joins
 //! ```
+//!
+//! So the old set takes part in every read and write until the move ends, and the move can be aborted at any time.
 //!
 //! A filling replica of a group is written to and never counted; the number needed stays that of the whole group. So a
 //! write that was acknowledged before a replica lost its memory is still met by every read: of `w` copies at most as
@@ -131,9 +133,10 @@ impl Tally {
 
     /// What a read of this shard needs.
     pub fn of_read(placement: &Placement, quorums: Quorums, level: Level) -> Tally {
-        let set = placement.read_set();
-        let need = level.need(quorums.of(set.len()).1, set.len());
-        Tally { groups: [Some(group(&set, need)), None], answered: Vec::new(), failed: Vec::new() }
+        let of = |set: &[Replica]| group(set, level.need(quorums.of(set.len()).1, set.len()));
+        let asks_old = placement.stage == Stage::ReadNew && placement.joining.is_some() && level != Level::One;
+        let groups = [Some(of(&placement.read_set())), asks_old.then(|| of(&placement.replicas))];
+        Tally { groups, answered: Vec::new(), failed: Vec::new() }
     }
 
     /// A replica has done what was asked. Said twice it counts once.
@@ -175,6 +178,11 @@ impl Tally {
             }
         }
         all
+    }
+
+    /// Whether answers of two sets are needed.
+    pub fn is_joint(&self) -> bool {
+        self.groups[1].is_some()
     }
 
     /// The most answers that a group needs.
@@ -278,6 +286,24 @@ mod tests {
                     assert!(small_w + small_r > k, "{n} {w} {r} at {k}: {small_w} {small_r}");
                     assert!((1..=k).contains(&small_w) && (1..=k).contains(&small_r), "{n} {w} {r} at {k}");
                 }
+            }
+        }
+    }
+
+    /// After an abort writes go to the old set alone, while some nodes may still read in the last stage of the move.
+    #[test]
+    fn a_move_can_be_aborted_while_the_new_set_is_read() {
+        let mut old = three().placements.swap_remove(0);
+        for (n, w, r) in [(3, 2, 2), (3, 3, 1), (2, 2, 1), (1, 1, 1)] {
+            let (quorums, nodes) = (Quorums { n, w, r }, || (1..=4).map(NodeNo));
+            old.replicas.truncate(usize::from(n));
+            let (joining, leaving) = (Some(NodeNo(4)), Some(NodeNo(1)));
+            let moving = Placement { stage: Stage::ReadNew, joining, leaving, ..old.clone() };
+            for mask in 0u32..16 {
+                let mut write = Tally::of_write(&old, quorums, Level::Quorum);
+                let mut read = Tally::of_read(&moving, quorums, Level::Quorum);
+                nodes().for_each(|no| if mask >> (no.0 - 1) & 1 == 1 { write.answer(no) } else { read.answer(no) });
+                assert!([write, read].iter().any(|t| t.standing() != QuorumStanding::Reached), "{quorums:?} {mask:b}");
             }
         }
     }

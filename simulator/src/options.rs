@@ -7,6 +7,7 @@
 use gridkv_engine::Millis;
 
 use crate::random::Random;
+use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 
 /// The random stream that chooses who decides on the map.
@@ -21,6 +22,8 @@ const PAGES: u64 = 15;
 const MEMORY: u64 = 16;
 /// The random stream of ordinary weeks.
 const WEEK: u64 = 17;
+/// The random stream of the weeks in which a node dies in a move.
+const MOVES: u64 = 18;
 /// Used as a node index: the instance that is redeployed again and again, while the others stay.
 pub const THIRD: usize = usize::MAX;
 /// Time in which a cluster is usually founded and has grown to its first size.
@@ -67,6 +70,15 @@ pub enum Kind {
     },
     /// Kills a node that takes part in a move at that time, if there is one.
     KillMover {
+        /// Selects one of these nodes.
+        pick: usize,
+        /// Time until the next life.
+        down_ms: Millis,
+    },
+    /// Waits until a shard is in this stage of a move, and kills the node that joins or leaves there.
+    KillInStage {
+        /// The stage.
+        stage: Stage,
         /// Selects one of these nodes.
         pick: usize,
         /// Time until the next life.
@@ -144,7 +156,7 @@ impl Kind {
         match self {
             Kind::Kill { .. } => "kill",
             Kind::Replace { .. } => "machine replaced",
-            Kind::KillMover { .. } => "kill in a move",
+            Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
             Kind::Pause { .. } => "pause",
             Kind::Slow { .. } => "slow",
             Kind::Partition { .. } => "partition",
@@ -437,7 +449,9 @@ impl Options {
         };
         options.gossip = Gossip { probe_ms: 500, suspect_ms: 2000, exchange_ms: 5000, disk_us: 1000 };
         options.is_week = true;
-        options.faults = week(r, &options);
+        let moves = &mut Random::new(seed, MOVES);
+        options.faults = if moves.chance(250) { death_in_a_move(moves, nodes) } else { week(r, &options) };
+        options.max_nodes += usize::from(options.faults.iter().any(|fault| fault.kind == Kind::Join));
         options
     }
 
@@ -465,6 +479,17 @@ impl Options {
             _ => None,
         })
     }
+}
+
+/// A node joins or leaves for good, and a node is killed while the shards move: soon, or when the move ends.
+fn death_in_a_move(r: &mut Random, nodes: usize) -> Vec<Fault> {
+    let (at, pick, down_ms) = (3 * FOUNDING_MS, r.below(8) as usize, *r.pick(&[1000, 5000, 50_000]));
+    let cause = match nodes > 2 && r.chance(500) {
+        true => Kind::Redeploy { pick: r.below(8) as usize, polite: true, down_ms: 50_000 },
+        false => Kind::Join,
+    };
+    let stage = *r.pick(&[Stage::WriteBoth, Stage::ReadNew]);
+    vec![Fault { at, kind: cause }, Fault { at, kind: Kind::KillInStage { stage, pick, down_ms } }]
 }
 
 /// Maintenance: one kind of action over and over, with a constant pause.

@@ -29,6 +29,7 @@
 //! A voter's messages leave only when its promises are on disk: see [`ControlOutput::disk`].
 
 pub mod clocks;
+mod joiners;
 pub mod message;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ use crate::planted::{Bug, Planted};
 use crate::quorum::Quorums;
 use crate::register::{self, Acceptor, Proposer, RegisterHead, RegisterMessage, Rules};
 use clocks::Clocks;
+use joiners::JoinerWatch;
 use message::{Body, Envelope, Sender, Ticket};
 use watch::Moved;
 
@@ -417,6 +419,7 @@ pub struct Control {
     status_at: Millis,
     clocks: Clocks,
     clocks_at: Millis,
+    joiners: JoinerWatch,
     plan_at: Millis,
     refused: bool,
     /// Set if this node is stopping: whether it will return.
@@ -545,6 +548,7 @@ impl Control {
             status_at: Millis::MAX,
             clocks: Clocks::default(),
             clocks_at: Millis::MAX,
+            joiners: JoinerWatch::default(),
             plan_at: Millis::MAX,
             refused: false,
             leaving: None,
@@ -599,7 +603,12 @@ impl Control {
     pub fn leader(&self) -> Option<NodeNo> {
         let map = self.map.as_ref()?;
         let seats: BTreeSet<NodeNo> = map.voters.iter().copied().collect();
-        seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no).find(|no| self.alive.contains(no))
+        seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no).find(|no| self.answers(*no))
+    }
+
+    /// Whether a life is reachable, and has not fallen silent while shards moved to it.
+    fn answers(&self, no: NodeNo) -> bool {
+        self.alive.contains(&no) && !self.joiners.is_silent(no)
     }
 
     fn epoch(&self) -> u64 {
@@ -665,6 +674,7 @@ impl Control {
         }
         if sender.no != NodeNo(0) {
             self.heard_at = now.mono;
+            self.joiners.on_heard(now.mono, sender.no);
         }
         let answers = matches!(body, Body::JoinAgain { .. } | Body::Refused { .. } | Body::Taken { .. });
         if self.cluster == 0 && !answers {
@@ -1125,7 +1135,29 @@ impl Control {
         if self.membership.is_some() {
             self.tell_risk(out);
         }
+        self.watch_joiners(now);
         self.plan_at = self.plan_at.min(now.mono + PLAN_SOON_MS);
+    }
+
+    /// A voter watches the nodes that shards move to: it may have to lead in the place of one.
+    fn watch_joiners(&mut self, now: Now) {
+        let Some(map) = &self.map else { return };
+        let votes = map.member(self.me).is_some_and(|me| map.voters.contains(&me.seat));
+        let joining = map.placements.iter().filter_map(|placement| placement.joining);
+        let others = joining.filter(|no| votes && *no != self.me && self.alive.contains(no));
+        self.joiners.watch(now.mono, others.collect(), &self.alive);
+    }
+
+    /// Asks the nodes that shards move to for a sign of life: their clocks.
+    fn ask_joiners(&mut self, now: Now, out: &mut ControlOutput) {
+        for no in self.joiners.on_deadline(now.mono) {
+            if let Some(member) = self.map.as_ref().and_then(|map| map.member(no)) {
+                self.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out);
+            }
+            if self.joiners.is_silent(no) {
+                self.plan_at = self.plan_at.min(now.mono);
+            }
+        }
     }
 
     /// Whether more than half of the expected instances have joined the cluster.
@@ -1193,6 +1225,7 @@ impl Control {
         self.statuses.clear();
         self.alive.clear();
         self.away_since.clear();
+        self.joiners = JoinerWatch::default();
         out.alive = Some((BTreeSet::new(), true));
         (self.contact, self.isolated) = (Contact::Lost, true);
         (self.join_at, self.status_at, self.plan_at) = (Some(now.mono), Millis::MAX, Millis::MAX);
@@ -1263,6 +1296,7 @@ impl Control {
             self.status_at = self.status_at.min(now.mono + STATUS_SOON_MS);
         }
         if changed {
+            self.watch_joiners(now);
             self.tell_risk(out);
         }
     }
@@ -1332,6 +1366,7 @@ impl Control {
         let own = [self.join_at, self.settle_by, Some(self.status_at), Some(self.clocks_at), Some(self.plan_at)];
         let machines = [
             self.proposer.next_deadline(),
+            self.joiners.next_deadline(),
             self.membership.as_ref().and_then(Membership::next_deadline),
             self.founding.as_ref().and_then(Founding::next_deadline),
         ];
@@ -1372,6 +1407,9 @@ impl Control {
         if self.clocks_at <= now.mono {
             self.clocks_at = now.mono + clocks::ASK_MS;
             self.ask_clocks(now, out);
+        }
+        if self.joiners.next_deadline().is_some_and(|at| at <= now.mono) {
+            self.ask_joiners(now, out);
         }
         if self.plan_at <= now.mono {
             if now.mono >= self.plan_at + STILL_MS {
@@ -1552,7 +1590,7 @@ impl Control {
             false => self.statuses.iter().map(|(&no, status)| (no, status.adopted)).collect(),
         };
         let view = planner::PlannerView {
-            alive: self.alive.clone(),
+            alive: self.alive.iter().copied().filter(|no| self.answers(*no)).collect(),
             adopted,
             filled: filled.collect(),
             // Whoever leads since a moment ago has no report of the others yet: it has never heard them.

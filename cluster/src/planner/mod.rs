@@ -549,10 +549,6 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
                 .then_some(Transition::AcceptLoss)
         }
         Stage::WriteBoth => {
-            if placement.joining.is_some_and(|no| is_lost(map, no)) {
-                // The move was returned from ReadNew. While anybody may read the new set, it must be written to.
-                return is_unread(map, view, &placement.new_set(), placement.epoch).then_some(Transition::Abort);
-            }
             let sources = map.quorums.sources(copies);
             // Whoever stays in a set that gets smaller has everything afterwards.
             let stay = || placement.new_set().into_iter().map(|r| r.node).filter(|&no| !is_lost(map, no));
@@ -578,7 +574,16 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             };
             (adopted >= sources && is_complete).then_some(Transition::ReadNew)
         }
-        Stage::ReadNew => is_unread(map, view, &placement.replicas, placement.epoch).then_some(Transition::Finish),
+        Stage::ReadNew => match placement.joining {
+            // No good copy is dropped for one on a node that may just have died.
+            Some(joining) if view.alive.contains(&joining) && !view.has_adopted(joining, placement.epoch) => None,
+            Some(joining)
+                if !view.alive.contains(&joining) && placement.leaving.is_none_or(|no| view.alive.contains(&no)) =>
+            {
+                Some(Transition::Abort)
+            }
+            _ => is_unread(map, view, &placement.replicas, placement.epoch).then_some(Transition::Finish),
+        },
     }
 }
 

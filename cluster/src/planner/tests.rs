@@ -345,6 +345,7 @@ fn keeps_rules(now: Millis, map: &Map, view: &PlannerView, change: &MapChange) {
                 let is_silent = |no: &NodeNo| adopted(&no) || reborn(no) || r == 1 && standing(*no) == Standing::Lost;
                 let late = old.iter().filter(|no| !is_silent(no)).count();
                 assert!(late < r, "{late} of {old:?} may still answer a read of the old set");
+                assert!(placement.joining.is_none_or(|no| adopted(&&no) || !view.alive.contains(&no)));
             }
             Transition::Filled { node } => {
                 assert!(view.filled.contains(&(step.shard, placement.epoch, node)) && placement.is_filling(node));
@@ -366,16 +367,8 @@ fn keeps_rules(now: Millis, map: &Map, view: &PlannerView, change: &MapChange) {
             Transition::First { node } => assert!(view.alive.contains(&node) && placement.is_readable(node)),
             Transition::AcceptLoss => assert!(placement.replicas.iter().all(|r| r.filling)),
             Transition::Abort => {
-                assert_eq!(placement.stage, Stage::WriteBoth);
-                // If the lost joining node was already read, nobody may still do so.
-                if placement.joining.is_some_and(|no| standing(no) == Standing::Lost) {
-                    let new: Vec<NodeNo> = placement.new_set().iter().map(|r| r.node).collect();
-                    let r = map.quorums.of(new.len()).1;
-                    let is_silent =
-                        |no: &NodeNo| adopted(&no) || reborn(no) || r == 1 && standing(*no) == Standing::Lost;
-                    let late = new.iter().filter(|no| !is_silent(no)).count();
-                    assert!(late < r, "{late} of {new:?} may still answer a read of the new set");
-                }
+                let is_down = |no: NodeNo| !view.alive.contains(&no);
+                assert!(placement.stage == Stage::WriteBoth || placement.joining.is_some_and(is_down));
             }
         }
     }

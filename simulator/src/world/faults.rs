@@ -56,6 +56,14 @@ impl World {
                 movers.dedup();
                 !movers.is_empty() && self.kill(movers[pick % movers.len()], *down_ms)
             }
+            Kind::KillInStage { stage, pick, down_ms } => {
+                let happened = self.kill_in_stage(*stage, *pick, *down_ms);
+                if !happened && !self.healed {
+                    let after = self.random.within(1, 40) * MS;
+                    self.push(after, What::Fault { at, tries });
+                }
+                happened
+            }
             Kind::Pause { node, ms } => {
                 let node = node % nodes;
                 // The pause ends before all faults are healed.

@@ -11,7 +11,7 @@ use crate::history::{Asked, Came};
 use crate::node::key_of;
 use crate::options::{Control, Gossip, Options};
 use crate::trace::Trace;
-use gridkv_cluster::map::{Map, Standing};
+use gridkv_cluster::map::{Map, Stage, Standing};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -22,6 +22,12 @@ const PATIENCE: u64 = 120_000;
 /// After this time each copy has been compared with the others, even if something has changed meanwhile.
 const REPAIRED: u64 = 120_000;
 
+/// The times of a real cluster.
+fn usual_gossip() -> Gossip {
+    let times = membership::MembershipSettings::default();
+    Gossip { probe_ms: times.probe_period, suspect_ms: times.suspect, exchange_ms: times.exchange, disk_us: 1000 }
+}
+
 struct Story {
     world: World,
     value: u64,
@@ -30,16 +36,7 @@ struct Story {
 impl Story {
     /// Starts that many nodes with three copies, and waits until all copies are in place.
     fn new(nodes: usize) -> Story {
-        let times = membership::MembershipSettings::default();
-        Story::with(
-            nodes,
-            Gossip {
-                probe_ms: times.probe_period,
-                suspect_ms: times.suspect,
-                exchange_ms: times.exchange,
-                disk_us: 1000,
-            },
-        )
+        Story::with(nodes, usual_gossip())
     }
 
     fn with(nodes: usize, gossip: Gossip) -> Story {
@@ -466,10 +463,7 @@ fn a_clock_that_runs_a_tenth_fast_loses_and_hides_nothing() {
 /// Instances that are stopped on purpose, one after the other, hand over what they hold. The last one serves alone.
 /// Met by somebody who embeds two instances: the second one refused everything when the first had ended.
 fn scale_in(quorums: Quorums, nodes: usize, returns: bool) {
-    let times = membership::MembershipSettings::default();
-    let gossip =
-        Gossip { probe_ms: times.probe_period, suspect_ms: times.suspect, exchange_ms: times.exchange, disk_us: 1000 };
-    let mut story = Story::of(nodes, quorums, gossip);
+    let mut story = Story::of(nodes, quorums, usual_gossip());
     let all: Vec<usize> = (0..nodes).collect();
     let mut values: Vec<u64> = turn(&all).map(|(key, node)| story.set(node, key)).collect();
     for gone in 0..nodes - 1 {
@@ -631,5 +625,60 @@ fn a_node_that_leaves_for_good_takes_no_vote_with_it() {
             assert!(map.voters.iter().all(|&seat| map.seated(seat).is_some()), "of {nodes}: {:?}", map.members);
             stopping.iter().all(|&node| !story.world.nodes[node].up)
         });
+    }
+}
+
+/// Milliseconds until all keys are served again at a node.
+fn time_until_served(story: &mut Story, node: usize) -> u64 {
+    let at = story.now_ms();
+    for key in 0..KEYS {
+        while !matches!(story.write(node, key).1, Came::Written(_)) {
+            assert!(story.now_ms() < at + PATIENCE, "key {key} is not served: {:?}", story.map());
+            story.pass(10);
+        }
+    }
+    story.now_ms() - at
+}
+
+/// The second instance of an application crashed while it took its copies. Writes need both sets of a move, so all of
+/// them failed until gossip had noticed, after three seconds. If it crashed when it had all data, the move ended
+/// without it, and they failed for half a minute. A single copy even went to the dead node, and was lost.
+#[test]
+fn a_move_to_a_node_that_dies_is_turned_back_within_two_seconds() {
+    let (three, one) = (Quorums { n: 3, w: 2, r: 2 }, Quorums { n: 1, w: 1, r: 1 });
+    for (nodes, quorums) in [(1, three), (1, one), (2, Quorums { n: 2, w: 2, r: 1 })] {
+        for stage in [Stage::WriteBoth, Stage::ReadNew] {
+            let mut story = Story::of(nodes, quorums, usual_gossip());
+            story.pass(10_000);
+            let values: Vec<u64> = turn(&[0]).map(|(key, node)| story.set(node, key)).collect();
+            story.world.nodes.push(crate::node::Node::new(nodes, 0));
+            story.start(nodes);
+            story.until("shards move", |story| story.map().placements.iter().any(|p| p.stage == stage));
+            story.stop(nodes);
+            story.pass(1_500);
+            turn(&[0]).for_each(|(key, node)| assert_eq!(story.get(node, key), Some(values[key as usize])));
+            let took = time_until_served(&mut story, 0);
+            assert!(took < 500, "{took} ms more, {quorums:?} in {stage:?}");
+        }
+    }
+}
+
+/// With two copies a voter need not share a shard with another one. So it was released for a restart a second after
+/// the other one had died, and the rest had no majority.
+#[test]
+fn a_voter_does_not_stop_on_the_word_of_one_that_has_just_died() {
+    let mut story = Story::of(4, Quorums { n: 2, w: 2, r: 1 }, usual_gossip());
+    story.pass(20_000);
+    let map = story.map().clone();
+    let shares = |a, b| map.placements.iter().any(|p| p.names(a) && p.names(b));
+    let pairs = map.voters.iter().flat_map(|&a| map.voters.iter().map(move |&b| (a, b)));
+    let (stops, dies) = pairs.filter(|&(a, b)| a < b).min_by_key(|&(a, b)| shares(a, b)).expect("there are three");
+    let (stops, dies) = (story.world.lives[&stops].0, story.world.lives[&dies].0);
+    story.stop(dies);
+    story.pass(1_000);
+    story.leave(stops, true);
+    story.pass(5_000);
+    for node in (0..4).filter(|node| ![stops, dies].contains(node)) {
+        assert!(!story.world.nodes[node].cores[0].shards.view().isolated, "{:?} vote", story.map().voters);
     }
 }

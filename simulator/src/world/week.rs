@@ -32,26 +32,25 @@ pub(super) struct Service {
 }
 
 impl World {
-    /// The running nodes with a complete copy.
-    fn complete(&self, shard: usize) -> Vec<usize> {
-        let Some(placement) = self.map().placements.get(shard) else { return Vec::new() };
-        let set = placement.read_set().into_iter().filter(|replica| !replica.filling);
+    /// The running nodes with a complete copy in a set.
+    fn complete(&self, set: &[Replica]) -> Vec<usize> {
         let runs = |no: NodeNo| {
             let &(node, boot) = self.lives.get(&no)?;
             (self.is_life(node, boot) && self.nodes[node].no == no).then_some(node)
         };
-        set.filter_map(|replica| runs(replica.node)).collect()
+        set.iter().filter(|replica| !replica.filling).filter_map(|replica| runs(replica.node)).collect()
     }
 
     /// Called before a process ends.
     pub(super) fn copies_go(&mut self, node: usize) {
-        let life = (node, self.nodes[node].boot);
-        for shard in 0..self.services.len() {
+        let (life, map) = ((node, self.nodes[node].boot), self.map().clone());
+        for (shard, placement) in map.placements.iter().enumerate() {
             // When the others release a node, it knows already that its life is over.
             let is_its = |replica: &Replica| self.lives.get(&replica.node) == Some(&life);
-            let is_holder = self.map().placements.get(shard).is_some_and(|p| p.read_set().iter().any(is_its));
-            if is_holder {
-                let others = self.complete(shard).into_iter().filter(|&other| other != node).count();
+            // A node that leaves a shard counts in the old set, as long as reads ask that one.
+            let sets = [Some(placement.read_set()), placement.joining.map(|_| placement.replicas.clone())];
+            if let Some(set) = sets.into_iter().flatten().find(|set| set.iter().any(is_its)) {
+                let others = self.complete(&set).into_iter().filter(|&other| other != node).count();
                 let is_released = self.nodes[node].is_released && others > 0;
                 let service = &mut self.services[shard];
                 service.is_promised &= is_released || 2 * others > others + 1;
@@ -67,7 +66,7 @@ impl World {
             return;
         }
         let shard = self.shard_of(key, is_counter);
-        let is_holder = self.complete(usize::from(shard)).contains(&node);
+        let is_holder = self.complete(&self.map().placement(ShardId(shard)).read_set()).contains(&node);
         let service = &mut self.services[usize::from(shard)];
         let (class, within) = if asked == Asked::Count { (1, ORDERED) } else { (0, SERVED) };
         if !matches!(came, Came::Failed | Came::Unknown) {
@@ -132,6 +131,16 @@ impl World {
             }
         }
         true
+    }
+
+    /// Kills a node that joins or leaves a shard in this stage, unless it is stopping. False if there is none.
+    pub(super) fn kill_in_stage(&mut self, stage: Stage, pick: usize, down_ms: u64) -> bool {
+        let moving = self.map().placements.iter().filter(|placement| placement.stage == stage);
+        let lives = moving.flat_map(|p| p.joining.into_iter().chain(p.leaving)).filter_map(|no| self.lives.get(&no));
+        let mut movers: Vec<usize> = lives.map(|life| life.0).filter(|&node| self.nodes[node].next.is_none()).collect();
+        movers.sort_unstable();
+        movers.dedup();
+        !movers.is_empty() && !self.healed && self.kill(movers[pick % movers.len()], down_ms)
     }
 
     /// Tells a process to stop. It ends when the others release it.
