@@ -394,6 +394,28 @@ fn a_node_that_cannot_be_spared_says_what_is_lost_with_it() {
     assert!(first.output().contains("ERROR a second signal"), "{}", first.output());
 }
 
+/// Of two instances one votes alone. When it was killed, the other one had all data, and no way to serve it.
+#[test]
+fn the_instance_that_is_left_takes_over_on_an_operators_word() {
+    let places = [Place::new(), Place::new(), Place::new()];
+    let mut first = places[0].deploy(&[]);
+    first.until_ready();
+    let mut second = places[1].deploy(&[&places[0]]);
+    second.until_ready();
+    [&first, &second].into_iter().for_each(|node| whole(node, 2));
+    let mut client = second.connect();
+    (0..KEYS).for_each(|key| set(&mut client, key, "before"));
+    assert!(client.call(&["CLUSTER", "GRIDKV", "TAKEOVER"]).is_error(), "the voter is there");
+    first.signal(libc::SIGKILL);
+    first.wait();
+    until("it names the way out", || status(&second)?["to_do"].as_str()?.contains("admin takeover").then_some(()));
+    assert_eq!(admin(&second, &["takeover"]), "done\n");
+    let mut third = places[2].deploy(&[&places[1]]);
+    third.until_ready();
+    [&second, &third].into_iter().for_each(|node| whole(node, 2));
+    assert_holds(&third, "before");
+}
+
 /// For three seconds after a kill the others once said that all is well, and that the next node may be restarted.
 #[test]
 fn the_end_of_a_process_shows_as_soon_as_requests_notice_it() {

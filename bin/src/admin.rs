@@ -23,7 +23,7 @@ const STANDSTILL: Duration = Duration::from_secs(30);
 const BACKUP: &str = "backup";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 10] = [
+const WORDS: [(&str, Option<&str>, &str); 11] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -35,6 +35,12 @@ const WORDS: [(&str, Option<&str>, &str); 10] = [
         "accept-loss",
         Some("SHARD"),
         "Let shards without a quorum continue with the copies that are left; a number, or `all`",
+    ),
+    (
+        "takeover",
+        None,
+        "Go on without a majority of the voters, and give up all members out of reach. Only if they have ended: in a \
+         partition both sides would serve",
     ),
     (
         LINKS,

@@ -21,7 +21,7 @@
 //!
 //! Invariants, checked by [`Map::check`]: numbers grow and are never reused; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
-//! to the epoch.
+//! to the epoch, except a takeover.
 //!
 //! Not here: how many replies are needed ([`crate::quorum`]), where shards should be (the planner).
 
@@ -45,6 +45,8 @@ pub const MAX_COPIES: usize = 7;
 pub const MAX_ZONE: usize = 64;
 /// The default weight of a node.
 pub const NORMAL_WEIGHT: u16 = 100;
+/// What [`MapChange::TakeOver`] adds to the epoch: more than the former voters can have added meanwhile.
+pub const TAKEOVER_EPOCHS: u64 = 1_000_000;
 
 /// The data that a node sends when it asks to be admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -367,6 +369,14 @@ pub enum MapChange {
     VotersDone,
     /// Changes of placements. Those whose epoch matches are applied.
     Steps(Vec<ShardStep>),
+    /// Goes on without a majority of the voters, on an operator's word that it is lost: one life votes alone, and
+    /// all lives that it cannot reach are given up. The former voters are not asked (`docs/protocols/map.md`).
+    TakeOver {
+        /// The life that votes from now on.
+        life: NodeNo,
+        /// The lives that it can reach.
+        reachable: Vec<NodeNo>,
+    },
 }
 
 /// Why a change was refused. The map is unchanged.
@@ -564,6 +574,10 @@ impl Map {
                 next.voters = std::mem::take(&mut next.next_voters);
             }
             MapChange::Steps(steps) => next.take_steps(steps)?,
+            MapChange::TakeOver { life, reachable } => {
+                next.epoch = self.epoch + TAKEOVER_EPOCHS;
+                next.take_over(*life, reachable)?;
+            }
         }
         next.forget_lost();
         debug_assert_eq!(next.check(), Ok(()));
@@ -704,6 +718,17 @@ impl Map {
             return Err(MapRefusal::Stale);
         }
         self.next_voters = seats.to_vec();
+        Ok(())
+    }
+
+    fn take_over(&mut self, life: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
+        let seat = self.present().find(|m| m.no == life).ok_or(MapRefusal::Unknown(life))?.seat;
+        (self.voters, self.next_voters) = (vec![seat], Vec::new());
+        let gone: Vec<NodeNo> =
+            self.members.iter().map(|m| m.no).filter(|no| *no != life && !reachable.contains(no)).collect();
+        gone.into_iter().for_each(|no| self.lose(no));
+        // The former voters may have chosen maps that this one does not know. No request of those may be served.
+        self.placements.iter_mut().for_each(|placement| placement.epoch = self.epoch);
         Ok(())
     }
 

@@ -685,7 +685,7 @@ fn tell(event: &ClusterEvent, control: &Control) {
         }
         ClusterEvent::Orphaned(voter) => tracing::error!(
             %voter,
-            "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is replaced"
+            "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is replaced; `gridkv-node admin status` says what to do"
         ),
         ClusterEvent::Released if control.about().storage.lasts() => tracing::info!(
             shards = control.needing(|_| false),

@@ -9,12 +9,14 @@
 //! | `REPAIR-STATUS` | JSON: its progress or result |
 //! | `LINKS RESET` | how many links this node replaces, one by one, because they began with an old secret |
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
+//! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
 //!
 //! **Orders that lose data are refused if they are not necessary.** A reachable member that holds copies must be
 //! drained before it is removed. Losses are accepted only for shards without a quorum, and only after their
-//! missing members were removed, because until then they may come back with the data.
+//! missing members were removed, because until then they may come back with the data. A takeover is accepted only
+//! without a majority of the voters, and by one of the nodes that are left.
 //!
 //! An order is planned on this node's view and proposed to the register of the map, which accepts or refuses it.
 //! Each step for a shard names the shard epoch that it was planned for.
@@ -30,7 +32,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::advice;
+use crate::commands::advice::{advice, successor};
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, view, word};
 use crate::config::LinkProtection;
@@ -40,7 +42,8 @@ use crate::cores::CoreRc;
 const STEPS: usize = 1024;
 
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
-                     UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | LINKS RESET";
+                     UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
+                     TAKEOVER | LINKS RESET";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -79,6 +82,10 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
                 propose(core, change).await.map_err(|why| in_part(at * STEPS, count, why))?;
             }
             out.integer(count as i64);
+        }
+        [what] if word(what, "takeover") => {
+            propose(core, takeover(view)?).await?;
+            out.ok();
         }
         [what, id] => {
             propose(core, order(view, what, id)?).await?;
@@ -204,6 +211,24 @@ fn order(view: &ClusterView, what: &[u8], id: &[u8]) -> Result<MapChange, Refuse
         return refuse(format!("member {no} is the only one and cannot be removed"));
     }
     Ok(MapChange::Lose(no))
+}
+
+/// The change that lets the cluster go on without a majority of its voters.
+fn takeover(view: &ClusterView) -> Result<MapChange, Refused> {
+    if !view.isolated {
+        return Err("ERR this node reaches a majority of the voters: REMOVE the members that are gone".into());
+    }
+    match successor(view) {
+        Some(member) if member.no == view.me => {
+            Ok(MapChange::TakeOver { life: view.me, reachable: view.alive.iter().copied().collect() })
+        }
+        Some(member) => {
+            let (no, at) = (member.no, member.about.peer);
+            Err(format!("ERR only one node may take over: send this order to member {no}, whose peer address is {at}")
+                .into())
+        }
+        None => Err("ERR this node is no member".into()),
+    }
 }
 
 /// The steps that let shards without a quorum continue with their remaining copies.

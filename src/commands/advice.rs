@@ -31,13 +31,13 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             let voters = map.voters.iter().filter_map(|&seat| map.seated(seat)).filter(is_away);
             match list(voters.map(|member| member.about.peer)) {
                 none if none.is_empty() => "check the network of this node".to_owned(),
-                voters if map.is_on_disk() => format!(
-                    "start {voters} again{how}, or check the network; if their disks are lost, found a new cluster, and \
-                     `gridkv-node import` the backups and directories of all nodes"
-                ),
                 voters => format!(
-                    "start {voters} again, or check the network between them and this node; if they have ended without \
-                     a --dir, their votes are lost: found a new cluster"
+                    "start {voters} again with the former --dir, or check the network; only if they have ended and \
+                     their votes are lost: `gridkv-node admin takeover` at {}",
+                    match successor(view).filter(|member| member.no != view.me) {
+                        Some(member) => format!("member {} ({})", member.no, member.about.peer),
+                        None => "this node".to_owned(),
+                    }
                 ),
             }
         }
@@ -74,6 +74,11 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         }
         () => return None,
     })
+}
+
+/// The member that may take over when most voters are lost. All nodes that reach each other name the same one.
+pub(crate) fn successor(view: &ClusterView) -> Option<&Member> {
+    view.map.present().find(|member| view.alive.contains(&member.no))
 }
 
 /// Whether a node has stopped with the promise to return, and a copy or a vote waits for it.

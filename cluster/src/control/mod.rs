@@ -976,7 +976,14 @@ impl Control {
                 return self.proposed(now, register::ProposalOutcome::Unavailable, out);
             }
             let mut wants = Vec::new();
-            if self.proposer.propose(now, change, PROPOSE_MS, &mut wants).is_ok() {
+            let begun = match (&change, &self.map) {
+                (MapChange::TakeOver { .. }, Some(map)) => match map.apply(&change) {
+                    Ok(map) => self.proposer.impose(now, map.encode(), PROPOSE_MS, &mut wants),
+                    Err(refusal) => return self.proposed(now, register::ProposalOutcome::Refused(refusal), out),
+                },
+                _ => self.proposer.propose(now, change, PROPOSE_MS, &mut wants),
+            };
+            if begun.is_ok() {
                 self.follow(now, wants, out);
             }
         }
@@ -993,7 +1000,9 @@ impl Control {
             }
             return;
         }
-        self.waiting.push_back(PendingChange { change, waits, until: now.mono + WAIT_MS });
+        // Before a takeover, all other changes would wait for voters in vain.
+        let place = if matches!(change, MapChange::TakeOver { .. }) { 0 } else { self.waiting.len() };
+        self.waiting.insert(place, PendingChange { change, waits, until: now.mono + WAIT_MS });
         self.next_proposal(now, out);
     }
 

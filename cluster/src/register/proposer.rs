@@ -40,6 +40,8 @@ const PAUSE_MIN_MS: Millis = 5;
 const PAUSE_MAX_MS: Millis = 50;
 /// How often the limit doubles.
 const DOUBLINGS: u32 = 4;
+/// Far more attempts than a cluster makes for each of its maps.
+const BALLOTS_PER_EPOCH: u64 = 1 << 16;
 
 /// Work that a proposer requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +86,7 @@ pub struct Busy;
 #[derive(Debug)]
 enum Task<C> {
     Create(Vec<u8>),
+    Impose(Vec<u8>),
     Read,
     Change(C),
 }
@@ -231,6 +234,24 @@ impl<R: Rules> Proposer<R> {
         self.begin(now, Task::Create(first), patience, out)
     }
 
+    /// Has a value chosen by its own voters alone, whatever they hold. This breaks the chain: it is for an operator
+    /// who knows that the former voters are lost. The epoch must be far above all that those can have reached.
+    ///
+    /// # Errors
+    /// [`Busy`].
+    pub fn impose(
+        &mut self,
+        now: Now,
+        value: Vec<u8>,
+        patience: Millis,
+        out: &mut Vec<ProposerOutput<R::Refusal>>,
+    ) -> Result<(), Busy> {
+        // Former voters that are left may vote again. Their old values must have lower ballots than this one.
+        let epoch = self.rules.head(&value).map_or(0, |head| head.epoch);
+        self.highest = self.highest.max(epoch.saturating_mul(BALLOTS_PER_EPOCH));
+        self.begin(now, Task::Impose(value), patience, out)
+    }
+
     /// Changes the value. The result comes within `patience`.
     ///
     /// # Errors
@@ -317,11 +338,11 @@ impl<R: Rules> Proposer<R> {
         }
         operation.attempts += 1;
         let config = match (&self.known, &operation.task) {
-            (Some(known), _) => known.head.config.clone(),
-            (None, Task::Create(first)) => match self.rules.head(first).filter(|head| head.config.is_sound()) {
-                Some(head) if first.len() <= MAX_VALUE => head.config,
-                _ => return self.finish(ProposalOutcome::Illegal, out),
+            (None, Task::Create(first)) | (_, Task::Impose(first)) => match read(&self.rules, first.clone()) {
+                Some(first) => first.head.config,
+                None => return self.finish(ProposalOutcome::Illegal, out),
             },
+            (Some(known), _) => known.head.config.clone(),
             // There is nobody to ask.
             (None, _) => return self.finish(ProposalOutcome::Unavailable, out),
         };
@@ -336,6 +357,9 @@ impl<R: Rules> Proposer<R> {
             newest: None,
             next: None,
         };
+        if let Task::Impose(value) = &operation.task {
+            preparing.next = read(&self.rules, value.clone()).map(|value| (value, config.clone()));
+        }
         preparing.ask(config, self.ballot, out);
         self.phase = ProposerPhase::Preparing(preparing);
     }
@@ -441,7 +465,7 @@ impl<R: Rules> Proposer<R> {
         }
         match &operation.task {
             Task::Read => self.finish(ProposalOutcome::Chosen(known.value), out),
-            Task::Create(_) => self.finish(ProposalOutcome::Exists(known.value), out),
+            Task::Create(_) | Task::Impose(_) => self.finish(ProposalOutcome::Exists(known.value), out),
             Task::Change(change) => {
                 let Some(preparing) = prepared else { return self.attempt(now, out) };
                 let next = match self.rules.apply(&known.value, change) {

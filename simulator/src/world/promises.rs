@@ -11,7 +11,7 @@ use crate::history::{Asked, Came};
 use crate::node::key_of;
 use crate::options::{Control, Gossip, Options};
 use crate::trace::Trace;
-use gridkv_cluster::map::{Map, Stage, Standing};
+use gridkv_cluster::map::{Map, MapChange, Stage, Standing, TAKEOVER_EPOCHS};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -681,4 +681,58 @@ fn a_voter_does_not_stop_on_the_word_of_one_that_has_just_died() {
     for node in (0..4).filter(|node| ![stops, dies].contains(node)) {
         assert!(!story.world.nodes[node].cores[0].shards.view().isolated, "{:?} vote", story.map().voters);
     }
+}
+
+/// The operator tells a node to take over with the nodes that it reaches.
+fn take_over(story: &mut Story, node: usize) {
+    story.until("it misses the voters", |story| story.world.nodes[node].cores[0].shards.view().isolated);
+    story.pass(5_000);
+    let now = story.world.nodes[node].now(story.world.time);
+    let plane = story.world.nodes[node].plane.as_mut().expect("it runs");
+    let (life, reachable) = (plane.me(), plane.control.alive().iter().copied().collect());
+    plane.control.propose(now, 1, MapChange::TakeOver { life, reachable }, &mut plane.out);
+    story.until("it has taken over", |story| story.map().epoch > TAKEOVER_EPOCHS);
+}
+
+/// One of two instances voted alone, and was killed without a directory. The other one had all data, and could never
+/// serve it again.
+#[test]
+fn a_node_takes_over_when_the_votes_are_lost() {
+    let (three, five) = (Quorums { n: 3, w: 2, r: 2 }, Quorums { n: 5, w: 4, r: 2 });
+    // Of five voters two are left. The second one votes again later, with its old map on its disk.
+    for (nodes, quorums, lost) in [(2, three, 1), (5, five, 3)] {
+        let mut story = Story::of(nodes, quorums, usual_gossip());
+        story.pass(10_000);
+        let mut values: Vec<u64> = turn(&[0, 1]).map(|(key, node)| story.set(node, key)).collect();
+        for node in 0..lost {
+            story.stop(node);
+            story.world.nodes[node].gone = true;
+        }
+        let first = (lost..nodes).min_by_key(|&node| story.world.nodes[node].no).expect("one is left");
+        take_over(&mut story, first);
+        for node in nodes..nodes + lost {
+            story.world.nodes.push(crate::node::Node::new(node, 0));
+            story.start(node);
+        }
+        story.until("new nodes have joined", |story| story.is_whole(nodes));
+        story.until("they vote", |story| story.map().voters.len() == if nodes == 2 { 1 } else { 5 });
+        assert_served(&mut story, &(lost..nodes + lost).collect::<Vec<_>>(), &mut values);
+    }
+}
+
+/// The operator was wrong: the voter was only cut off, and went on. It loses what it has written since.
+#[test]
+fn a_takeover_in_a_partition_ends_as_one_cluster() {
+    let mut story = Story::new(2);
+    story.pass(10_000);
+    let mut values: Vec<u64> = turn(&[0, 1]).map(|(key, node)| story.set(node, key)).collect();
+    let links = story.links(0);
+    story.world.network.cut(&links);
+    story.until("the voter goes on alone", |story| story.map().placements.iter().all(|p| p.replicas.len() == 1));
+    take_over(&mut story, 1);
+    story.pass(10_000);
+    assert_served(&mut story, &[1], &mut values);
+    story.world.network.mend(&links);
+    story.until("they are one cluster", |story| story.is_whole(2));
+    assert_served(&mut story, &[0, 1], &mut values);
 }
