@@ -316,10 +316,9 @@ fn planted(args: &Args) -> ExitCode {
                         if seed >= args.start + args.most || found.lock().expect("no panic").is_some() {
                             return;
                         }
-                        // This bug shows where control planes adopt maps at their own pace, and hardly ever in the
-                        // other worlds.
+                        // This bug shows where control planes adopt maps at their own pace, and reads find nothing.
                         let options = match bug {
-                            Bug::HastyMove if args.control.is_none() => draw(seed, args).with_planes(),
+                            Bug::HastyMove if args.control.is_none() => draw(seed, args).with_planes().with_new_keys(),
                             _ => draw(seed, args),
                         };
                         let run = sim::run(&options, Planted::with(bug));

@@ -24,6 +24,8 @@ const MEMORY: u64 = 16;
 const WEEK: u64 = 17;
 /// The random stream of the weeks in which a node dies in a move.
 const MOVES: u64 = 18;
+/// The random stream that decides whether clients use new keys all the time.
+const NEW_KEYS: u64 = 19;
 /// Used as a node index: the instance that is redeployed again and again, while the others stay.
 pub const THIRD: usize = usize::MAX;
 /// Time in which a cluster is usually founded and has grown to its first size.
@@ -199,6 +201,8 @@ pub struct Options {
     pub shards: u16,
     /// Number of keys that are written and read.
     pub keys: u64,
+    /// After how long all clients go on to the next key; 0 if they pick keys at random.
+    pub new_key_ms: Millis,
     /// Number of keys that are only incremented.
     pub counters: u64,
     /// Number of clients.
@@ -265,11 +269,19 @@ impl Options {
     /// Draws the options of a seed.
     pub fn draw(seed: u64, seconds: u64) -> Options {
         let options = Options::draw_with_authority(seed, seconds);
-        // From a separate stream, so that worlds with an authority do not depend on it.
+        // From separate streams, so that other worlds do not depend on them.
+        let options = if Random::new(seed, NEW_KEYS).chance(100) { options.with_new_keys() } else { options };
         match Random::new(seed, PLANES).chance(500) {
             true => options.with_planes(),
             false => options,
         }
+    }
+
+    /// The same world, in which the clients go on to a new key several times a second. A read that finds nothing is
+    /// not written back, so it relies on other rules than a read of a key that has been there for long.
+    #[must_use]
+    pub fn with_new_keys(self) -> Options {
+        Options { new_key_ms: 150, keys: self.seconds * 1000 / 150, memory: 0, ..self }
     }
 
     /// The same world with an authority instead of control planes.
@@ -301,6 +313,7 @@ impl Options {
             quorums,
             shards: 32,
             keys: *r.pick(&[1, 4, 12, 50]),
+            new_key_ms: 0,
             counters: r.within(1, 3),
             clients: r.within(3, 10) as usize,
             think_ms: r.within(2, 60),
@@ -434,6 +447,7 @@ impl Options {
             max_nodes: nodes,
             quorums,
             keys: *r.pick(&[12, 50]),
+            new_key_ms: 0,
             delay_us: *r.pick(&[200, 1000, 5000]),
             map_ms: 5,
             again_ms: 100,

@@ -16,6 +16,7 @@ impl World {
         let is_counter = r.chance(150);
         let key = match () {
             () if is_counter => r.below(options.counters),
+            () if options.new_key_ms > 0 => self.time / MS / options.new_key_ms % options.keys,
             () if r.chance(400) => r.below(options.keys.min(2)),
             () => r.below(options.keys),
         };
