@@ -474,12 +474,14 @@ impl Control {
     /// The control plane of one life. `seed` is for its random pauses and phases, and must differ between
     /// processes.
     pub fn new(mut settings: ControlSettings, mut remembered: Remembered, seed: u64) -> Control {
-        let known = remembered.known();
-        if remembered.map.is_none() {
+        if let Some(accepted) = remembered.accepted().filter(|map| map.votes_alone(settings.about.id))
+            && remembered.map.as_ref().is_none_or(|map| map.epoch < accepted.epoch)
+        {
             // A value accepted by the only voter is chosen, or will be. The previous voter set has this voter as a
-            // group of its own, so no other value can be chosen.
-            remembered.map = known.as_ref().filter(|map| map.votes_alone(settings.about.id)).cloned();
+            // group of its own, so no other value can be chosen. The voters of an older map may be gone.
+            remembered.map = Some(accepted);
         }
+        let known = remembered.known();
         if let (None, Some(voted)) = (&remembered.map, &known)
             && voted.epoch > 1
         {
@@ -1566,10 +1568,9 @@ impl Control {
 
     /// Reports when the only voter has been away for so long that it may not return.
     fn look_for_voter(&mut self, now: Now, map: &Map, out: &mut ControlOutput) {
-        let [seat] = map.voters.as_slice() else { return };
-        let away = map.seated(*seat).filter(|voter| {
-            self.me != NodeNo(0) && self.away_since.get(&voter.no).is_some_and(|since| since + SILENT_MS <= now.mono)
-        });
+        let ([seat], true) = (map.voters.as_slice(), self.me != NodeNo(0)) else { return };
+        let is_missed = |no| self.away_since.get(&no).is_some_and(|since| since + SILENT_MS <= now.mono);
+        let away = map.seated(*seat).filter(|voter| is_missed(voter.no));
         if let (Some(voter), false) = (away, self.orphaned) {
             out.events.push(ClusterEvent::Orphaned(voter.about.peer));
         }

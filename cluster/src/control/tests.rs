@@ -554,6 +554,38 @@ fn a_lone_node_knows_its_map_from_its_vote() {
     assert_eq!((map.cluster, map.life_of(NodeId(1)).unwrap().about.boot), (77, 3));
 }
 
+/// A node was given the only vote, and was killed before it had written that map. After its start it asked the former
+/// voter for ever, which had left.
+#[test]
+fn a_node_that_has_just_become_the_only_voter_knows_it_after_a_crash() {
+    let mut world = World::default();
+    world.start(1, 1, founder());
+    world.start(2, 1, seeds());
+    assert!(world.run_until(60_000, |world| world.at_rest(2, 2)), "{:?}", world.nodes);
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    let disk = world.disks.get_mut(&NodeId(2)).unwrap();
+    let joint = disk.map.as_ref().unwrap().apply(&MapChange::Voters(vec![NodeNo(2)])).unwrap();
+    let ballot = register::Ballot { counter: 9, node: NodeNo(1), life: 1 };
+    let accepted = Some((ballot, joint.apply(&MapChange::VotersDone).unwrap().encode()));
+    disk.voter = register::AcceptorState { promised: ballot, accepted };
+    world.start(2, 2, seeds());
+    assert!(world.run_until(60_000, |world| world.nodes.values().all(|node| node.me() != NodeNo(0))));
+}
+
+/// A node that was no member yet logged this error twice a second.
+#[test]
+fn a_node_that_waits_for_the_only_voter_says_so_once() {
+    let mut world = World::default();
+    (1..=2).for_each(|node| world.start(node, 1, if node == 1 { founder() } else { seeds() }));
+    assert!(world.run_until(60_000, |world| world.at_rest(2, 2)), "{:?}", world.nodes);
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    world.start(2, 2, seeds());
+    // As after any map that it hears of.
+    world.nodes.values_mut().for_each(|node| node.plan_at = 0);
+    world.run_until(60_000, |_| false);
+    assert_eq!(world.events.iter().filter(|(_, event)| matches!(event, ClusterEvent::Orphaned(_))).count(), 1);
+}
+
 /// A node counts from the number on its disk when it starts. Its life was given up, it returned as another one,
 /// and the process ended before that was on disk. This happened several times.
 #[test]
