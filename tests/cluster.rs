@@ -409,7 +409,7 @@ fn the_instance_that_is_left_takes_over_on_an_operators_word() {
     first.signal(libc::SIGKILL);
     first.wait();
     until("it names the way out", || status(&second)?["to_do"].as_str()?.contains("admin takeover").then_some(()));
-    assert_eq!(admin(&second, &["takeover"]), "done\n");
+    assert!(admin(&second, &["takeover"]).starts_with("done"));
     let mut third = places[2].deploy(&[&places[1]]);
     third.until_ready();
     [&second, &third].into_iter().for_each(|node| whole(node, 2));

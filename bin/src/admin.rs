@@ -21,6 +21,7 @@ const PROGRESS: Duration = Duration::from_millis(200);
 const STANDSTILL: Duration = Duration::from_secs(30);
 
 const BACKUP: &str = "backup";
+const TAKEOVER: &str = "takeover";
 
 /// The orders: name, argument if any, and help text.
 const WORDS: [(&str, Option<&str>, &str); 11] = [
@@ -37,9 +38,9 @@ const WORDS: [(&str, Option<&str>, &str); 11] = [
         "Let shards without a quorum continue with the copies that are left; a number, or `all`",
     ),
     (
-        "takeover",
+        TAKEOVER,
         None,
-        "Go on without a majority of the voters, and give up all members out of reach. Only if they have ended: in a \
+        "Go on without a majority of the voters, and without all members out of reach. Only if they have ended: in a \
          partition both sides would serve",
     ),
     (
@@ -166,6 +167,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             })
         }
         FeedReply::Done if request.json => Ok(json!({ "ok": true }).to_string() + "\n"),
+        FeedReply::Done if request.word == TAKEOVER => {
+            Ok("done: the cluster goes on with the nodes in reach; `gridkv-node admin status` names the next step\n"
+                .to_owned())
+        }
         FeedReply::Done => Ok("done\n".to_owned()),
         FeedReply::Number(count) if request.json => {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
@@ -245,7 +250,9 @@ fn copies_here(here: &Value) -> String {
 
 /// Has the commands of the line `to do` name the node that was asked.
 fn with_node(mut value: Value, node: &str) -> Value {
-    if let Value::String(text) = &mut value["to_do"] {
+    if let Value::String(text) = &mut value["to_do"]
+        && !text.contains("admin --node")
+    {
         *text = text.replace("`gridkv-node admin ", &format!("`gridkv-node admin --node {node} "));
     }
     value
@@ -278,7 +285,7 @@ fn secret(secret: &Value) -> String {
     };
     match behind.as_str() {
         "-" => format!("{step}: all nodes have it, go on with `gridkv-node secret next`"),
-        behind => format!("{step}; with another secret file, or not heard yet: {behind}"),
+        behind => format!("{step}; not heard lately, or with another secret file: {behind}"),
     }
 }
 
@@ -478,9 +485,9 @@ mod tests {
         assert_eq!(said("one", &[]), "encrypted, one secret file on all nodes");
         let old = secret(&json!({"stage": "one", "behind": [], "outdated_links": 4}));
         assert!(old.ends_with("4 links began with an old secret: `gridkv-node admin links reset` replaces them"));
-        assert!(said("one", &["10.0.0.3:7380"]).ends_with("or not heard yet: 10.0.0.3:7380"));
+        assert!(said("one", &["10.0.0.3:7380"]).ends_with("or with another secret file: 10.0.0.3:7380"));
         assert!(said("next added", &[]).contains("step 1 of 3: all nodes have it, go on"));
-        assert!(said("old kept", &["10.0.0.3:7380"]).contains("step 2 of 3; with another secret file"));
+        assert!(said("old kept", &["10.0.0.3:7380"]).contains("step 2 of 3; not heard lately"));
     }
 
     #[test]

@@ -45,7 +45,8 @@ pub const MAX_COPIES: usize = 7;
 pub const MAX_ZONE: usize = 64;
 /// The default weight of a node.
 pub const NORMAL_WEIGHT: u16 = 100;
-/// What [`MapChange::TakeOver`] adds to the epoch: more than the former voters can have added meanwhile.
+/// What [`MapChange::TakeOver`] adds to the epoch, times the number of the life. That is more than the former voters
+/// can have added meanwhile, or another life that has taken over.
 pub const TAKEOVER_EPOCHS: u64 = 1_000_000;
 
 /// The data that a node sends when it asks to be admitted.
@@ -370,7 +371,7 @@ pub enum MapChange {
     /// Changes of placements. Those whose epoch matches are applied.
     Steps(Vec<ShardStep>),
     /// Goes on without a majority of the voters, on an operator's word that it is lost: one life votes alone, and
-    /// all lives that it cannot reach are given up. The former voters are not asked (`docs/protocols/map.md`).
+    /// all lives that it cannot reach have ended. The former voters are not asked (`docs/protocols/map.md`).
     TakeOver {
         /// The life that votes from now on.
         life: NodeNo,
@@ -575,7 +576,7 @@ impl Map {
             }
             MapChange::Steps(steps) => next.take_steps(steps)?,
             MapChange::TakeOver { life, reachable } => {
-                next.epoch = self.epoch + TAKEOVER_EPOCHS;
+                next.epoch = self.epoch + TAKEOVER_EPOCHS * u64::from(life.0);
                 next.take_over(*life, reachable)?;
             }
         }
@@ -724,9 +725,15 @@ impl Map {
     fn take_over(&mut self, life: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
         let seat = self.present().find(|m| m.no == life).ok_or(MapRefusal::Unknown(life))?.seat;
         (self.voters, self.next_voters) = (vec![seat], Vec::new());
-        let gone: Vec<NodeNo> =
-            self.members.iter().map(|m| m.no).filter(|no| *no != life && !reachable.contains(no)).collect();
-        gone.into_iter().for_each(|no| self.lose(no));
+        let is_gone = |no: &NodeNo| *no != life && !reachable.contains(no);
+        let listed = self.members.iter().filter(|m| m.standing != Standing::Lost);
+        for no in listed.map(|m| m.no).filter(is_gone).collect::<Vec<_>>() {
+            match self.is_on_disk() {
+                // It may return with its data. It could not while nobody was there to admit it.
+                true => self.known(no)?.standing = Standing::Away,
+                false => self.lose(no),
+            }
+        }
         // The former voters may have chosen maps that this one does not know. No request of those may be served.
         self.placements.iter_mut().for_each(|placement| placement.epoch = self.epoch);
         Ok(())

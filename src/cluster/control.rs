@@ -95,6 +95,8 @@ pub(crate) enum ControlInput {
     Wanted(u64),
     /// A request to change the map. The sender gets the reason if the change is refused.
     Propose(MapChange, oneshot::Sender<Result<(), String>>),
+    /// An operator's order to go on without the voters. The sender gets the reason if it is refused.
+    TakeOver(oneshot::Sender<Result<(), String>>),
     /// The disk has what this message promises, so it may leave.
     Durable(SocketAddr, Vec<u8>),
     /// The node must stop.
@@ -538,13 +540,23 @@ impl ControlDriver {
             }
             ControlInput::Wanted(epoch) => self.control.on_wanted(epoch, &mut self.out),
             ControlInput::Propose(change, end) => {
-                self.next_token += 1;
-                self.proposals.insert(self.next_token, end);
-                self.control.propose(now, self.next_token, change, &mut self.out);
+                let token = self.token_for(end);
+                self.control.propose(now, token, change, &mut self.out);
+            }
+            ControlInput::TakeOver(end) => {
+                let token = self.token_for(end);
+                self.control.take_over(now, token, &mut self.out);
             }
             ControlInput::Durable(to, bytes) => self.say(to, bytes),
             ControlInput::Stop => self.stop(now, lifecycle),
         }
+    }
+
+    /// Keeps the way back for the result of an order.
+    fn token_for(&mut self, end: oneshot::Sender<Result<(), String>>) -> u64 {
+        self.next_token += 1;
+        self.proposals.insert(self.next_token, end);
+        self.next_token
     }
 
     fn on_adopted(&mut self, now: Now, epoch: u64, flushes: &Flushes) {
@@ -683,9 +695,16 @@ fn tell(event: &ClusterEvent, control: &Control) {
         ClusterEvent::Duplicate { boot } => {
             tracing::error!(boot, "another process runs with this node's id; this one stops");
         }
+        ClusterEvent::Orphaned(voter) if control.me() == NodeNo(0) => tracing::error!(
+            %voter,
+            "the only voter of the cluster cannot be reached, so nobody admits this node: start the voter with its \
+             former --dir. If that is lost, run `gridkv-node admin takeover` at a node that is still a member; if there \
+             is none, start all nodes with empty directories, and `gridkv-node import` data on disk"
+        ),
         ClusterEvent::Orphaned(voter) => tracing::error!(
             %voter,
-            "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is replaced; `gridkv-node admin status` says what to do"
+            "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is \
+             replaced; `gridkv-node admin status` says what to do"
         ),
         ClusterEvent::Released if control.about().storage.lasts() => tracing::info!(
             shards = control.needing(|_| false),

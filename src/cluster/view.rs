@@ -80,6 +80,13 @@ pub(crate) fn serving(placement: &Placement, view: &ClusterView) -> usize {
     placement.replicas.iter().filter(|replica| !replica.filling && view.alive.contains(&replica.node)).count()
 }
 
+/// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
+pub(crate) fn spare_votes(view: &ClusterView) -> Option<usize> {
+    let map = &view.map;
+    let is_there = |seat: &&NodeNo| map.seated(**seat).is_some_and(|member| view.alive.contains(&member.no));
+    map.voters.iter().filter(is_there).count().checked_sub(map.voters.len() / 2 + 1)
+}
+
 /// Number of shards in each state, as a node sees them. All states but `normal` may overlap.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShardCounts {
@@ -94,7 +101,7 @@ pub(crate) struct ShardCounts {
     pub(crate) blocked: usize,
     /// Configured copies minus complete, reachable ones.
     pub(crate) copies_missing: usize,
-    /// How many more nodes, whichever, may fail before some shard is unavailable.
+    /// How many more nodes, whichever, may fail before some shard is unavailable, or the map cannot change.
     pub(crate) failures_tolerated: usize,
     /// How often data was accepted as lost.
     pub(crate) losses: u64,
@@ -116,7 +123,7 @@ pub(crate) fn shard_counts(view: &ClusterView) -> ShardCounts {
     };
     ShardCounts {
         copies_missing: map.placements.iter().map(missing).sum(),
-        failures_tolerated: map.placements.iter().map(to_spare).min().unwrap_or(0),
+        failures_tolerated: map.placements.iter().map(to_spare).min().min(spare_votes(view)).unwrap_or(0),
         total: map.placements.len(),
         normal: count(&is_normal),
         moving: count(&|placement| placement.stage != Stage::Normal),

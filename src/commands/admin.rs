@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::{advice, successor};
+use crate::commands::advice::{advice, successor, takeover_at};
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, view, word};
 use crate::config::LinkProtection;
@@ -84,7 +84,10 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
             out.integer(count as i64);
         }
         [what] if word(what, "takeover") => {
-            propose(core, takeover(view)?).await?;
+            if let Some(member) = successor(view).filter(|member| member.no != view.me) {
+                return Err(format!("ERR only one node may take over: {}", takeover_at(member)).into());
+            }
+            view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();
         }
         [what, id] => {
@@ -211,24 +214,6 @@ fn order(view: &ClusterView, what: &[u8], id: &[u8]) -> Result<MapChange, Refuse
         return refuse(format!("member {no} is the only one and cannot be removed"));
     }
     Ok(MapChange::Lose(no))
-}
-
-/// The change that lets the cluster go on without a majority of its voters.
-fn takeover(view: &ClusterView) -> Result<MapChange, Refused> {
-    if !view.isolated {
-        return Err("ERR this node reaches a majority of the voters: REMOVE the members that are gone".into());
-    }
-    match successor(view) {
-        Some(member) if member.no == view.me => {
-            Ok(MapChange::TakeOver { life: view.me, reachable: view.alive.iter().copied().collect() })
-        }
-        Some(member) => {
-            let (no, at) = (member.no, member.about.peer);
-            Err(format!("ERR only one node may take over: send this order to member {no}, whose peer address is {at}")
-                .into())
-        }
-        None => Err("ERR this node is no member".into()),
-    }
 }
 
 /// The steps that let shards without a quorum continue with their remaining copies.

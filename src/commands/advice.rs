@@ -6,10 +6,10 @@
 use std::net::SocketAddr;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{Map, Member, Standing};
+use gridkv_cluster::map::{Map, Member, Placement, Standing};
 
 use crate::cluster::ClusterView;
-use crate::cluster::view::{is_blocked, shard_counts};
+use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 
 /// Most addresses that one line names.
 const NAMED: usize = 5;
@@ -25,19 +25,20 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     let start = || format!("start {} again{how}", list(away.iter().map(|member| member.about.peer)));
     let shards = shard_counts(view);
     let missing = usize::from(map.quorums.n).saturating_sub(map.present().count());
+    let is_drained = |m: &Member| m.standing == Standing::Draining && !map.placements.iter().any(|p| p.names(m.no));
     Some(match () {
         () if view.me.0 == 0 => return None,
-        () if view.isolated => {
-            let voters = map.voters.iter().filter_map(|&seat| map.seated(seat)).filter(is_away);
-            match list(voters.map(|member| member.about.peer)) {
+        () if view.isolated || spare_votes(view).is_none() => {
+            let voters = map.voters.iter().filter_map(|&seat| map.members.iter().rev().find(|m| m.seat == seat));
+            let takeover = match successor(view).filter(|member| member.no != view.me) {
+                Some(member) => takeover_at(member),
+                None => "`gridkv-node admin takeover`".to_owned(),
+            };
+            match list(voters.filter(is_away).map(|member| member.about.peer)) {
                 none if none.is_empty() => "check the network of this node".to_owned(),
                 voters => format!(
                     "start {voters} again with the former --dir, or check the network; only if they have ended and \
-                     their votes are lost: `gridkv-node admin takeover` at {}",
-                    match successor(view).filter(|member| member.no != view.me) {
-                        Some(member) => format!("member {} ({})", member.no, member.about.peer),
-                        None => "this node".to_owned(),
-                    }
+                     their votes are lost: {takeover}"
                 ),
             }
         }
@@ -46,20 +47,30 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         () if shards.blocked > 0 => {
             let holds = |no: NodeNo| map.placements.iter().any(|p| p.names(no) && is_blocked(p, view));
             let gone: Vec<String> = away.iter().filter(|m| holds(m.no)).map(|m| m.no.to_string()).collect();
+            // The copies that are left have every write if they are enough to fill another one.
+            let is_whole = |p: &Placement| serving(p, view) >= map.quorums.sources(p.replicas.len());
+            let is_loss = !map.placements.iter().all(is_whole);
             let accept = "`gridkv-node admin accept-loss all` goes on with the data that is left";
-            match gone.as_slice() {
-                [] => accept.to_owned(),
-                gone => format!(
-                    "{}; if its {} is gone for good: `gridkv-node admin remove {}`, then {accept}",
+            let remove = format!("`gridkv-node admin remove {}`", gone.join("`, `gridkv-node admin remove "));
+            match (gone.is_empty(), is_loss) {
+                (true, false) => return None,
+                (true, true) => accept.to_owned(),
+                (false, false) => format!("{}, or another node in its place, or {remove}; no data is lost", start()),
+                (false, true) => format!(
+                    "{}; if its {} is gone for good: {remove}, then {accept}",
                     start(),
                     if map.is_on_disk() { "disk" } else { "memory" },
-                    gone.join("`, `gridkv-node admin remove ")
                 ),
             }
         }
         () if !away.is_empty() && map.is_on_disk() => {
             format!("{}, or `gridkv-node admin remove {}`", start(), away[0].no)
         }
+        () if !away.is_empty() && map.present().count() - away.len() >= usize::from(map.quorums.n) => format!(
+            "{}, or wait until it is replaced; `gridkv-node admin remove {}` does that at once",
+            start(),
+            away[0].no
+        ),
         () if !away.is_empty() => format!("{}, or another node in its place", start()),
         () if map.members.iter().any(|member| is_awaited(map, member)) => {
             let awaited = map.members.iter().filter(|member| is_awaited(map, member));
@@ -67,6 +78,10 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         }
         () if other_secret(view).is_some() => return other_secret(view),
         () if view.memory_full => FULL.to_owned(),
+        () if map.present().any(is_drained) => format!(
+            "{} is drained: stop it, or `gridkv-node admin undrain` it",
+            list(map.present().filter(|m| is_drained(m)).map(|member| member.about.peer))
+        ),
         () if missing > 0 => {
             let peer = map.member(view.me)?.about.peer;
             let nodes = if missing == 1 { "node" } else { "nodes" };
@@ -79,6 +94,11 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
 /// The member that may take over when most voters are lost. All nodes that reach each other name the same one.
 pub(crate) fn successor(view: &ClusterView) -> Option<&Member> {
     view.map.present().find(|member| view.alive.contains(&member.no))
+}
+
+/// How to order a takeover at another member.
+pub(crate) fn takeover_at(member: &Member) -> String {
+    format!("`gridkv-node admin --node {} takeover`, at member {}", member.about.client, member.no)
 }
 
 /// Whether a node has stopped with the promise to return, and a copy or a vote waits for it.
@@ -118,8 +138,8 @@ mod tests {
         let seen = |alive: &[u16]| ClusterView { alive: alive.iter().copied().map(NodeNo).collect(), ..whole.clone() };
         assert_eq!(advice(&seen(&[1, 2])).unwrap(), "start 10.0.0.3:7380 again, or another node in its place");
         assert_eq!(
-            advice(&seen(&[2])).unwrap(),
-            "start 10.0.0.1:7380, 10.0.0.3:7380 again; if its memory is gone for good: `gridkv-node admin remove 1`, \
+            advice(&seen(&[1])).unwrap(),
+            "start 10.0.0.2:7380, 10.0.0.3:7380 again; if its memory is gone for good: `gridkv-node admin remove 2`, \
              `gridkv-node admin remove 3`, then `gridkv-node admin accept-loss all` goes on with the data that is left"
         );
         let full = ClusterView { memory_full: true, ..whole.clone() };
@@ -127,13 +147,21 @@ mod tests {
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
         let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");
-        let cut_off = ClusterView { isolated: true, ..seen(&[2]) };
-        assert!(advice(&cut_off).unwrap().starts_with("start 10.0.0.1:7380"), "{:?}", advice(&cut_off));
 
-        let map = [1, 3]
+        let map = [2, 3]
             .into_iter()
             .fold((*whole.map).clone(), |map, no| map.apply(&MapChange::Lose(NodeNo(no))).expect("it is away"));
-        let removed = ClusterView { map: Arc::new(map), ..seen(&[2]) };
+        let removed = ClusterView { map: Arc::new(map), ..seen(&[1]) };
         assert!(advice(&removed).unwrap().starts_with("`gridkv-node admin accept-loss all`"), "{:?}", advice(&removed));
+    }
+
+    /// Broken links show the loss of the voter before gossip does. The advice was `remove`, which needs that voter.
+    #[test]
+    fn without_the_voters_it_names_the_node_that_may_take_over() {
+        let left = |me| ClusterView { me: NodeNo(me), alive: [NodeNo(2), NodeNo(3)].into(), ..three() };
+        let [first, second] = [2, 3].map(|me| advice(&left(me)).unwrap());
+        assert!(first.starts_with("start 10.0.0.1:7380") && first.ends_with("`gridkv-node admin takeover`"), "{first}");
+        assert!(second.ends_with("`gridkv-node admin --node 10.0.0.2:7379 takeover`, at member 2"), "{second}");
+        assert_eq!(shard_counts(&three()).failures_tolerated, 0, "one node votes alone");
     }
 }

@@ -181,7 +181,7 @@ fn write(page: &mut MetricsPage, view: &ClusterView, gossiped: &Gossiped, cores:
         (
             "failures_tolerated",
             Gauge,
-            "How many more nodes may fail, whichever they are, while all shards are still served.",
+            "How many more nodes may fail, whichever they are, while all shards are served and most voters are left.",
             shards.failures_tolerated as u64,
         ),
         (

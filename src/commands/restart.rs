@@ -32,7 +32,7 @@ pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
             format!("{peer} is away: it has stopped, and is expected back")
         }
         () if shards.degraded > 0 => {
-            format!("{} of {} shards lack a complete copy", shards.degraded, shards.total)
+            format!("{} of {} shards have fewer complete copies than they should", shards.degraded, shards.total)
         }
         () if shards.moving > 0 => format!("{} of {} shards are moving", shards.moving, shards.total),
         () if !map.is_on_disk() && map.placements.iter().any(|placement| placement.replicas.len() < 2) => {

@@ -1,6 +1,7 @@
 //! Gathers the view of the cluster from all cores, and passes requests to them: for `CLUSTER`, the admin tool and
 //! applications.
 
+use futures_channel::oneshot;
 use gridkv_cluster::map::MapChange;
 use gridkv_cluster::repair::SweepStats;
 
@@ -33,8 +34,23 @@ pub(crate) fn seen(core: &CoreRc) -> Option<ClusterView> {
 /// # Errors
 /// The reason for a refusal.
 pub(crate) async fn propose(core: &CoreRc, change: MapChange) -> Result<(), String> {
-    let (to, end) = futures_channel::oneshot::channel();
-    core.topology.tell_control(ControlInput::Propose(change, to));
+    order(core, |to| ControlInput::Propose(change, to)).await
+}
+
+/// Lets this node go on without a majority of the voters.
+///
+/// # Errors
+/// The reason for a refusal.
+pub(crate) async fn take_over(core: &CoreRc) -> Result<(), String> {
+    order(core, ControlInput::TakeOver).await
+}
+
+async fn order(
+    core: &CoreRc,
+    input: impl FnOnce(oneshot::Sender<Result<(), String>>) -> ControlInput,
+) -> Result<(), String> {
+    let (to, end) = oneshot::channel();
+    core.topology.tell_control(input(to));
     end.await.unwrap_or_else(|_| Err("this node is stopping".into()))
 }
 

@@ -138,7 +138,10 @@ pub(crate) fn wait(verdict: &flume::Receiver<Result<(), Error>>) -> Result<(), E
                 "no node admitted it within {} s: no seed answers or has an address, or too few voters answer (see the log)",
                 ADMISSION.as_secs()
             );
-            let hint = "--seed must name peer addresses (--peer-listen) of running nodes of one cluster".to_owned();
+            let hint =
+                "--seed must name peer addresses (--peer-listen) of running nodes of one cluster, and most of its \
+                        voters must run; if they are lost, see \"Most voters are lost\" in OPERATIONS.md"
+                    .to_owned();
             Err(StartError::Cluster { why, hint: Some(hint) }.into())
         }
         Err(flume::RecvTimeoutError::Disconnected) => {

@@ -44,7 +44,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::founding::{self, Founding, FoundingHello, Instance};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, Map, MapChange, MapRefusal, NodeStorage, Standing};
+use crate::map::{Candidate, Map, MapChange, MapRefusal, NodeStorage, Standing, TAKEOVER_EPOCHS};
 use crate::membership::{self, Identity, Membership};
 use crate::planner::{self, Planner};
 use crate::planted::{Bug, Planted};
@@ -273,6 +273,8 @@ enum Waits {
     Joiner(SocketAddr, NodeId, u64),
     /// An operator on this node.
     Operator(u64),
+    /// An operator on this node, who wants a takeover if the voters do not answer.
+    Takeover(u64),
     /// This node, which checks for a chosen map that nobody has heard of.
     Reading,
     /// The planner, which wants to change the voters.
@@ -685,6 +687,9 @@ impl Control {
             return;
         }
         match body {
+            // The sender has missed a takeover. Its values must not replace the one that this voter holds.
+            Body::Register { message: RegisterMessage::Prepare { .. } | RegisterMessage::Accept { .. }, .. }
+                if sender.epoch < self.epoch().saturating_sub(TAKEOVER_EPOCHS / 2) => {}
             Body::Register { to, from, message } => {
                 // A node that is not a member proposes its own admission.
                 if sender.no == NodeNo(0)
@@ -943,6 +948,10 @@ impl Control {
                 },
             },
             Waits::Operator(token) => out.proposed.push((token, refused.map_or(Ok(()), Err))),
+            Waits::Takeover(token) => match self.takeover_map(outcome == ProposalOutcome::Unavailable) {
+                Ok(map) => return self.impose(now, token, &map, out),
+                Err(why) => out.proposed.push((token, Err(why))),
+            },
             // The node is no longer a member, so it gets the map separately.
             Waits::Leaver(peer) => {
                 if let (ProposalOutcome::Chosen(map), true) = (outcome, peer != self.settings.about.peer) {
@@ -978,14 +987,7 @@ impl Control {
                 return self.proposed(now, register::ProposalOutcome::Unavailable, out);
             }
             let mut wants = Vec::new();
-            let begun = match (&change, &self.map) {
-                (MapChange::TakeOver { .. }, Some(map)) => match map.apply(&change) {
-                    Ok(map) => self.proposer.impose(now, map.encode(), PROPOSE_MS, &mut wants),
-                    Err(refusal) => return self.proposed(now, register::ProposalOutcome::Refused(refusal), out),
-                },
-                _ => self.proposer.propose(now, change, PROPOSE_MS, &mut wants),
-            };
-            if begun.is_ok() {
+            if self.proposer.propose(now, change, PROPOSE_MS, &mut wants).is_ok() {
                 self.follow(now, wants, out);
             }
         }
@@ -997,13 +999,13 @@ impl Control {
             return;
         }
         if self.waiting.len() >= MAX_WAITING {
-            if let Waits::Operator(token) = waits {
+            if let Waits::Operator(token) | Waits::Takeover(token) = waits {
                 out.proposed.push((token, Err("too many changes of the map are waiting; try again later".into())));
             }
             return;
         }
         // Before a takeover, all other changes would wait for voters in vain.
-        let place = if matches!(change, MapChange::TakeOver { .. }) { 0 } else { self.waiting.len() };
+        let place = if matches!(waits, Waits::Takeover(_)) { 0 } else { self.waiting.len() };
         self.waiting.insert(place, PendingChange { change, waits, until: now.mono + WAIT_MS });
         self.next_proposal(now, out);
     }
@@ -1011,6 +1013,37 @@ impl Control {
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
     pub fn propose(&mut self, now: Now, token: u64, change: MapChange, out: &mut ControlOutput) {
         self.ask(now, change, Waits::Operator(token), out);
+    }
+
+    /// Lets the cluster go on without a majority of its voters, on an operator's word that it has ended
+    /// ([`MapChange::TakeOver`]). The voters are asked once more before. The result comes in
+    /// [`ControlOutput::proposed`].
+    pub fn take_over(&mut self, now: Now, token: u64, out: &mut ControlOutput) {
+        // This changes nothing, but only a majority can say so.
+        self.ask(now, MapChange::Steps(Vec::new()), Waits::Takeover(token), out);
+    }
+
+    /// The map after a takeover by this node, or the reason against one.
+    fn takeover_map(&self, voters_are_silent: bool) -> Result<Map, String> {
+        let Some(map) = self.map.as_ref().filter(|_| voters_are_silent) else {
+            return Err(
+                "a majority of the voters answers, so no takeover is needed: REMOVE the members that are gone".into()
+            );
+        };
+        if !self.is_isolated() {
+            return Err("the voters do not answer, but are not known to be down yet: try again in some seconds".into());
+        }
+        let change = MapChange::TakeOver { life: self.me, reachable: self.alive.iter().copied().collect() };
+        map.apply(&change).map_err(|refusal| refusal.to_string())
+    }
+
+    /// Has a map chosen by this node's vote alone.
+    fn impose(&mut self, now: Now, token: u64, map: &Map, out: &mut ControlOutput) {
+        self.proposing = Some(Waits::Operator(token));
+        let mut wants = Vec::new();
+        if self.proposer.impose(now, map.encode(), PROPOSE_MS, &mut wants).is_ok() {
+            self.follow(now, wants, out);
+        }
     }
 
     fn on_join(&mut self, now: Now, candidate: Candidate, ticket: Option<Ticket>, out: &mut ControlOutput) {

@@ -11,7 +11,7 @@ use crate::history::{Asked, Came};
 use crate::node::key_of;
 use crate::options::{Control, Gossip, Options};
 use crate::trace::Trace;
-use gridkv_cluster::map::{Map, MapChange, Stage, Standing, TAKEOVER_EPOCHS};
+use gridkv_cluster::map::{Map, Stage, Standing, TAKEOVER_EPOCHS};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -683,15 +683,47 @@ fn a_voter_does_not_stop_on_the_word_of_one_that_has_just_died() {
     }
 }
 
-/// The operator tells a node to take over with the nodes that it reaches.
-fn take_over(story: &mut Story, node: usize) {
+/// The operator tells a node to take over.
+fn order_takeover(story: &mut Story, node: usize) {
     story.until("it misses the voters", |story| story.world.nodes[node].cores[0].shards.view().isolated);
     story.pass(5_000);
     let now = story.world.nodes[node].now(story.world.time);
     let plane = story.world.nodes[node].plane.as_mut().expect("it runs");
-    let (life, reachable) = (plane.me(), plane.control.alive().iter().copied().collect());
-    plane.control.propose(now, 1, MapChange::TakeOver { life, reachable }, &mut plane.out);
-    story.until("it has taken over", |story| story.map().epoch > TAKEOVER_EPOCHS);
+    plane.control.take_over(now, 1, &mut plane.out);
+}
+
+fn take_over(story: &mut Story, node: usize) {
+    order_takeover(story, node);
+    story.until("it has taken over", |story| story.world.nodes[node].adopted() > TAKEOVER_EPOCHS);
+}
+
+/// The order waited behind another proposal. The voters returned, which ended the wait, and both were given up.
+#[test]
+fn a_takeover_is_refused_if_the_voters_return_meanwhile() {
+    let mut story = Story::new(3);
+    let links = story.links(0);
+    story.world.network.cut(&links);
+    order_takeover(&mut story, 0);
+    story.pass(300);
+    story.world.network.mend(&links);
+    story.pass(20_000);
+    assert!(story.map().epoch < TAKEOVER_EPOCHS && story.is_whole(3), "{:?}", story.map());
+}
+
+/// Two nodes that did not see each other both took over. Both came to the same epoch, so neither ever asked for the
+/// other's map.
+#[test]
+fn of_two_takeovers_one_wins() {
+    let mut story = Story::of(3, Quorums { n: 3, w: 3, r: 1 }, usual_gossip());
+    story.pass(10_000);
+    story.stop(0);
+    story.world.nodes[0].gone = true;
+    let links = story.links(1);
+    story.world.network.cut(&links);
+    [1, 2].into_iter().for_each(|node| take_over(&mut story, node));
+    story.pass(10_000);
+    story.world.network.mend(&links);
+    story.until("they are one cluster", |story| story.is_whole(2));
 }
 
 /// One of two instances voted alone, and was killed without a directory. The other one had all data, and could never
