@@ -1459,6 +1459,9 @@ impl Control {
             if now.mono >= self.plan_at + STILL_MS {
                 // This process stood still, and was not there to see whether the others were.
                 self.away_since.values_mut().for_each(|since| *since = now.mono);
+                // They may have given it up. Gossip would be slow to miss them, because it doubts itself now.
+                self.contact = Contact::Lost;
+                self.after_gossip(now, out);
             }
             self.plan_at = now.mono + PLAN_MS;
             self.plan(now, out);

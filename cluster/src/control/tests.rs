@@ -554,6 +554,20 @@ fn a_lone_node_knows_its_map_from_its_vote() {
     assert_eq!((map.cluster, map.life_of(NodeId(1)).unwrap().about.boot), (77, 3));
 }
 
+/// A node was frozen and given up. When it woke, it could reach nobody, and gossip took twenty seconds to say so,
+/// because the node doubted itself. All that time it answered reads from its old copies.
+#[test]
+fn who_stood_still_is_isolated_until_it_knows_the_newest_map() {
+    let mut world = World::default();
+    world.three();
+    let (at, others) = (candidate(3, 0).peer, [candidate(1, 0).peer, candidate(2, 0).peer]);
+    let frozen = world.nodes.remove(&at).unwrap();
+    world.run_until(60_000, |_| false);
+    world.cut = others.iter().flat_map(|&other| [(at, other), (other, at)]).collect();
+    world.nodes.insert(at, frozen);
+    assert!(world.run_until(10, |world| world.nodes[&at].isolated));
+}
+
 /// A node was given the only vote, and was killed before it had written that map. After its start it asked the former
 /// voter for ever, which had left.
 #[test]
