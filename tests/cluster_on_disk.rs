@@ -222,6 +222,13 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     until("it is removed", || (remove() == Reply::ok()).then_some(()));
     assert!(b.refusal(&[&a]).contains("joining would delete that data"));
     assert_eq!(ask(&first, "STATUS")["shards"]["losses"], 0, "only an operator gives up data");
+    until("the empty copies are in place", || (ask(&first, "STATUS")["shards"]["filling"] == 16).then_some(()));
+    let answers = later("GET later#");
+    assert!(answers.iter().any(Reply::is_error), "{answers:?}");
+    assert!(
+        answers.iter().all(|answer| answer.is_error() || *answer == Reply::bulk("x")),
+        "no key is said to be absent"
+    );
     assert!(!admin(&first, &["ACCEPT-LOSS", "all"]).is_error());
     spread(&first, 1);
 
@@ -231,6 +238,20 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     assert!(later("EXISTS later#").iter().any(|found| found.integer() == 0), "a backup ends at its moment");
     assert!(import(b.dir.clone()).status.success());
     assert!(later("EXISTS later#").iter().all(|found| found.integer() == 1));
+}
+
+/// No node can return before the takeover. Afterwards it was refused for good, with all its data.
+#[test]
+fn a_takeover_keeps_the_places_of_nodes_on_disk() {
+    let [a, b] = [FILE, FILE].map(Machine::new);
+    let (mut first, second) = (a.start(&[]), b.start(&[&a]));
+    spread(&first, 2);
+    fill(&first);
+    kill(&mut first);
+    until("it takes over", || (admin(&second, &["TAKEOVER"]) == Reply::ok()).then_some(()));
+    let first = a.start(&[&b]);
+    spread(&first, 2);
+    assert_all(&second, &[0; KEYS]);
 }
 
 #[test]

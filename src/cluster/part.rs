@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::coordinator;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
-use gridkv_cluster::map::Stage;
+use gridkv_cluster::map::{Replica, Stage};
 use gridkv_cluster::outbox::{Class, Failure, Outbox, Send};
 use gridkv_cluster::repair::SweepStats;
 use gridkv_cluster::shards::{Limits, Shards};
@@ -572,9 +572,9 @@ impl ClusterPart {
     }
 }
 
-/// Whether no other node has, or will get, a copy of a shard.
+/// Whether this node has all data of a shard, and no other node has, or will get, a copy.
 pub(crate) fn is_alone(placement: &Placement, me: NodeNo) -> bool {
-    placement.stage == Stage::Normal && placement.replicas.len() == 1 && placement.replicas[0].node == me
+    placement.stage == Stage::Normal && placement.replicas == [Replica { node: me, filling: false }]
 }
 
 /// Converts a time in unix microseconds into a version.
