@@ -106,6 +106,27 @@ fn whoever_logs_in_in_the_first_seconds_of_a_cluster_is_served() {
     instances.cluster();
 }
 
+/// Two instances were deployed anew without waiting. The second one was alone when it was told to stop, so it ended at
+/// once, with code 0, and its successors founded an empty cluster.
+#[test]
+fn the_last_of_the_expected_instances_waits_for_a_successor() {
+    let mut instances = Instances::start(2);
+    let name = instances.cluster();
+    assert_eq!(instances.nodes[0].connect().call(&["SET", "key", "value"]), Reply::ok());
+    instances.nodes[0].signal(libc::SIGTERM);
+    assert!(instances.nodes[0].wait().success());
+    instances.nodes[1].signal(libc::SIGTERM);
+    until("it waits", || instances.nodes[1].output().contains("no other node runs").then_some(()));
+    instances.nodes[0] = instances.begin(0);
+    assert!(instances.nodes[1].wait().success());
+    instances.nodes[0].until_ready();
+    assert_eq!(cluster(&instances.nodes[0], 1), name);
+    let mut client = instances.nodes[0].connect();
+    assert_eq!(client.call(&["GETDEL", "key"]), Reply::bulk("value"));
+    instances.nodes[0].signal(libc::SIGTERM);
+    assert!(instances.nodes[0].wait().success(), "without keys it has nothing to wait for");
+}
+
 #[test]
 fn five_instances_with_one_configuration_found_one_cluster() {
     Instances::start(5).cluster();

@@ -112,6 +112,8 @@ pub(crate) struct ControlOrders {
     pub(crate) votes: Vec<Vote>,
     /// Why the node should stop if it holds no key. If it has data, a person must decide.
     pub(crate) end_if_empty: Option<&'static str>,
+    /// The node is stopping, and is the last one. If it holds no key, it need not wait for another.
+    pub(crate) stop_if_empty: bool,
 }
 
 /// State of a node that was told to stop while others still need it.
@@ -120,6 +122,8 @@ struct Stopping {
     until: Instant,
     /// When to log again how many shards wait.
     tell_at: Instant,
+    /// Whether no other node ran at the last look.
+    is_last: bool,
 }
 
 /// Metrics of this node's membership.
@@ -348,6 +352,8 @@ impl ControlDriver {
     fn look_whether_to_end(&mut self, part: &ClusterPart, lifecycle: &Lifecycle, orders: &mut ControlOrders) {
         let Some(stopping) = &mut self.stopping else { return };
         let now = Instant::now();
+        let is_last = self.control.map().is_some_and(|map| map.present().all(|m| m.no == self.control.me()));
+        orders.stop_if_empty |= !std::mem::replace(&mut stopping.is_last, is_last) && is_last;
         if now < stopping.tell_at.min(stopping.until) || lifecycle.is_stopping() {
             return;
         }
@@ -359,11 +365,11 @@ impl ControlDriver {
                 return;
             }
             let seconds_left = (stopping.until - now).as_secs();
-            return tracing::warn!(
-                shards,
-                seconds_left,
-                "this node waits before it stops: other nodes still need its copies of these shards"
-            );
+            let why = match is_last {
+                true => "no other node runs that could take its data; start one, or send the signal again to lose it",
+                false => "other nodes still need its copies of these shards",
+            };
+            return tracing::warn!(shards, seconds_left, "this node waits before it stops: {why}");
         }
         match shards {
             0 => lifecycle.stop(),
@@ -583,7 +589,8 @@ impl ControlDriver {
             return;
         }
         let begun = Instant::now();
-        self.stopping = Some(Stopping { until: begun + self.shutdown_timeout, tell_at: begun + TELL / 5 });
+        self.stopping =
+            Some(Stopping { until: begun + self.shutdown_timeout, tell_at: begun + TELL / 5, is_last: false });
         self.control.stop(now, self.returns, &mut self.out);
         self.tell_trouble(lifecycle);
     }
@@ -698,8 +705,8 @@ fn tell(event: &ClusterEvent, control: &Control) {
         ClusterEvent::Orphaned(voter) if control.me() == NodeNo(0) => tracing::error!(
             %voter,
             "the only voter of the cluster cannot be reached, so nobody admits this node: start the voter with its \
-             former --dir. If that is lost, run `gridkv-node admin takeover` at a node that is still a member; if there \
-             is none, start all nodes with empty directories, and `gridkv-node import` data on disk"
+             former --dir. If that is lost, run `gridkv-node admin takeover` at a node that is still a member; if \
+             there is none, start all nodes with empty directories, and `gridkv-node import` data on disk"
         ),
         ClusterEvent::Orphaned(voter) => tracing::error!(
             %voter,
@@ -710,6 +717,10 @@ fn tell(event: &ClusterEvent, control: &Control) {
             shards = control.needing(|_| false),
             "this node keeps its shards on disk, and nobody serves them until it is back; to remove a node, drain it first"
         ),
+        ClusterEvent::Released if control.me() != NodeNo(0) && control.members().next().is_some() => tracing::warn!(
+            "this is the last node of its cluster, and its data ends with it; with --expect-nodes it would wait for another"
+        ),
+        ClusterEvent::Released if control.me() != NodeNo(0) => {}
         ClusterEvent::Released => tracing::info!("the other nodes no longer need this one"),
         ClusterEvent::Expelled => {
             tracing::warn!("the cluster gave up this node while it was away; it joins again as a new one")

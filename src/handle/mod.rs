@@ -471,7 +471,8 @@ impl GridKv {
     /// Stops the node: closes its connections and ends every thread. Other clones then return [`Error::Closed`].
     ///
     /// A node of a cluster first waits until the others no longer need its copies, for at most
-    /// [`shutdown_timeout`](crate::config::ClusterConfig::shutdown_timeout). It serves meanwhile.
+    /// [`shutdown_timeout`](crate::config::ClusterConfig::shutdown_timeout). It serves meanwhile. The last of
+    /// several expected nodes waits that long for a successor, if it holds keys.
     ///
     /// # Errors
     /// [`Error::Panicked`] if a core's thread panicked. [`Error::Failed`] if the node had stopped by itself

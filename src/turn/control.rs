@@ -8,6 +8,7 @@ use crate::cores::gather::each_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::cores::{self, Core, CoreRc};
+use crate::data::lifecycle::Lifecycle;
 use crate::executor;
 
 /// How long the disk thread waits for room in the inbox of core 0.
@@ -31,18 +32,26 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         });
     }
     if let Some(why) = orders.end_if_empty {
-        let core = core.clone();
-        executor::spawn(async move {
-            let keys = each_core(&core, |core| core.state.borrow().store.len()).await;
-            if keys.iter().sum::<u64>() == 0 {
-                core.topology.lifecycle.fail(why);
-            }
-        });
+        if_empty(core, move |lifecycle| lifecycle.fail(why));
+    }
+    if orders.stop_if_empty {
+        if_empty(core, Lifecycle::stop);
     }
     for news in orders.news {
         (0..topology.cores()).for_each(|to| topology.post(to, CoreMessage::News(news.clone())));
     }
     work
+}
+
+/// Asks all cores, and ends the node in that way if none has a key.
+fn if_empty(core: &CoreRc, end: impl FnOnce(&Lifecycle) + 'static) {
+    let core = core.clone();
+    executor::spawn(async move {
+        let keys = each_core(&core, |core| core.state.borrow().store.len()).await;
+        if keys.iter().sum::<u64>() == 0 {
+            end(&core.topology.lifecycle);
+        }
+    });
 }
 
 /// Passes a result of the disk thread to core 0.

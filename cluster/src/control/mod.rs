@@ -1715,7 +1715,9 @@ impl Control {
             return out.events.push(ClusterEvent::Released);
         }
         self.leaving = Some(returns);
-        if self.me == NodeNo(0) || self.is_alone() {
+        // One of several instances is alone only for a moment: the next one is about to start.
+        let expects_others = matches!(self.settings.start, Start::Agree { expect: 2.., .. });
+        if self.me == NodeNo(0) || self.is_alone() && !expects_others {
             out.events.push(ClusterEvent::Released);
         }
         self.status_at = self.status_at.min(now.mono);
