@@ -273,8 +273,9 @@ enum Waits {
     Joiner(SocketAddr, NodeId, u64),
     /// An operator on this node.
     Operator(u64),
-    /// An operator on this node, who wants a takeover if the voters do not answer.
-    Takeover(u64),
+    /// An operator on this node, who wants a takeover if the voters do not answer; and until when they may be
+    /// asked again.
+    Takeover(u64, Millis),
     /// This node, which checks for a chosen map that nobody has heard of.
     Reading,
     /// The planner, which wants to change the voters.
@@ -948,7 +949,13 @@ impl Control {
                 },
             },
             Waits::Operator(token) => out.proposed.push((token, refused.map_or(Ok(()), Err))),
-            Waits::Takeover(token) => match self.takeover_map(outcome == ProposalOutcome::Unavailable) {
+            // Gossip may need a moment longer to tell which nodes are left.
+            Waits::Takeover(_, until)
+                if outcome == ProposalOutcome::Unavailable && !self.is_isolated() && now.mono < until =>
+            {
+                self.ask(now, MapChange::Steps(Vec::new()), waits, out);
+            }
+            Waits::Takeover(token, _) => match self.takeover_map(outcome == ProposalOutcome::Unavailable) {
                 Ok(map) => return self.impose(now, token, &map, out),
                 Err(why) => out.proposed.push((token, Err(why))),
             },
@@ -999,13 +1006,13 @@ impl Control {
             return;
         }
         if self.waiting.len() >= MAX_WAITING {
-            if let Waits::Operator(token) | Waits::Takeover(token) = waits {
+            if let Waits::Operator(token) | Waits::Takeover(token, _) = waits {
                 out.proposed.push((token, Err("too many changes of the map are waiting; try again later".into())));
             }
             return;
         }
         // Before a takeover, all other changes would wait for voters in vain.
-        let place = if matches!(waits, Waits::Takeover(_)) { 0 } else { self.waiting.len() };
+        let place = if matches!(waits, Waits::Takeover(..)) { 0 } else { self.waiting.len() };
         self.waiting.insert(place, PendingChange { change, waits, until: now.mono + WAIT_MS });
         self.next_proposal(now, out);
     }
@@ -1020,7 +1027,7 @@ impl Control {
     /// [`ControlOutput::proposed`].
     pub fn take_over(&mut self, now: Now, token: u64, out: &mut ControlOutput) {
         // This changes nothing, but only a majority can say so.
-        self.ask(now, MapChange::Steps(Vec::new()), Waits::Takeover(token), out);
+        self.ask(now, MapChange::Steps(Vec::new()), Waits::Takeover(token, now.mono + SILENT_MS), out);
     }
 
     /// The map after a takeover by this node, or the reason against one.
@@ -1031,7 +1038,9 @@ impl Control {
             );
         };
         if !self.is_isolated() {
-            return Err("the voters do not answer, but are not known to be down yet: try again in some seconds".into());
+            return Err(
+                "the voters do not vote, but gossip says that they run: stop them, or look at their logs".into()
+            );
         }
         let change = MapChange::TakeOver { life: self.me, reachable: self.alive.iter().copied().collect() };
         map.apply(&change).map_err(|refusal| refusal.to_string())
