@@ -240,17 +240,20 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     assert!(later("EXISTS later#").iter().all(|found| found.integer() == 1));
 }
 
-/// No node can return before the takeover. Afterwards it was refused for good, with all its data.
+/// The map of the node that takes over may be old. Nodes that returned with their places in it dropped the shards that
+/// they had got since, and served others as empty.
 #[test]
-fn a_takeover_keeps_the_places_of_nodes_on_disk() {
+fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
     let [a, b] = [FILE, FILE].map(Machine::new);
     let (mut first, second) = (a.start(&[]), b.start(&[&a]));
     spread(&first, 2);
     fill(&first);
     kill(&mut first);
-    until("it takes over", || (admin(&second, &["TAKEOVER"]) == Reply::ok()).then_some(()));
-    let first = a.start(&[&b]);
-    spread(&first, 2);
+    assert_eq!(admin(&second, &["TAKEOVER"]), Reply::ok());
+    assert!(a.refusal(&[&b]).contains("joining would delete that data"));
+    assert!(!admin(&second, &["ACCEPT-LOSS", "all"]).is_error());
+    spread(&second, 1);
+    assert!(refused(&["import", a.path(), "--into", &second.resp.to_string()]).status.success());
     assert_all(&second, &[0; KEYS]);
 }
 

@@ -371,7 +371,7 @@ pub enum MapChange {
     /// Changes of placements. Those whose epoch matches are applied.
     Steps(Vec<ShardStep>),
     /// Goes on without a majority of the voters, on an operator's word that it is lost: one life votes alone, and
-    /// all lives that it cannot reach have ended. The former voters are not asked (`docs/protocols/map.md`).
+    /// all lives that it cannot reach are given up. The former voters are not asked (`docs/protocols/map.md`).
     TakeOver {
         /// The life that votes from now on.
         life: NodeNo,
@@ -725,15 +725,9 @@ impl Map {
     fn take_over(&mut self, life: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
         let seat = self.present().find(|m| m.no == life).ok_or(MapRefusal::Unknown(life))?.seat;
         (self.voters, self.next_voters) = (vec![seat], Vec::new());
-        let is_gone = |no: &NodeNo| *no != life && !reachable.contains(no);
-        let listed = self.members.iter().filter(|m| m.standing != Standing::Lost);
-        for no in listed.map(|m| m.no).filter(is_gone).collect::<Vec<_>>() {
-            match self.is_on_disk() {
-                // It may return with its data. It could not while nobody was there to admit it.
-                true => self.known(no)?.standing = Standing::Away,
-                false => self.lose(no),
-            }
-        }
+        // On disk, too: this map may be too old to say which shards such a node has. It is refused, and keeps its files.
+        let gone = self.members.iter().map(|m| m.no).filter(|no| *no != life && !reachable.contains(no));
+        gone.collect::<Vec<_>>().into_iter().for_each(|no| self.lose(no));
         // The former voters may have chosen maps that this one does not know. No request of those may be served.
         self.placements.iter_mut().for_each(|placement| placement.epoch = self.epoch);
         Ok(())
