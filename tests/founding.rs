@@ -127,6 +127,23 @@ fn the_last_of_the_expected_instances_waits_for_a_successor() {
     assert!(instances.nodes[0].wait().success(), "without keys it has nothing to wait for");
 }
 
+/// New instances had a wrong flag. The members refused them, so they saw no cluster, and founded an empty one that was
+/// ready for traffic.
+#[test]
+fn instances_that_a_member_refuses_found_no_cluster_beside_it() {
+    let peers: Vec<String> = (0..3).map(|_| free_peer_address().to_string()).collect();
+    let mut member = Node::start(&["--cores", "1", "--shards", "64", "--peer-listen", &peers[0]]);
+    let flags = ["--cores", "1", "--shards", "32", "--seed", &peers.join(","), "--expect-nodes", "2", "--peer-listen"];
+    let new = [1, 2]
+        .map(|at| Node::launch(&[&flags[..], &[&peers[at], "--listen", "127.0.0.1:0", "--http", "none"]].concat()));
+    let said = |text| new.iter().filter(|node| node.output().contains(text)).count();
+    until("they decide", || (said("founds a new") > 0 || said("no other one is founded") == 2).then_some(()));
+    assert_eq!(said("founds a new"), 0);
+    member.signal(libc::SIGTERM);
+    member.wait();
+    until("they found a cluster", || (said("founds a new") == 1).then_some(()));
+}
+
 #[test]
 fn five_instances_with_one_configuration_found_one_cluster() {
     Instances::start(5).cluster();

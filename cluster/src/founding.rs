@@ -17,6 +17,7 @@
 //!   voter keeps it for `LEAVE_MS` after it received that hello.
 //! - **An instance that has just started may have forgotten a vote.** It gives none until the forgotten one has
 //!   expired. Until `LEAVE_MS` it votes only if all expected instances are there and none of them knows a cluster.
+//! - **A node that refuses this one may know a cluster.** Nobody votes beside it.
 //! - **Times are compared on one clock only.** A hello carries the time of the last hello from its receiver, so an
 //!   old one proves nothing new.
 //!
@@ -146,6 +147,8 @@ pub struct Founding {
     named: usize,
     /// An instance that expects another number of instances: its address, and that number.
     disagrees: Option<(SocketAddr, u16)>,
+    /// A node that refuses this one. It may be a member of a cluster, and cannot say so.
+    refused_by: Option<SocketAddr>,
 }
 
 impl Founding {
@@ -164,6 +167,7 @@ impl Founding {
             hello_at: 0,
             named: 0,
             disagrees: None,
+            refused_by: None,
         };
         founding.set_seeds(seeds);
         founding
@@ -172,6 +176,11 @@ impl Founding {
     /// Adds addresses of the seeds.
     pub fn set_seeds(&mut self, seeds: &[SocketAddr]) {
         seeds.iter().for_each(|&seed| self.meet(seed));
+    }
+
+    /// Sets a node that runs but refuses this one, if there is one. Meanwhile this instance gives no vote.
+    pub fn set_refused_by(&mut self, node: Option<SocketAddr>) {
+        self.refused_by = node;
     }
 
     fn meet(&mut self, at: SocketAddr) {
@@ -205,6 +214,9 @@ impl Founding {
         let Founding { expect, .. } = self;
         if let Some((at, theirs)) = self.disagrees {
             return format!("{at} expects {theirs} nodes and this one {expect}: give all the same expect_nodes");
+        }
+        if let Some(at) = self.refused_by {
+            return format!("{at} refuses this node, and may know a cluster: no other one is founded while it runs");
         }
         let seen = self.in_sight(now.mono);
         let names: Vec<String> = seen.iter().take(MAX_NAMED).map(ToString::to_string).collect();
@@ -307,7 +319,7 @@ impl Founding {
                 // with it.
                 let all = self.seen(now, since + VOTE_MS + 1) >= self.expect && now > since + VOTE_MS;
                 let most = 2 * self.seen(now, 0) > self.expect && now >= since + LEAVE_MS;
-                if !all && !most {
+                if !all && !most || self.refused_by.is_some() {
                     self.open_since = None;
                     return;
                 }

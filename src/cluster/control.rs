@@ -290,6 +290,7 @@ impl ControlDriver {
             return;
         };
         let asked = self.control.asked();
+        self.control.set_refused_by(self.door.refusing_node(&asked).map(|(at, _)| at));
         match self.door.verdict(&asked) {
             Some(why) => {
                 let _ = verdict.send(Err(StartError::refused(&why).into()));
@@ -620,7 +621,8 @@ impl ControlDriver {
             secret,
             alive: control.alive().clone(),
             leader: control.leader(),
-            isolated: control.is_isolated(),
+            isolated: control.is_isolated() || control.was_cut_off(),
+            refused_by: self.door.refusing_node(&control.asked()).map(|(at, why)| (at, why.to_owned())),
             quarantined: control.clock().0,
             clock_offset_ms: control.clock().1,
             disk_failed: self.disk.failed(),

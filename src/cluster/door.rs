@@ -27,6 +27,8 @@ struct JoinRefusal {
     why: String,
     /// Whether the reason may be gone a moment later.
     may_pass: bool,
+    /// Whether a GridKV node runs there, and has refused.
+    is_node: bool,
 }
 
 /// The refusals that this node has received and given.
@@ -57,7 +59,8 @@ impl JoinDoor {
             tracing::warn!(%at, why, "another node refuses this one");
         }
         if known || self.answers.len() < MOST {
-            self.answers.insert(at, JoinRefusal { why, may_pass });
+            self.answers
+                .insert(at, JoinRefusal { why, may_pass, is_node: !may_pass && !matches!(reason, Reason::Format(_)) });
         }
     }
 
@@ -95,6 +98,11 @@ impl JoinDoor {
     /// Whether one of these seeds refuses this node for good.
     pub(crate) fn refused_by(&self, seeds: &[SocketAddr]) -> bool {
         seeds.iter().any(|at| self.answers.get(at).is_some_and(|answer| !answer.may_pass))
+    }
+
+    /// A node among these that refuses this one, and why.
+    pub(crate) fn refusing_node(&self, asked: &[SocketAddr]) -> Option<(SocketAddr, &str)> {
+        asked.iter().find_map(|at| Some((*at, self.answers.get(at).filter(|answer| answer.is_node)?.why.as_str())))
     }
 
     /// Why waiting is useless, if all nodes asked have refused this one for good.

@@ -23,6 +23,8 @@ pub struct ClusterView {
     pub leader: Option<NodeNo>,
     /// Whether this node must assume that it is cut off.
     pub isolated: bool,
+    /// A seed or member that refuses this node, and why. It may belong to another cluster.
+    pub refused_by: Option<(SocketAddr, String)>,
     /// Whether this node's clock differs too much from most others. It then coordinates no writes.
     pub quarantined: bool,
     /// The largest difference in milliseconds between this node's clock and another node's.

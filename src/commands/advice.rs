@@ -25,7 +25,8 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     let start = || format!("start {} again{how}", list(away.iter().map(|member| member.about.peer)));
     let shards = shard_counts(view);
     let missing = usize::from(map.quorums.n).saturating_sub(map.present().count());
-    let is_drained = |m: &Member| m.standing == Standing::Draining && !map.placements.iter().any(|p| p.names(m.no));
+    let drained =
+        map.present().find(|m| m.standing == Standing::Draining && !map.placements.iter().any(|p| p.names(m.no)));
     Some(match () {
         () if view.me.0 == 0 => return None,
         () if view.isolated || spare_votes(view).is_none() => {
@@ -77,11 +78,14 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             format!("start {} again, or wait until it is replaced", list(awaited.map(|member| member.about.peer)))
         }
         () if other_secret(view).is_some() => return other_secret(view),
+        () if view.refused_by.is_some() => {
+            return view.refused_by.as_ref().map(|(at, why)| format!("{at} refuses this node: {why}"));
+        }
         () if view.memory_full => FULL.to_owned(),
-        () if map.present().any(is_drained) => format!(
-            "{} is drained: stop it, or `gridkv-node admin undrain` it",
-            list(map.present().filter(|m| is_drained(m)).map(|member| member.about.peer))
-        ),
+        () if drained.is_some() => {
+            return drained
+                .map(|m| format!("stop {}, which is drained, or `gridkv-node admin undrain {}`", m.about.peer, m.no));
+        }
         () if missing > 0 => {
             let peer = map.member(view.me)?.about.peer;
             let nodes = if missing == 1 { "node" } else { "nodes" };
@@ -144,6 +148,8 @@ mod tests {
         );
         let full = ClusterView { memory_full: true, ..whole.clone() };
         assert!(advice(&full).unwrap().contains("raise maxmemory"), "{:?}", advice(&full));
+        let split = ClusterView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
+        assert_eq!(advice(&split).unwrap(), "10.0.0.9:7380 refuses this node: two clusters");
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
         let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");

@@ -1373,6 +1373,11 @@ impl Control {
         }
     }
 
+    /// Sets a node that refuses this one, if there is one: [`Founding::set_refused_by`].
+    pub fn set_refused_by(&mut self, node: Option<SocketAddr>) {
+        self.founding.iter_mut().for_each(|founding| founding.set_refused_by(node));
+    }
+
     /// Call this when all cores have adopted the map of that epoch.
     pub fn on_adopted(&mut self, now: Now, epoch: u64) {
         self.adopted = self.adopted.max(epoch);
@@ -1688,6 +1693,11 @@ impl Control {
     /// other nodes that it sees does not matter, because most nodes in the map may have been redeployed.
     pub fn is_isolated(&self) -> bool {
         self.membership.is_none() || !self.is_majority(&self.alive)
+    }
+
+    /// Whether this node was cut off or stood still, and has not heard from a majority of the voters since.
+    pub fn was_cut_off(&self) -> bool {
+        self.was_cut_off
     }
 
     /// Whether these lives are a majority of the voters.

@@ -333,14 +333,16 @@ impl PeerIdentity {
     /// The reason in words.
     pub fn fits(&self, other: &PeerIdentity) -> Result<(), String> {
         if self.shards != other.shards {
+            // A member may be the one that dials.
+            let (member, node) = if self.cluster == 0 && other.cluster != 0 { (other, self) } else { (self, other) };
             return Err(format!(
                 "the cluster has {} shards and the node {}: start it with --shards {0}",
-                self.shards, other.shards
+                member.shards, node.shards
             ));
         }
         if self.cluster != 0 && other.cluster != 0 && self.cluster != other.cluster {
             return Err(format!(
-                "cluster {:016x} does not take a node of cluster {:016x}: remove the directory of the node whose cluster you do not want (`admin status` shows it), or correct the seeds",
+                "cluster {:016x} does not take a node of cluster {:016x}: remove the directory (if any) of the nodes whose cluster you do not want and restart them, or correct the seeds",
                 self.cluster, other.cluster
             ));
         }
