@@ -405,7 +405,7 @@ pub enum MapRefusal {
     #[error("{0} shards still need its copies")]
     Needed(usize),
     /// No part of the change applies any more: another change came first.
-    #[error("the map has moved on")]
+    #[error("the map has changed meanwhile: look at the status again")]
     Stale,
 }
 

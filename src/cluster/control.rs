@@ -354,7 +354,8 @@ impl ControlDriver {
         let Some(stopping) = &mut self.stopping else { return };
         let now = Instant::now();
         let is_last = self.control.map().is_some_and(|map| map.present().all(|m| m.no == self.control.me()));
-        orders.stop_if_empty |= !std::mem::replace(&mut stopping.is_last, is_last) && is_last;
+        let was_last = std::mem::replace(&mut stopping.is_last, is_last);
+        orders.stop_if_empty |= is_last && (!was_last || now >= stopping.tell_at);
         if now < stopping.tell_at.min(stopping.until) || lifecycle.is_stopping() {
             return;
         }
@@ -367,8 +368,8 @@ impl ControlDriver {
             }
             let seconds_left = (stopping.until - now).as_secs();
             let why = match is_last {
-                true => "no other node runs that could take its data; start one, or send the signal again to lose it",
-                false => "other nodes still need its copies of these shards",
+                true => "no other node runs that could take its data; start one, or lose the data with a second signal",
+                false => "others still need its copies of these shards; `gridkv-node admin status` says what to do",
             };
             return tracing::warn!(shards, seconds_left, "this node waits before it stops: {why}");
         }

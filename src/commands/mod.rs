@@ -219,7 +219,12 @@ fn shutdown(core: &CoreRc, args: &[&[u8]]) -> Answered {
     // As in Redis, the connection ends without a reply, and NOW does not wait for replicas that lag behind.
     match core.clustered && !now && !force {
         true => core.topology.tell_control(ControlInput::Stop),
-        false => core.topology.lifecycle.stop(),
+        false => {
+            if core.clustered && !keeps {
+                tracing::warn!("SHUTDOWN ends this node without a hand-over: what only it has in memory is lost");
+            }
+            core.topology.lifecycle.stop();
+        }
     }
     Ok(())
 }
