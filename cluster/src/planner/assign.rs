@@ -334,7 +334,17 @@ impl Table {
         let may = |&shard: &usize| self.hands[shard] == Hands::Free && !self.slots[shard].contains(&node);
         let mut wanted: Vec<usize> = (0..self.slots.len()).filter(may).collect();
         wanted.sort_by_cached_key(|&shard| (std::cmp::Reverse(self.score(shard, node)), shard));
-        // First from the nodes that must give, then from those that can.
+        // A newcomer may be the replacement of a node that is down. Its fair share counts that one, so it is too small.
+        let weight = |node: usize| usize::from(self.nodes[node].weight);
+        let down = (0..self.nodes.len()).filter(|&other| self.is_up(other) && !self.nodes[other].is_there);
+        let most = down.map(|other| self.counts[other] * weight(node) / weight(other)).max().unwrap_or(0);
+        for &shard in &wanted {
+            let is_down = |&held: &usize| !self.nodes[held].is_there && self.may_take(shard, Some(held), node);
+            if let Some(down) = self.slots[shard].iter().copied().find(is_down).filter(|_| self.counts[node] < most) {
+                self.exchange(shard, Some(down), Some(node));
+            }
+        }
+        // Then from the nodes that must give, then from those that can.
         let bounds: [fn(&Share) -> usize; 2] = [|share| share.high, |share| share.floor];
         for keeps in bounds {
             for &shard in &wanted {

@@ -162,6 +162,21 @@ fn five_nodes_and_256_shards_are_even() {
     }
 }
 
+/// The replacement of a killed node took its fair share of four nodes. A quarter of the shards had two copies until the
+/// dead node was given up, half a minute later.
+#[test]
+fn a_newcomer_takes_all_places_of_a_node_that_is_down() {
+    for nodes in [3, 5] {
+        let mut map = cluster(256, Q, &vec![(100, 0); nodes]);
+        settle(&mut map);
+        let map = map.apply(&MapChange::Admit(node(9, 1, (100, 0)))).unwrap();
+        let alive = all(&map).into_iter().filter(|no| *no != NodeNo(2)).collect();
+        let exchanges = assign(&map, &alive);
+        assert_eq!(exchanges.len(), loads(&map)[&NodeNo(2)], "of {nodes} nodes");
+        assert!(exchanges.iter().all(|exchange| exchange.leaving == Some(NodeNo(2))));
+    }
+}
+
 #[test]
 fn shares_follow_weights_until_a_node_holds_everything() {
     let fair = |shapes: &[Shape]| shares(&cluster(1024, Q, shapes)).iter().map(|s| s.floor).collect::<Vec<_>>();

@@ -358,7 +358,8 @@ impl World {
         while let Some(Reverse(event)) = self.queue.pop() {
             self.time = event.at;
             self.handle(event.what);
-            if self.number > 2_000_000 {
+            // Ten busy clients of five copies need two million events by themselves.
+            if self.number > 2_000_000 + 10 * self.history.ops.len() as u64 {
                 self.violate(Rule::Liveness, "the events do not come to an end".into());
             }
             if self.over {
