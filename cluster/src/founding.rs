@@ -183,6 +183,11 @@ impl Founding {
         self.refused_by = node;
     }
 
+    /// This instance goes on as another life. It has not voted since a cluster invited it.
+    pub fn set_boot(&mut self, boot: u64) {
+        self.me.boot = boot;
+    }
+
     fn meet(&mut self, at: SocketAddr) {
         if at != self.peer && (self.known.len() < MAX_OTHERS || self.known.contains_key(&at)) {
             self.known.entry(at).or_default();

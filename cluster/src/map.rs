@@ -725,7 +725,7 @@ impl Map {
     fn take_over(&mut self, life: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
         let seat = self.present().find(|m| m.no == life).ok_or(MapRefusal::Unknown(life))?.seat;
         (self.voters, self.next_voters) = (vec![seat], Vec::new());
-        // On disk, too: this map may be too old to say which shards such a node has. It is refused, and keeps its files.
+        // On disk, too: this map may be too old to say which shards such a node has. It keeps its files.
         let gone = self.members.iter().map(|m| m.no).filter(|no| *no != life && !reachable.contains(no));
         gone.collect::<Vec<_>>().into_iter().for_each(|no| self.lose(no));
         // The former voters may have chosen maps that this one does not know. No request of those may be served.

@@ -1118,19 +1118,19 @@ impl Control {
         if map.epoch <= self.epoch() && self.me != NodeNo(0) {
             return;
         }
-        let names_us = |m: &&crate::map::Member| m.about.boot == self.settings.about.boot;
-        if self.founding.is_some() && map.life_of(self.settings.about.id).filter(names_us).is_none() {
-            // The cluster may vanish before it admits this node, which then joins another one.
-            return;
-        }
-        self.proposer.learn(&map.encode());
         let about = &mut self.settings.about;
         let last = map.last_life_of(about.id).filter(|last| self.me == NodeNo(0) && last.about.peer == about.peer);
         let boot = about.boot;
         if let Some(last) = last.filter(|last| last.about.boot > boot || last.about.boot == boot && last.is_over()) {
             // Its former life began when the clock was ahead, or this one was given up before the node heard of it.
             about.boot = following(last.about.boot, self.seed);
+            self.founding.iter_mut().for_each(|founding| founding.set_boot(about.boot));
         }
+        if self.founding.is_some() && map.life_of(about.id).is_none_or(|life| life.about.boot != about.boot) {
+            // The cluster may vanish before it admits this node, which then joins another one.
+            return;
+        }
+        self.proposer.learn(&map.encode());
         let about = &self.settings.about;
         let life = map.life_of(about.id).filter(|m| m.about.boot == about.boot).map(|m| m.no);
         let (before, map) = (self.me, Arc::new(map));

@@ -568,6 +568,24 @@ fn who_stood_still_is_isolated_until_it_knows_the_newest_map() {
     assert!(world.run_until(10, |world| world.nodes[&at].isolated));
 }
 
+/// An instance was admitted, was cut off before it heard of that, and was given up. It asked for ever under a life that
+/// was over: until it is a member, an instance ignores maps that do not name it.
+#[test]
+fn an_instance_that_was_given_up_before_it_heard_of_its_admission_joins_as_another_life() {
+    let mut world = World::default();
+    world.three();
+    let Start::Found(new) = founder() else { unreachable!() };
+    world.start(4, 1, Start::Agree { seeds: vec![candidate(1, 0).peer], expect: 3, new });
+    let at = candidate(4, 0).peer;
+    assert!(world.run_until(10_000, |world| world.nodes[&at].invited.is_some()));
+    let map = world.nodes[&candidate(1, 0).peer].map().unwrap().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
+    let (now, over) = (world.clock(), map.apply(&MapChange::Leave { life: NodeNo(4), returns: true }).unwrap());
+    let instance = world.nodes.get_mut(&at).unwrap();
+    instance.learn(now, over, &mut ControlOutput::default());
+    assert!(instance.about().boot > 1 && instance.map().is_none());
+    assert!(world.run_until(30_000, |world| world.nodes[&at].me() != NodeNo(0)));
+}
+
 /// A node was given the only vote, and was killed before it had written that map. After its start it asked the former
 /// voter for ever, which had left.
 #[test]
