@@ -13,7 +13,8 @@
 //!
 //! 1. Until it is active, and after each change of its own name, a node announces itself every second to known
 //!    members of any state, and asks a seed for its list. Otherwise, if all members rename themselves when a
-//!    partition heals, they address each other by names that are gone, and stay alone for ever.
+//!    partition heals, they address each other by names that are gone, and stay alone for ever. If nobody
+//!    answers for the suspect time, it probes the members that it takes for alive all the same.
 //! 2. Every five seconds it exchanges its whole list with one known member of any state. Gossip alone is sometimes
 //!    slow.
 //! 3. Packets to a suspect, and those of an indirect probe, are also sent over the control link. Of three nodes
@@ -267,6 +268,8 @@ pub struct Membership {
     /// The greatest boot with which others know our id, if it is not ours.
     duplicate: Option<u64>,
     announce_at: Option<Millis>,
+    /// When this node last became active or inactive.
+    turned_at: Millis,
     exchange_at: Millis,
     reread_at: Millis,
     refused: RefusedPackets,
@@ -292,6 +295,7 @@ impl Membership {
             configured: (0, 1),
             duplicate: None,
             announce_at: None,
+            turned_at: 0,
             exchange_at: 0,
             reread_at: 0,
             refused: RefusedPackets::default(),
@@ -426,6 +430,10 @@ impl Membership {
         if self.announce_at.is_some_and(|at| at <= now) {
             self.announce_at = Some(now + self.rng.about(self.settings.rejoin).max(1));
             self.announce(now, out);
+            if now >= self.turned_at + self.settings.suspect {
+                // Nobody answers its new name. The library probes again only after an input, so it gets an empty one.
+                self.learn(now, Vec::new(), out);
+            }
         }
         if self.exchange_at <= now {
             self.exchange_at = now + self.rng.about(self.settings.exchange).max(1);
@@ -564,7 +572,7 @@ impl Membership {
             (self.incarnation, self.probe) = (0, None);
         }
         if let Some(active) = effects.active {
-            self.active = active;
+            (self.active, self.turned_at) = (active, now);
             self.announce_at = match active || self.left || !self.joined {
                 true => None,
                 false => Some(now + 1 + self.rng.below(self.settings.rejoin / 4 + 1)),

@@ -389,6 +389,20 @@ fn loss_kills_nobody_where_no_third_can_help() {
     assert_eq!(buried, []);
 }
 
+/// A node heard that it had been declared down, and took its next name. The library then probes nobody until a packet
+/// arrives. The others had died, so it took them for alive for ever, and never knew that it was cut off.
+#[test]
+fn a_node_that_nobody_answers_under_its_new_name_still_misses_the_others() {
+    let mut world = World::settled(3, 1);
+    [1, 2].into_iter().for_each(|node| world.kill(node));
+    world.under_way.clear();
+    world.input(0, |machine, now, out| {
+        let next = Identity { bump: machine.identity().bump + 1, ..*machine.identity() };
+        machine.rename(now.mono, next, out);
+    });
+    assert!(world.run_until(30_000, World::whole).is_some());
+}
+
 #[test]
 fn who_leaves_is_not_dead() {
     for seed in 0..10 {
