@@ -249,6 +249,7 @@ fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
     spread(&first, 2);
     fill(&first);
     kill(&mut first);
+    until("its end is noticed", || (ask(&second, "STATUS")["members"]["alive"] == 1).then_some(()));
     assert_eq!(admin(&second, &["TAKEOVER"]), Reply::ok());
     assert!(a.refusal(&[&b]).contains("joining would delete that data"));
     assert!(!admin(&second, &["ACCEPT-LOSS", "all"]).is_error());
