@@ -1,5 +1,7 @@
 //! The faults: when they may happen, and how they are healed.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 impl World {
@@ -50,11 +52,8 @@ impl World {
                 let filling =
                     map.placements.iter().flat_map(|p| p.replicas.iter().filter(|r| r.filling).map(|r| r.node));
                 let moving = map.placements.iter().flat_map(|p| p.joining.into_iter().chain(p.leaving));
-                let mut movers: Vec<usize> =
-                    filling.chain(moving).filter_map(|no| self.lives.get(&no)).map(|life| life.0).collect();
-                movers.sort_unstable();
-                movers.dedup();
-                !movers.is_empty() && self.kill(movers[pick % movers.len()], *down_ms)
+                let movers = filling.chain(moving).filter_map(|no| self.lives.get(&no)).map(|life| life.0).collect();
+                self.kill_one_of(movers, *pick, *down_ms)
             }
             Kind::KillInStage { stage, pick, down_ms } => {
                 let happened = self.kill_in_stage(*stage, *pick, *down_ms);
@@ -187,6 +186,11 @@ impl World {
             self.push(down_ms * MS, What::Start { node });
         }
         may
+    }
+
+    /// Kills the node that `pick` selects among these. False if there is none, or if it may not be killed now.
+    pub(super) fn kill_one_of(&mut self, nodes: BTreeSet<usize>, pick: usize, down_ms: u64) -> bool {
+        nodes.iter().nth(pick % nodes.len().max(1)).is_some_and(|&node| self.kill(node, down_ms))
     }
 
     pub(super) fn drain_node(&mut self, node: usize) -> bool {

@@ -137,10 +137,8 @@ impl World {
     pub(super) fn kill_in_stage(&mut self, stage: Stage, pick: usize, down_ms: u64) -> bool {
         let moving = self.map().placements.iter().filter(|placement| placement.stage == stage);
         let lives = moving.flat_map(|p| p.joining.into_iter().chain(p.leaving)).filter_map(|no| self.lives.get(&no));
-        let mut movers: Vec<usize> = lives.map(|life| life.0).filter(|&node| self.nodes[node].next.is_none()).collect();
-        movers.sort_unstable();
-        movers.dedup();
-        !movers.is_empty() && !self.healed && self.kill(movers[pick % movers.len()], down_ms)
+        let movers = lives.map(|life| life.0).filter(|&node| self.nodes[node].next.is_none()).collect();
+        !self.healed && self.kill_one_of(movers, pick, down_ms)
     }
 
     /// Tells a process to stop. It ends when the others release it.
