@@ -482,6 +482,24 @@ impl Map {
         self.members.iter().rev().find(|m| m.seat == seat && !m.is_over())
     }
 
+    /// The latest life of the node with that seat. It may be over.
+    pub fn last_seated(&self, seat: NodeNo) -> Option<&Member> {
+        self.members.iter().rev().find(|m| m.seat == seat)
+    }
+
+    /// How many more votes than a majority a group of seats has among the current lives that `counts` accepts. `None`
+    /// if they are no majority.
+    pub fn spare_votes(&self, group: &[NodeNo], counts: impl Fn(NodeNo) -> bool) -> Option<usize> {
+        let votes = |seat: &&NodeNo| self.seated(**seat).is_some_and(|m| counts(m.no));
+        group.iter().filter(votes).count().checked_sub(group.len() / 2 + 1)
+    }
+
+    /// Whether the lives that `counts` accepts can change the map: they are a majority of each group of voters.
+    pub fn is_majority(&self, counts: impl Fn(NodeNo) -> bool) -> bool {
+        let mut groups = [&self.voters, &self.next_voters].into_iter().filter(|group| !group.is_empty());
+        groups.all(|group| self.spare_votes(group, &counts).is_some())
+    }
+
     /// The replicas of a shard.
     pub fn placement(&self, shard: ShardId) -> &Placement {
         &self.placements[shard.index()]
@@ -830,7 +848,7 @@ impl Map {
         let voting: Vec<NodeNo> = self.voters.iter().chain(&self.next_voters).copied().collect();
         let mut named: BTreeSet<NodeNo> = self.placements.iter().flat_map(|p| p.written()).collect();
         for &seat in &voting {
-            if let Some(last) = self.members.iter().rev().find(|m| m.seat == seat) {
+            if let Some(last) = self.last_seated(seat) {
                 named.insert(last.no);
             }
         }

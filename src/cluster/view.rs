@@ -84,9 +84,7 @@ pub(crate) fn serving(placement: &Placement, view: &ClusterView) -> usize {
 
 /// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
 pub(crate) fn spare_votes(view: &ClusterView) -> Option<usize> {
-    let map = &view.map;
-    let is_there = |seat: &&NodeNo| map.seated(**seat).is_some_and(|member| view.alive.contains(&member.no));
-    map.voters.iter().filter(is_there).count().checked_sub(map.voters.len() / 2 + 1)
+    view.map.spare_votes(&view.map.voters, |no| view.alive.contains(&no))
 }
 
 /// Number of shards in each state, as a node sees them. All states but `normal` may overlap.

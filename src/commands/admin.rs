@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::{advice, successor, takeover_at};
+use crate::commands::advice::{advice, takeover_elsewhere};
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, view, word};
 use crate::config::LinkProtection;
@@ -84,8 +84,8 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
             out.integer(count as i64);
         }
         [what] if word(what, "takeover") => {
-            if let Some(member) = successor(view).filter(|member| member.no != view.me) {
-                return Err(format!("ERR only one node may take over: {}", takeover_at(member)).into());
+            if let Some(order) = takeover_elsewhere(view) {
+                return Err(format!("ERR only one node may take over: {order}").into());
             }
             view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();

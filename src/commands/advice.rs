@@ -30,11 +30,8 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     Some(match () {
         () if view.me.0 == 0 => return None,
         () if view.isolated || spare_votes(view).is_none() => {
-            let voters = map.voters.iter().filter_map(|&seat| map.members.iter().rev().find(|m| m.seat == seat));
-            let takeover = match successor(view).filter(|member| member.no != view.me) {
-                Some(member) => takeover_at(member),
-                None => "`gridkv-node admin takeover`".to_owned(),
-            };
+            let voters = map.voters.iter().filter_map(|&seat| map.last_seated(seat));
+            let takeover = takeover_elsewhere(view).unwrap_or_else(|| "`gridkv-node admin takeover`".to_owned());
             match list(voters.filter(is_away).map(|member| member.about.peer)) {
                 none if none.is_empty() => "check the network of this node".to_owned(),
                 voters => format!(
@@ -95,14 +92,11 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     })
 }
 
-/// The member that may take over when most voters are lost. All nodes that reach each other name the same one.
-pub(crate) fn successor(view: &ClusterView) -> Option<&Member> {
-    view.map.present().find(|member| view.alive.contains(&member.no))
-}
-
-/// How to order a takeover at another member.
-pub(crate) fn takeover_at(member: &Member) -> String {
-    format!("`gridkv-node admin --node {} takeover`, at member {}", member.about.client, member.no)
+/// How to order a takeover at the member that may take over, unless that is this node. All nodes that reach each other
+/// name the same member.
+pub(crate) fn takeover_elsewhere(view: &ClusterView) -> Option<String> {
+    let member = view.map.present().find(|member| view.alive.contains(&member.no)).filter(|m| m.no != view.me)?;
+    Some(format!("`gridkv-node admin --node {} takeover`, at member {}", member.about.client, member.no))
 }
 
 /// Whether a node has stopped with the promise to return, and a copy or a vote waits for it.
@@ -153,6 +147,8 @@ mod tests {
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
         let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");
+        let cut_off = ClusterView { isolated: true, ..seen(&[2]) };
+        assert!(advice(&cut_off).unwrap().starts_with("start 10.0.0.1:7380"), "{:?}", advice(&cut_off));
 
         let map = [2, 3]
             .into_iter()

@@ -21,6 +21,10 @@
 //!   missed it sees the epoch in the next message of any peer, and asks.
 //! - **Leading.** The lowest live voter plans. This convention saves work, but correctness does not depend on it:
 //!   two leaders only make each other's proposals stale.
+//! - **Watching.** Voters ask the nodes that shards move to for a sign of life (`joiners`). A silent one does not
+//!   lead, and the planner takes it for down.
+//! - **Taking over.** Without a majority of the voters the map never changes by itself. Only an operator can order
+//!   that: [`Control::take_over`].
 //! - **Leaving.** A stopping node says so, and continues to serve until the map has released it, so that no data
 //!   is lost. See `docs/protocols/leaving.md`.
 //! - **Dying.** A life that the map has given up cannot return: the driver gets [`ClusterEvent::Expelled`], and
@@ -881,7 +885,7 @@ impl Control {
                     let at = match &self.map {
                         // A returning voter may have another address than the one in the map.
                         Some(_) if self.seat() == Some(to) => Some(self.settings.about.peer),
-                        Some(map) => map.members.iter().rev().find(|m| m.seat == to).map(|m| {
+                        Some(map) => map.last_seated(to).map(|m| {
                             let returning = self.returning.get(&m.about.id).filter(|_| !self.alive.contains(&m.no));
                             returning.map_or(m.about.peer, |(_, peer)| *peer)
                         }),
@@ -1702,10 +1706,7 @@ impl Control {
 
     /// Whether these lives are a majority of the voters.
     fn is_majority(&self, lives: &BTreeSet<NodeNo>) -> bool {
-        let Some(map) = &self.map else { return false };
-        let is_one = |seat: &&NodeNo| map.seated(**seat).is_some_and(|m| lives.contains(&m.no));
-        let mut groups = [&map.voters, &map.next_voters].into_iter().filter(|group| !group.is_empty());
-        groups.all(|group| group.iter().filter(is_one).count() > group.len() / 2)
+        self.map.as_ref().is_some_and(|map| map.is_majority(|no| lives.contains(&no)))
     }
 
     /// Updates what is known about the voters. They are asked when this node sees enough of them again.

@@ -409,9 +409,7 @@ fn is_lost(map: &Map, no: NodeNo) -> bool {
 
 /// Whether the reachable voters can change the map without this life.
 fn decides_without(map: &Map, view: &PlannerView, life: NodeNo) -> bool {
-    let votes = |seat: &&NodeNo| map.seated(**seat).is_some_and(|m| m.no != life && view.alive.contains(&m.no));
-    let mut groups = [&map.voters, &map.next_voters].into_iter().filter(|group| !group.is_empty());
-    groups.all(|group| group.iter().filter(votes).count() > group.len() / 2)
+    map.is_majority(|no| no != life && view.alive.contains(&no))
 }
 
 /// Whether the reachable nodes can take over all copies without any of them holding one and a half times as much as
@@ -457,7 +455,7 @@ fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Opti
     if !map.next_voters.is_empty() {
         return Some(MapChange::VotersDone);
     }
-    let life = |seat: &NodeNo| map.members.iter().rev().find(|m| m.seat == *seat);
+    let life = |seat: &NodeNo| map.last_seated(*seat);
     let takes_part = |m: &&Member| matches!(m.standing, Standing::Up | Standing::Away);
     // A voter that leaves for good, or whose absence would block changes, loses its vote to another node.
     let goes =
