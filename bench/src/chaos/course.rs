@@ -69,6 +69,8 @@ pub(super) struct Incident {
     pub(super) second: Option<SecondKill>,
     /// The share of shards for which the other nodes have a quorum, and that for the affected nodes.
     pub(super) shards: [f64; 2],
+    /// The part of the affected nodes' share that a move holds up: [`copies::QuorumShare::held_up`].
+    pub(super) held_up: f64,
     /// Seconds until the first and the last of the other nodes noticed it.
     pub(super) noticed: Option<[f64; 2]>,
     /// From then until the fault ended.
@@ -120,7 +122,7 @@ impl Incident {
         });
         json!({"fault": self.fault, "nodes": self.hit, "times": self.times, "second": self.second,
                "noticed_s": self.noticed, "lasted_s": self.during.seconds, "rejoined_s": self.rejoined, "whole_s": self.whole,
-               "shards": self.shards, "done": [self.share_of_others(), self.share_of_hit()],
+               "shards": self.shards, "held_up": self.held_up, "done": [self.share_of_others(), self.share_of_hit()],
                "given_up": self.given_up, "copies": self.copies.0, "copies_wanted": self.copies.1, "moved": moved,
                "longest_s": self.all.longest(), "held": self.all.held, "unserved_s": self.all.unserved.map(|time| time.as_secs_f64()),
                 "counts": self.all.total(), "errors": self.all.errors})
@@ -235,15 +237,12 @@ impl Course<'_> {
         let (fault, damage, live) = (planned.fault, planned.fault.damage(), self.scene.nodes.live());
         let mut hit = self.choose(planned, &live)?;
         let others: Vec<usize> = live.iter().copied().filter(|at| !hit.contains(at)).collect();
-        let (mut shards, mut lives, mut placed) = ([1.0, 0.0], Vec::new(), None);
+        let (mut shares, mut lives, mut placed) = (None, Vec::new(), None);
         if damage == Damage::Move {
             placed = Some((copies::lives_and_shards(self.scene.nodes)?, copies::sent_bytes(self.scene.nodes)?));
         } else if damage != Damage::Handover {
             lives = self.lives(others[0], &hit)?;
-            shards = [
-                copies::share_with_quorum(self.scene.nodes, &others)?,
-                copies::share_with_quorum(self.scene.nodes, &hit)?,
-            ];
+            shares = Some(self.shares(&others, &hit)?);
         }
 
         let (mut all, mut during) = (self.scene.clients.take(), Stretch::default());
@@ -258,6 +257,10 @@ impl Course<'_> {
             if fault.is_noticed() {
                 let patience = if damage == Damage::Death { NOTICED } else { lasts };
                 noticed = self.until_noticed(damage, &others, &hit, patience);
+                if damage == Damage::Cut {
+                    // Shards may have moved until the cut. Each side goes by its own map now.
+                    shares = Some(self.shares(&others, &hit)?);
+                }
                 all.add(&self.scene.clients.take());
                 start = Instant::now();
             }
@@ -300,7 +303,8 @@ impl Course<'_> {
             nodes: live.len(),
             times,
             second,
-            shards,
+            shards: shares.map_or([1.0, 0.0], |shares| shares.map(|share| share.held)),
+            held_up: shares.map_or(0.0, |[_, hit]| hit.held_up),
             noticed,
             during,
             healing,
@@ -334,6 +338,11 @@ impl Course<'_> {
             self.drained.extend(&hit);
         }
         Ok(hit)
+    }
+
+    /// The shards for which each side has a quorum.
+    fn shares(&self, others: &[usize], hit: &[usize]) -> Result<[copies::QuorumShare; 2], RunFailure> {
+        Ok([copies::share_with_quorum(self.scene.nodes, others)?, copies::share_with_quorum(self.scene.nodes, hit)?])
     }
 
     /// The numbers of these nodes' current lives.

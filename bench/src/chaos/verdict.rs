@@ -170,7 +170,10 @@ impl Verdict {
         self.check("the others serve", good == tested.len(), figure);
 
         let cut: Vec<&&Incident> = tested.iter().filter(|one| one.fault.damage() == Damage::Cut).collect();
-        let agrees = |one: &Incident| off(one).abs() <= SLACK && (one.share_of_hit() - one.shards[1]).abs() <= SLACK;
+        let agrees = |one: &Incident| {
+            let of_hit = one.shards[1] - one.held_up - SLACK..=one.shards[1] + SLACK;
+            off(one).abs() <= SLACK && of_hit.contains(&one.share_of_hit())
+        };
         if !cut.is_empty() {
             let good = cut.iter().filter(|one| agrees(one)).count();
             let figure = format!("{good} of {} times each side served exactly its shards with a quorum", cut.len());
@@ -357,6 +360,7 @@ mod tests {
             times: 1,
             second: None,
             shards: [1.0, 0.0],
+            held_up: 0.0,
             noticed: Some([1.0, 2.0]),
             during: stretch.clone(),
             healing: stretch,
