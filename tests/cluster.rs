@@ -530,6 +530,31 @@ fn a_node_without_a_quorum_says_so() {
     }
 }
 
+/// With a read quorum of one a node answers from its own copy. After a long pause it did so for the requests that had
+/// waited in its sockets, although the others had given it up and written newer values.
+#[test]
+fn a_node_that_stood_still_answers_no_read_from_its_old_copy() {
+    let places = [Place::new(), Place::new(), Place::new()];
+    let seeds: Vec<&Place> = places.iter().collect();
+    let flags = ["--expect-nodes", "3", "--write-quorum", "3", "--read-quorum", "1", "--replace-after", "1s"];
+    let mut nodes = places.each_ref().map(|place| place.deploy_with(&seeds, &flags));
+    nodes.iter_mut().for_each(Node::until_ready);
+    nodes.iter().for_each(|node| whole(node, 3));
+    until("all three vote", || (status(&nodes[0])?["voters"].as_array()?.len() == 3).then_some(()));
+    let (mut writer, mut reader) = (nodes[0].connect(), nodes[2].connect());
+    set(&mut writer, 1, "old");
+    assert_eq!(reader.call(&["GET", "key:1"]), Reply::bulk("old"));
+
+    nodes[2].signal(libc::SIGSTOP);
+    until("the others go on", || (writer.call(&["SET", "key:2", "any"]) == Reply::ok()).then_some(()));
+    until("it misses a write", || (writer.call(&["SET", "key:1", "new"]) == Reply::ok()).then_some(()));
+    reader.send_raw(b"GET key:1\r\n");
+    nodes[2].signal(libc::SIGCONT);
+    let reply = reader.receive();
+    assert!(reply.is_error() || reply == Reply::bulk("new"), "{reply:?}");
+    until("it serves again", || (reader.call(&["GET", "key:1"]) == Reply::bulk("new")).then_some(()));
+}
+
 /// The commands are sent before the other nodes notice that the orderer has stopped.
 #[test]
 fn a_command_whose_orderer_stands_still_says_so() {

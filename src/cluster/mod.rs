@@ -23,6 +23,7 @@
 //! | `holdings` | which shards a data directory has |
 //! | `seeds` | the addresses that a new node asks |
 //! | `sharing` | when a core with values on disk stops being solo |
+//! | `standstill` | whether the process has just stood still |
 //! | `unlogged` | answers and reports that wait for the log on disk |
 //! | `view` | the cluster as one node sees it |
 //!
@@ -42,6 +43,7 @@ pub(crate) mod requests;
 mod routes;
 pub(crate) mod seeds;
 mod sharing;
+mod standstill;
 mod unlogged;
 pub(crate) mod view;
 

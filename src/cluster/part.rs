@@ -33,6 +33,7 @@ use crate::cluster::control::{self, ControlInput, ControlNews};
 use crate::cluster::requests::{self, EndedRequests, Origin, RequestContext, Requests};
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
+use crate::cluster::standstill::StandstillWatch;
 use crate::cluster::unlogged::Unlogged;
 use crate::cluster::{Level, Map, Placement};
 use crate::config::Config;
@@ -72,6 +73,9 @@ pub(crate) struct ClusterPart {
     routes: Routes,
     /// Reachable nodes according to the control plane.
     alive: BTreeSet<NodeNo>,
+    /// Whether this node is cut off according to the control plane.
+    is_isolated: bool,
+    standstill: StandstillWatch,
     identity: PeerIdentity,
     config: Arc<Config>,
     /// Messages that could not be sent.
@@ -126,6 +130,8 @@ impl ClusterPart {
             started: Instant::now(),
             routes: Routes::new(store.keyspace.shards.get()),
             alive: BTreeSet::new(),
+            is_isolated: false,
+            standstill: StandstillWatch::default(),
             identity,
             unsent: 0,
             held_up: Vec::new(),
@@ -148,6 +154,7 @@ impl ClusterPart {
         // Versions start from the microsecond, not the millisecond. Otherwise a client that writes a key twice within a
         // millisecond, through two nodes, could then read its first write. The clock is never too far ahead of itself.
         let _ = state.store.observe(version_at(us), now.wall);
+        self.shards.set_isolated(self.standstill.look(now.mono) || self.is_isolated);
         let lent = RequestContext {
             now,
             since,
@@ -432,8 +439,8 @@ impl ClusterPart {
                 return Ok(Some(ControlInput::Adopted(map.epoch)));
             }
             ControlNews::Alive { alive, isolated } => {
-                self.shards.set_isolated(isolated);
-                self.alive = alive;
+                self.shards.set_isolated(self.standstill.look(self.mono()) || isolated);
+                (self.alive, self.is_isolated) = (alive, isolated);
                 self.tell_alive(state);
             }
             ControlNews::Stopping(left) => {

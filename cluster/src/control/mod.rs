@@ -353,7 +353,7 @@ const PLAN_MS: Millis = 500;
 /// How long a member counts as new. It is longer than it takes to notice that its predecessor is gone.
 const FRESH_MS: Millis = 5000;
 /// If a deadline is missed by this much, the process must have been paused.
-const STILL_MS: Millis = 3000;
+pub const STILL_MS: Millis = 3000;
 /// The delay before planning after a change.
 const PLAN_SOON_MS: Millis = 10;
 /// The shortest interval between two maps sent to one peer.
