@@ -22,7 +22,7 @@ const PAGES: u64 = 15;
 const MEMORY: u64 = 16;
 /// The random stream of ordinary weeks.
 const WEEK: u64 = 17;
-/// The random stream of the weeks in which a node dies in a move.
+/// The random stream of the weeks with a fault in a move.
 const MOVES: u64 = 18;
 /// The random stream that decides whether clients use new keys all the time.
 const NEW_KEYS: u64 = 19;
@@ -85,6 +85,15 @@ pub enum Kind {
         pick: usize,
         /// Time until the next life.
         down_ms: Millis,
+    },
+    /// Waits until a shard is in this stage, and cuts off some nodes. Most voters stay on the other side.
+    CutInStage {
+        /// The stage.
+        stage: Stage,
+        /// Selects the nodes.
+        pick: usize,
+        /// For how long.
+        ms: Millis,
     },
     /// A process is paused.
     Pause {
@@ -161,7 +170,7 @@ impl Kind {
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
             Kind::Pause { .. } => "pause",
             Kind::Slow { .. } => "slow",
-            Kind::Partition { .. } => "partition",
+            Kind::Partition { .. } | Kind::CutInStage { .. } => "partition",
             Kind::Clog { .. } => "clog",
             Kind::Clock { .. } => "clock",
             Kind::Join => "join",
@@ -464,7 +473,7 @@ impl Options {
         options.gossip = Gossip { probe_ms: 500, suspect_ms: 2000, exchange_ms: 5000, disk_us: 1000 };
         options.is_week = true;
         let moves = &mut Random::new(seed, MOVES);
-        options.faults = if moves.chance(250) { death_in_a_move(moves, nodes) } else { week(r, &options) };
+        options.faults = if moves.chance(400) { fault_in_a_move(moves, nodes) } else { week(r, &options) };
         options.max_nodes += usize::from(options.faults.iter().any(|fault| fault.kind == Kind::Join));
         options
     }
@@ -495,15 +504,20 @@ impl Options {
     }
 }
 
-/// A node joins or leaves for good, and a node is killed while the shards move: soon, or when the move ends.
-fn death_in_a_move(r: &mut Random, nodes: usize) -> Vec<Fault> {
+/// A node joins or leaves for good, and while the shards move a node is killed or some are cut off: soon, or when the
+/// move ends.
+fn fault_in_a_move(r: &mut Random, nodes: usize) -> Vec<Fault> {
     let (at, pick, down_ms) = (3 * FOUNDING_MS, r.below(8) as usize, *r.pick(&[1000, 5000, 50_000]));
     let cause = match nodes > 2 && r.chance(500) {
         true => Kind::Redeploy { pick: r.below(8) as usize, polite: true, down_ms: 50_000 },
         false => Kind::Join,
     };
     let stage = *r.pick(&[Stage::WriteBoth, Stage::ReadNew]);
-    vec![Fault { at, kind: cause }, Fault { at, kind: Kind::KillInStage { stage, pick, down_ms } }]
+    let kind = match r.chance(500) {
+        true => Kind::KillInStage { stage, pick, down_ms },
+        false => Kind::CutInStage { stage, pick: r.below(1000) as usize, ms: *r.pick(&[2500, 8000, 15_000]) },
+    };
+    vec![Fault { at, kind: cause }, Fault { at, kind }]
 }
 
 /// Maintenance: one kind of action over and over, with a constant pause.
@@ -515,10 +529,12 @@ fn week(r: &mut Random, options: &Options) -> Vec<Fault> {
     let (habit, manners) = (r.below(5), if options.nodes == 2 { 0 } else { r.below(3) });
     let (mut at, end, mut faults) = (2 * FOUNDING_MS, options.seconds * 1000, Vec::new());
     if options.nodes >= 4 && r.chance(250) {
-        // A machine fails, and one or two others are told to stop, perhaps before anybody has noticed. In the other
-        // order nothing may be promised: a stopped node leaves two copies of three.
+        // One or two nodes are told to stop, and a machine fails: before that, perhaps unnoticed, or soon after.
         at += 10_000;
-        faults.push(Fault { at, kind: Kind::Redeploy { pick: r.below(8) as usize, polite: false, down_ms } });
+        let fails_first = r.chance(500);
+        if fails_first {
+            faults.push(Fault { at, kind: Kind::Redeploy { pick: r.below(8) as usize, polite: false, down_ms } });
+        }
         for _ in 0..r.within(1, 2).min(options.nodes as u64 - 3) {
             let pick = r.below(8) as usize;
             let kind = match r.chance(500) {
@@ -527,6 +543,9 @@ fn week(r: &mut Random, options: &Options) -> Vec<Fault> {
             };
             at += r.within(10, 3000);
             faults.push(Fault { at, kind });
+        }
+        if !fails_first {
+            faults.push(Fault { at: at + r.within(10, 3000), kind: Kind::Kill { node: node(r, options), down_ms } });
         }
         return faults;
     }

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A copy is needed to lose no data, or because the others could not serve the shard without it: of two copies both
-//! must hold a write.
+//! must hold a write. It is needed, too, if its empty place would keep the quorum high: three of four places must
+//! answer, but only two of three.
 //!
 //! In the same way the others go on without a life that is gone for good, if no node can take its place. Its slot
 //! would count as a missing copy for ever.
@@ -24,7 +25,7 @@ use gridkv_engine::Millis;
 use super::rendezvous::{Salt, score};
 use super::{MAX_STEPS, PlannerView, is_lost};
 use crate::ids::NodeNo;
-use crate::map::{Map, Member, Placement, Stage, Standing, Transition};
+use crate::map::{Map, Member, Placement, Replica, Stage, Standing, Transition};
 
 /// How long the place of a life that is gone stays free for a node that is about to start. Service managers kill a
 /// process ten seconds after they have told it to stop.
@@ -101,13 +102,21 @@ fn is_there(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
     view.alive.contains(&no) && !is_lost(map, no)
 }
 
-/// Whether a shard needs this life's copy: to lose no data, or to be served.
+/// Whether a shard needs this life's copy: to lose no data, to be served, or because the others would be better off as
+/// a smaller set.
 pub(super) fn needs(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
     let set = placement.read_set();
-    let others = || set.iter().filter(|r| !r.filling && r.node != life && is_there(map, view, r.node));
-    let (count, (w, r)) = (others().count(), map.quorums.of(set.len()));
-    let ends_service = count > 0 && count + 1 == w.max(r);
-    placement.is_readable(life) && (count < map.quorums.sources(set.len()) || ends_service)
+    let is_complete = |r: &Replica| !r.filling && is_there(map, view, r.node);
+    let count = set.iter().filter(|r| r.node != life && is_complete(r)).count();
+    let quorum = |copies| {
+        let (w, r) = map.quorums.of(copies);
+        w.max(r)
+    };
+    let ends_service = count > 0 && count + 1 == quorum(set.len());
+    // A set gets smaller only while no copy is down or being filled. Nobody waits for that.
+    let may_shrink = set.iter().all(|r| is_complete(r) || is_lost(map, r.node));
+    let weakens = may_shrink && count >= quorum(set.len()) && quorum(count) < quorum(set.len());
+    placement.is_readable(life) && (count < map.quorums.sources(set.len()) || ends_service || weakens)
 }
 
 /// Ends the role of copies whose nodes go: they are taken over, or the set gets smaller.

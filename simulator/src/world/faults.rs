@@ -55,11 +55,11 @@ impl World {
                 let movers = filling.chain(moving).filter_map(|no| self.lives.get(&no)).map(|life| life.0).collect();
                 self.kill_one_of(movers, *pick, *down_ms)
             }
-            Kind::KillInStage { stage, pick, down_ms } => {
-                let happened = self.kill_in_stage(*stage, *pick, *down_ms);
-                if !happened && !self.healed {
-                    let after = self.random.within(1, 40) * MS;
-                    self.push(after, What::Fault { at, tries });
+            Kind::KillInStage { stage, pick, down_ms } => self.kill_in_stage(*stage, *pick, *down_ms),
+            Kind::CutInStage { stage, pick, ms } => {
+                let happened = self.cut_in_stage(*stage, *pick);
+                if happened {
+                    self.push(ms * MS, What::FaultEnd { at });
                 }
                 happened
             }
@@ -127,6 +127,10 @@ impl World {
             Kind::Redeploy { pick, polite, down_ms } => self.redeploy(*pick, *polite, *down_ms),
         };
         if self.options.is_week {
+            if !happened && !self.healed && matches!(kind, Kind::KillInStage { .. } | Kind::CutInStage { .. }) {
+                let after = self.random.within(1, 40) * MS;
+                self.push(after, What::Fault { at, tries });
+            }
             *self.stats.faults.entry(kind.name()).or_default() += u64::from(happened);
             return;
         }
@@ -228,6 +232,7 @@ impl World {
                 self.trace.note(self.time, AUTHORITY, None, || "partition over".into());
                 (0..self.nodes.len()).for_each(|node| self.changed(node));
             }
+            Kind::CutInStage { .. } => self.end_cut(),
             _ => {}
         }
     }

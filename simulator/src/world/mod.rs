@@ -216,6 +216,8 @@ pub struct World {
     newest: Arc<Map>,
     /// For each shard, whether it must be served.
     services: Vec<week::Service>,
+    /// The nodes that a week's partition separates from most voters.
+    cut_off: Vec<usize>,
     /// The instance that is redeployed again and again.
     third: usize,
     /// The nodes that the operator is draining.
@@ -270,6 +272,7 @@ impl World {
             missed: BTreeMap::new(),
             newest: plane::no_map(options),
             services: vec![week::Service::default(); usize::from(options.shards)],
+            cut_off: Vec::new(),
             third: options.nodes - 1,
             draining: Vec::new(),
             history: History {
@@ -761,7 +764,7 @@ impl World {
     /// Ends a process. The outcome of its clients' pending operations is unknown.
     fn stop(&mut self, node: usize) {
         self.trace.note(self.time, node, None, || "dies".into());
-        self.copies_go(node);
+        self.copies_go(&[node]);
         let pending = self.nodes[node].stop();
         for waiting in pending.into_values() {
             match waiting {

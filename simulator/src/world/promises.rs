@@ -11,7 +11,7 @@ use crate::history::{Asked, Came};
 use crate::node::key_of;
 use crate::options::{Control, Gossip, Options};
 use crate::trace::Trace;
-use gridkv_cluster::map::{Map, Stage, Standing, TAKEOVER_EPOCHS};
+use gridkv_cluster::map::{Map, Replica, Stage, Standing, TAKEOVER_EPOCHS};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -177,11 +177,6 @@ impl Story {
         self.now_ms() - at
     }
 
-    fn links(&self, node: usize) -> Vec<(usize, usize)> {
-        let others = (0..self.world.nodes.len()).filter(|&other| other != node);
-        others.flat_map(|other| [(node, other), (other, node)]).collect()
-    }
-
     /// The value that each holder of a key has stored.
     fn holders(&mut self, key: u64) -> Vec<Option<u64>> {
         let name = key_of(key, false);
@@ -293,11 +288,11 @@ fn away_for_an_hour(away: fn(&mut Story), back: fn(&mut Story)) {
 #[test]
 fn a_node_that_was_cut_off_for_an_hour_brings_nothing_back() {
     let away = |story: &mut Story| {
-        let links = story.links(3);
+        let links = story.world.links_of(&[3]);
         story.world.network.cut(&links);
     };
     let back = |story: &mut Story| {
-        let links = story.links(3);
+        let links = story.world.links_of(&[3]);
         story.world.network.mend(&links);
     };
     away_for_an_hour(away, back);
@@ -315,7 +310,7 @@ fn a_replica_that_missed_deletes_does_not_undo_them() {
     for (key, node) in turn(&[0, 1, 2]) {
         story.set(node, key);
     }
-    let links = story.links(2);
+    let links = story.world.links_of(&[2]);
     story.world.network.cut(&links);
     story.until("others know it", |story| story.see(&[0, 1], 2));
     for (key, node) in turn(&[0, 1]) {
@@ -384,7 +379,7 @@ fn a_node_that_joins_answers_for_all_keys_from_its_first_answer_on() {
 fn with_two_of_three_nodes_dead_no_write_is_acknowledged_and_none_appears_later() {
     let mut story = Story::new(3);
     let values: Vec<u64> = turn(&[0, 1, 2]).map(|(key, node)| story.set(node, key)).collect();
-    let links: Vec<_> = [1, 2].into_iter().flat_map(|node| story.links(node)).collect();
+    let links = story.world.links_of(&[0]);
     story.world.network.cut(&links);
     let mut failed = Vec::new();
     for key in 0..KEYS {
@@ -701,7 +696,7 @@ fn take_over(story: &mut Story, node: usize) {
 #[test]
 fn a_takeover_is_refused_if_the_voters_return_meanwhile() {
     let mut story = Story::new(3);
-    let links = story.links(0);
+    let links = story.world.links_of(&[0]);
     story.world.network.cut(&links);
     order_takeover(&mut story, 0);
     story.pass(300);
@@ -718,7 +713,7 @@ fn of_two_takeovers_one_wins() {
     story.pass(10_000);
     story.stop(0);
     story.world.nodes[0].gone = true;
-    let links = story.links(1);
+    let links = story.world.links_of(&[1]);
     story.world.network.cut(&links);
     [1, 2].into_iter().for_each(|node| take_over(&mut story, node));
     story.pass(10_000);
@@ -758,7 +753,7 @@ fn a_takeover_in_a_partition_ends_as_one_cluster() {
     let mut story = Story::new(2);
     story.pass(10_000);
     let mut values: Vec<u64> = turn(&[0, 1]).map(|(key, node)| story.set(node, key)).collect();
-    let links = story.links(0);
+    let links = story.world.links_of(&[0]);
     story.world.network.cut(&links);
     story.until("the voter goes on alone", |story| story.map().placements.iter().all(|p| p.replicas.len() == 1));
     take_over(&mut story, 1);
@@ -767,4 +762,59 @@ fn a_takeover_in_a_partition_ends_as_one_cluster() {
     story.world.network.mend(&links);
     story.until("they are one cluster", |story| story.is_whole(2));
     assert_served(&mut story, &[0, 1], &mut values);
+}
+
+/// Of four copies three must answer. A node used to leave its place empty, so one failure in the next seconds stopped
+/// the shard for half a minute, although two of its three copies were there.
+#[test]
+fn one_of_three_may_fail_right_after_the_fourth_has_left() {
+    for returns in [false, true] {
+        let mut story = Story::of(4, Quorums { n: 5, w: 3, r: 3 }, usual_gossip());
+        story.pass(10_000);
+        let mut values: Vec<u64> = turn(&[0, 1, 2, 3]).map(|(key, node)| story.set(node, key)).collect();
+        let took = story.leave(3, returns);
+        assert!(took < 8_000, "{took} ms");
+        story.stop(1);
+        assert_served(&mut story, &[0, 2], &mut values);
+    }
+}
+
+/// Only voters can end a move. So without them the nodes of the old set cannot know that the others have not, and a
+/// write needs the new set, too (`docs/decisions/0021-no-change-without-voters.md`).
+#[test]
+fn nodes_that_are_cut_off_in_a_move_write_the_shards_of_which_they_have_both_quorums() {
+    let mut story = Story::new(5);
+    story.pass(10_000);
+    let mut values: Vec<u64> = turn(&[0]).map(|(key, node)| story.set(node, key)).collect();
+    story.world.nodes.push(crate::node::Node::new(5, 0));
+    story.start(5);
+    story.until("shards move", |story| story.map().placements.iter().any(|p| p.stage == Stage::WriteBoth));
+    let map = story.map().clone();
+    let has_map = |node: &crate::node::Node| node.cores[0].shards.view().map.epoch == map.epoch;
+    story.until("all know it", |story| story.world.nodes.iter().all(has_map));
+    let side = [3, 4];
+    let links = story.world.links_of(&side);
+    story.world.network.cut(&links);
+    story.pass(10_000);
+
+    let numbers = side.map(|node| story.world.nodes[node].no);
+    let has_most = |set: &[Replica]| set.iter().filter(|replica| numbers.contains(&replica.node)).count() == 2;
+    let (mut served, mut held_up) = (0, 0);
+    for key in 0..KEYS {
+        let placement = map.placement(ShardId(story.world.shard_of(key, false)));
+        let (old, new) = (has_most(&placement.replicas), has_most(&placement.new_set()));
+        for (node, serves) in [(3, old && new), (0, !old)] {
+            let (value, came) = story.write(node, key);
+            assert_eq!(matches!(came, Came::Written(_)), serves, "key {key} at node {node}: {came:?}, {placement:?}");
+            if serves {
+                values[key as usize] = value;
+            }
+        }
+        served += u32::from(old && new);
+        held_up += u32::from(old && !new);
+    }
+    assert!(served > 0 && held_up > 0, "{served} keys were served, {held_up} waited for the move");
+    story.world.network.mend(&links);
+    story.until("the move ends", |story| story.is_whole(6));
+    assert_served(&mut story, &[0, 1, 2, 3, 4, 5], &mut values);
 }

@@ -4,7 +4,7 @@
 //! *If a shard had complete copies on N nodes when a fault began, and more than N/2 of those nodes live and can talk,
 //! its keys are served again within 2 s (commands that depend on what they find: within 5 s), whatever other nodes do.*
 //!
-//! A fault is the end of a process with a complete copy. Events on other nodes do not count, and extend no
+//! A fault is the end of a process with a complete copy, or a partition that cuts it off from most voters. Events on other nodes do not count, and extend no
 //! deadline: a shard must not depend on those nodes. If half of the copies or fewer are left, nothing is promised
 //! until the shard has been served again.
 //!
@@ -22,13 +22,13 @@ const SERVED: u64 = 2_000_000;
 /// Time limit for commands that depend on the value that they find.
 const ORDERED: u64 = 5_000_000;
 
-/// Whether a shard must be served, when its last fault was, and since when it is not served: for plain requests,
-/// and for those that depend on the value that they find.
+/// Whether a shard must be served, when its last fault was, and since when it is not served: for reads, for writes,
+/// and for commands that depend on the value that they find.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Service {
     is_promised: bool,
     since: u64,
-    refused_since: [Option<u64>; 2],
+    refused_since: [Option<u64>; 3],
 }
 
 impl World {
@@ -41,20 +41,23 @@ impl World {
         set.iter().filter(|replica| !replica.filling).filter_map(|replica| runs(replica.node)).collect()
     }
 
-    /// Called before a process ends.
-    pub(super) fn copies_go(&mut self, node: usize) {
-        let (life, map) = ((node, self.nodes[node].boot), self.map().clone());
-        for (shard, placement) in map.placements.iter().enumerate() {
-            // When the others release a node, it knows already that its life is over.
-            let is_its = |replica: &Replica| self.lives.get(&replica.node) == Some(&life);
-            // A node that leaves a shard counts in the old set, as long as reads ask that one.
-            let sets = [Some(placement.read_set()), placement.joining.map(|_| placement.replicas.clone())];
-            if let Some(set) = sets.into_iter().flatten().find(|set| set.iter().any(is_its)) {
-                let others = self.complete(&set).into_iter().filter(|&other| other != node).count();
-                let is_released = self.nodes[node].is_released && others > 0;
+    /// Called before these processes end, or are cut off.
+    pub(super) fn copies_go(&mut self, nodes: &[usize]) {
+        let map = self.map().clone();
+        for &node in nodes {
+            let life = (node, self.nodes[node].boot);
+            for (shard, placement) in map.placements.iter().enumerate() {
+                // When the others release a node, it knows already that its life is over.
+                let is_its = |replica: &Replica| self.lives.get(&replica.node) == Some(&life);
+                // A node that leaves a shard counts in the old set, as long as reads ask that one.
+                let sets = [Some(placement.read_set()), placement.joining.map(|_| placement.replicas.clone())];
+                let Some(set) = sets.into_iter().flatten().find(|set| set.iter().any(is_its)) else { continue };
+                let others: Vec<usize> = self.complete(&set).into_iter().filter(|&other| other != node).collect();
+                let left = others.iter().filter(|other| !nodes.contains(other)).count();
+                let is_released = self.nodes[node].is_released && left > 0;
                 let service = &mut self.services[shard];
-                service.is_promised &= is_released || 2 * others > others + 1;
-                (service.since, service.refused_since) = (self.time, [None; 2]);
+                service.is_promised &= is_released || 2 * left > others.len() + 1;
+                (service.since, service.refused_since) = (self.time, [None; 3]);
             }
         }
     }
@@ -62,13 +65,17 @@ impl World {
     /// Checks that a finished operation was served as promised.
     pub(super) fn judge_service(&mut self, op: usize) {
         let Op { client, node, key, is_counter, asked, quorum, call, came, .. } = self.history.ops[op];
-        if !self.options.is_week || client == LAST || self.map().epoch == 0 {
+        if !self.options.is_week || client == LAST || self.map().epoch == 0 || self.cut_off.contains(&node) {
             return;
         }
         let shard = self.shard_of(key, is_counter);
         let is_holder = self.complete(&self.map().placement(ShardId(shard)).read_set()).contains(&node);
         let service = &mut self.services[usize::from(shard)];
-        let (class, within) = if asked == Asked::Count { (1, ORDERED) } else { (0, SERVED) };
+        let (class, within) = match asked {
+            Asked::Get => (0, SERVED),
+            Asked::Set { .. } | Asked::Erase | Asked::Delete => (1, SERVED),
+            Asked::Count => (2, ORDERED),
+        };
         if !matches!(came, Came::Failed | Came::Unknown) {
             // Reads may need fewer copies than writes.
             service.is_promised |= quorum && matches!(came, Came::Written(_)) && call > service.since;
@@ -139,6 +146,45 @@ impl World {
         let lives = moving.flat_map(|p| p.joining.into_iter().chain(p.leaving)).filter_map(|no| self.lives.get(&no));
         let movers = lives.map(|life| life.0).filter(|&node| self.nodes[node].next.is_none()).collect();
         !self.healed && self.kill_one_of(movers, pick, down_ms)
+    }
+
+    /// Cuts off a minority of the nodes, without most voters, if a shard is in this stage.
+    pub(super) fn cut_in_stage(&mut self, stage: Stage, pick: usize) -> bool {
+        let map = self.map().clone();
+        if self.healed || map.placements.iter().all(|placement| placement.stage != stage) {
+            return false;
+        }
+        let up: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].up).collect();
+        let side =
+            |bits: usize| up.iter().enumerate().filter(move |(at, _)| bits >> at & 1 == 1).map(|(_, &node)| node);
+        let spares_voters = |side: &Vec<usize>| {
+            map.is_majority(|no| {
+                self.lives.get(&no).is_some_and(|life| up.contains(&life.0) && !side.contains(&life.0))
+            })
+        };
+        let sides: Vec<Vec<usize>> =
+            (1..1 << up.len()).map(|bits| side(bits).collect()).filter(spares_voters).collect();
+        let Some(side) = sides.get(pick % sides.len().max(1)) else { return false };
+        self.trace.note(self.time, AUTHORITY, None, || format!("{side:?} are cut off"));
+        self.copies_go(side);
+        self.cut_off = side.clone();
+        let links = self.links_of(side);
+        self.network.cut(&links);
+        true
+    }
+
+    /// Ends the partition. The nodes that return have the usual time to serve again.
+    pub(super) fn end_cut(&mut self) {
+        self.trace.note(self.time, AUTHORITY, None, || "partition over".into());
+        let side = std::mem::take(&mut self.cut_off);
+        let links = self.links_of(&side);
+        self.network.mend(&links);
+    }
+
+    /// The links between these nodes and all others, in both directions.
+    pub(super) fn links_of(&self, side: &[usize]) -> Vec<(usize, usize)> {
+        let others = (0..self.nodes.len()).filter(|other| !side.contains(other));
+        others.flat_map(|other| side.iter().flat_map(move |&node| [(node, other), (other, node)])).collect()
     }
 
     /// Tells a process to stop. It ends when the others release it.
