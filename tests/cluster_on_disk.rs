@@ -254,8 +254,21 @@ fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
     assert!(a.refusal(&[&b]).contains("joining would delete that data"));
     assert!(!admin(&second, &["ACCEPT-LOSS", "all"]).is_error());
     spread(&second, 1);
-    assert!(refused(&["import", a.path(), "--into", &second.resp.to_string()]).status.success());
+    let import = |more: &[&str]| refused(&[&["import", a.path(), "--into", &second.resp.to_string()], more].concat());
+    assert!(import(&[]).status.success());
     assert_all(&second, &[0; KEYS]);
+
+    // What clients have written since is newer than the directory.
+    let ask_all = |keys: std::ops::Range<usize>, command: fn(usize) -> String| {
+        for_keys(&mut second.connect(), &Vec::from_iter(keys), command)
+    };
+    ask_all(0..KEYS / 2, |key| format!("SET k{key} new"));
+    ask_all(KEYS / 2..KEYS, |key| format!("DEL k{key}"));
+    assert!(import(&["--keep-existing"]).status.success());
+    let values = ask_all(0..KEYS, |key| format!("GET k{key}"));
+    let (kept, others) = values.split_at(KEYS / 2);
+    assert!(kept.iter().all(|value| *value == Reply::bulk("new")), "{kept:?}");
+    assert!(others.iter().any(|value| matches!(value, Reply::Bulk(_))), "missing keys come back");
 }
 
 #[test]

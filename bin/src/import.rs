@@ -6,10 +6,12 @@
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::{DataDirectory, DiskError, read_entries};
 use gridkv::engine::hash::{KeyHash, ShardId};
@@ -33,6 +35,7 @@ const SHOWN: usize = 64;
 pub(crate) struct Import {
     file: String,
     into: NodeAccess,
+    keeps_existing: bool,
 }
 
 /// Defines the command line of `import`.
@@ -49,13 +52,19 @@ pub(crate) fn command() -> Command {
                 .required(true)
                 .help("A file such as dump.rdb, `-` for standard input, a backup, or the --dir of a stopped node"),
         )
+        .arg(
+            Arg::new("keep-existing")
+                .long("keep-existing")
+                .action(ArgAction::SetTrue)
+                .help("Imports only keys that the node does not have, so that newer values stay"),
+        )
         .args(client::options("into"))
 }
 
 /// Reads the command line of `import`.
 pub(crate) fn import(matches: &ArgMatches) -> Import {
     let file = matches.get_one::<String>("file").expect("clap demands it").clone();
-    Import { file, into: NodeAccess::from(matches, "into") }
+    Import { file, into: NodeAccess::from(matches, "into"), keeps_existing: matches.get_flag("keep-existing") }
 }
 
 /// Runs the import. Returns the text to print.
@@ -175,15 +184,18 @@ fn send(
     let (refuse, refused) = channel::<Refused>();
     // The next key, and so the next reply, may take long to come through a pipe.
     let (to, from) = node.into_inner().split().map_err(failed)?;
-    let mut feed = CommandFeed::start(to, from, move |key: Box<[u8]>, reply| {
-        if let FeedReply::Error(text) = reply {
-            // Nobody listens any more after an error of the connection.
-            let _ = refuse.send((String::from_utf8_lossy(&key).into_owned(), text));
-        }
+    let kept = Arc::new(AtomicU64::new(0));
+    let count_kept = kept.clone();
+    let mut feed = CommandFeed::start(to, from, move |key: Box<[u8]>, reply| match reply {
+        // Nobody listens any more after an error of the connection.
+        FeedReply::Error(text) => _ = refuse.send((String::from_utf8_lossy(&key).into_owned(), text)),
+        FeedReply::Value(None) => _ = count_kept.fetch_add(1, Ordering::Relaxed),
+        _ => {}
     })
     .map_err(failed)?;
 
     let (mut load, mut progress) = (RdbLoad::new(0, max_value), Progress::new(size));
+    load.keeps_existing = import.keeps_existing;
     let mut refusals = Refusals::default();
     let about = |key: &[u8]| Box::from(&key[..key.len().min(SHOWN)]);
     let end = loop {
@@ -200,7 +212,11 @@ fn send(
     feed.finish().map_err(failed)?;
     refusals.take(&refused);
     progress.end();
-    load.counts.strings -= refusals.count.min(load.counts.strings);
+    let kept = kept.load(Ordering::Relaxed);
+    if kept > 0 {
+        load.counts.left_out.insert("keys that the node had", kept);
+    }
+    load.counts.strings = load.counts.strings.saturating_sub(refusals.count + kept);
     let done = load.counts.strings;
     if let Some(mut refusal) = end {
         refusal.message += &format!("; {done} strings before that were imported");
@@ -320,7 +336,7 @@ mod tests {
             ..NodeAccess::default()
         };
         let words = ["dump.rdb", "--into", "a:1", "--user", "ann", "--password-file", "pass", "--tls", "ca.crt"];
-        assert_eq!(asked(&words).unwrap(), Import { file: "dump.rdb".into(), into });
+        assert_eq!(asked(&words).unwrap(), Import { file: "dump.rdb".into(), into, keeps_existing: false });
         assert_eq!(asked(&["-"]).unwrap().file, "-");
         assert!(asked(&[]).is_err());
     }

@@ -45,6 +45,8 @@ pub struct RdbLoad {
     database: u64,
     /// Longest value that the node takes.
     max_value: usize,
+    /// Whether keys that the node has stay as they are. Their commands are answered with no value.
+    pub keeps_existing: bool,
     /// What was sent and left out until now.
     pub counts: LoadCounts,
 }
@@ -52,7 +54,7 @@ pub struct RdbLoad {
 impl RdbLoad {
     /// For a connection that has selected `database`, to a node that takes values of up to `max_value` bytes.
     pub fn new(database: u64, max_value: usize) -> RdbLoad {
-        RdbLoad { database, max_value, counts: LoadCounts::default() }
+        RdbLoad { database, max_value, keeps_existing: false, counts: LoadCounts::default() }
     }
 
     /// The database that the node has selected.
@@ -90,8 +92,12 @@ impl RdbLoad {
                 self.database = database;
             }
             let expiry = expires_at.to_string();
-            let words: [&[u8]; 5] = [b"SET", key, value, b"PXAT", expiry.as_bytes()];
-            feed.send(&words[..if expires_at == 0 { 3 } else { 5 }], about(key))?;
+            let mut words: Vec<&[u8]> = vec![b"SET", key, value];
+            words.extend(self.keeps_existing.then_some(&b"NX"[..]));
+            if expires_at != 0 {
+                words.extend([b"PXAT", expiry.as_bytes()]);
+            }
+            feed.send(&words, about(key))?;
             self.counts.strings += 1;
         }
         Ok(())
