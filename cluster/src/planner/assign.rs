@@ -328,21 +328,31 @@ impl Table {
 
     /// Gives a node that has too few copies its fair share, from the nodes that have the most.
     fn pull(&mut self, node: usize, chains: &mut usize) {
-        if self.counts[node] >= self.shares[node].low {
+        let is_short = |table: &Table, node: usize| table.counts[node] < table.shares[node].low;
+        let down: Vec<usize> = (0..self.nodes.len()).filter(|&n| self.is_up(n) && !self.nodes[n].is_there).collect();
+        // A node that is down and short of copies is being replaced already.
+        let is_replacing = down.iter().any(|&other| self.counts[other] > 0 && is_short(self, other));
+        let is_short = is_short(self, node);
+        if !is_short && !is_replacing {
             return;
         }
         let may = |&shard: &usize| self.hands[shard] == Hands::Free && !self.slots[shard].contains(&node);
         let mut wanted: Vec<usize> = (0..self.slots.len()).filter(may).collect();
         wanted.sort_by_cached_key(|&shard| (std::cmp::Reverse(self.score(shard, node)), shard));
-        // A newcomer may be the replacement of a node that is down. Its fair share counts that one, so it is too small.
+        // A newcomer may be the replacement of a node that is down. Its fair share counts that one, so it is too small:
+        // it may hold a little more than the fullest other node.
         let weight = |node: usize| usize::from(self.nodes[node].weight);
-        let down = (0..self.nodes.len()).filter(|&other| self.is_up(other) && !self.nodes[other].is_there);
-        let most = down.map(|other| self.counts[other] * weight(node) / weight(other)).max().unwrap_or(0);
+        let others = (0..self.nodes.len()).filter(|&other| other != node && self.is_up(other));
+        let fullest = others.map(|other| self.counts[other] * weight(node) / weight(other)).max().unwrap_or(0);
+        let most = fullest + fullest / 32 + 1;
         for &shard in &wanted {
-            let is_down = |&held: &usize| !self.nodes[held].is_there && self.may_take(shard, Some(held), node);
+            let is_down = |&held: &usize| down.contains(&held) && self.may_take(shard, Some(held), node);
             if let Some(down) = self.slots[shard].iter().copied().find(is_down).filter(|_| self.counts[node] < most) {
                 self.exchange(shard, Some(down), Some(node));
             }
+        }
+        if !is_short {
+            return;
         }
         // Then from the nodes that must give, then from those that can.
         let bounds: [fn(&Share) -> usize; 2] = [|share| share.high, |share| share.floor];

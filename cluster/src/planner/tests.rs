@@ -177,6 +177,23 @@ fn a_newcomer_takes_all_places_of_a_node_that_is_down() {
     }
 }
 
+/// The first round of moves to the newcomer was cut short. The rest waited until the dead node was given up.
+#[test]
+fn a_newcomer_takes_the_last_places_of_a_node_that_is_down_in_a_later_round() {
+    for (nodes, first_round) in [(3, 19), (3, 237), (5, 100), (5, 150)] {
+        let mut map = cluster(256, Q, &vec![(100, 0); nodes]);
+        settle(&mut map);
+        let mut map = map.apply(&MapChange::Admit(node(9, 1, (100, 0)))).unwrap();
+        let alive = all(&map).into_iter().filter(|no| *no != NodeNo(2)).collect();
+        for exchange in assign(&map, &alive).into_iter().take(first_round) {
+            let replicas = &mut map.placements[usize::from(exchange.shard)].replicas;
+            replicas.iter_mut().find(|r| Some(r.node) == exchange.leaving).unwrap().node = exchange.joining.unwrap();
+        }
+        let from_dead = assign(&map, &alive).iter().filter(|exchange| exchange.leaving == Some(NodeNo(2))).count();
+        assert_eq!(from_dead, loads(&map)[&NodeNo(2)], "of {nodes} nodes, after {first_round}");
+    }
+}
+
 #[test]
 fn shares_follow_weights_until_a_node_holds_everything() {
     let fair = |shapes: &[Shape]| shares(&cluster(1024, Q, shapes)).iter().map(|s| s.floor).collect::<Vec<_>>();
