@@ -7,6 +7,8 @@
 //!   voter ── every 200 ms ──▶ joining node       five questions in a row without a message: it is silent
 //! ```
 //!
+//! The leader may be gone with the joining node, so meanwhile each voter also asks those that would lead before it.
+//!
 //! A silent node does not lead, and the planner takes it for down: it turns its moves back, which is always safe. It
 //! is never given up for that.
 //!
@@ -32,9 +34,9 @@ const EXCUSED_MS: Millis = 60_000;
 /// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct JoinerWatch {
-    /// The nodes that shards move to.
-    joining: BTreeSet<NodeNo>,
-    /// Questions to each node since its last message. Only joining and silent nodes are listed.
+    /// The nodes that shards move to, and voters.
+    watched: BTreeSet<NodeNo>,
+    /// Questions to each node since its last message. Only watched and silent nodes are listed.
     unanswered: BTreeMap<NodeNo, u8>,
     /// Nodes that were only slow, and until when they are not asked.
     excused: BTreeMap<NodeNo, Millis>,
@@ -42,17 +44,17 @@ pub(super) struct JoinerWatch {
 }
 
 impl JoinerWatch {
-    /// Sets the nodes that shards move to. A silent node is asked until it answers, or is not `alive` any more.
-    pub(super) fn watch(&mut self, now: Millis, joining: BTreeSet<NodeNo>, alive: &BTreeSet<NodeNo>) {
+    /// Sets the nodes to watch. A silent node is asked until it answers, or is not `alive` any more.
+    pub(super) fn watch(&mut self, now: Millis, watched: BTreeSet<NodeNo>, alive: &BTreeSet<NodeNo>) {
         self.excused.retain(|no, until| {
-            if self.joining.contains(no) {
+            if self.watched.contains(no) {
                 *until = now + EXCUSED_MS;
             }
             *until > now
         });
-        self.unanswered.retain(|no, count| alive.contains(no) && (joining.contains(no) || *count > UNANSWERED));
-        self.joining = joining;
-        let asks = !self.joining.is_empty() || !self.unanswered.is_empty();
+        self.unanswered.retain(|no, count| alive.contains(no) && (watched.contains(no) || *count > UNANSWERED));
+        self.watched = watched;
+        let asks = !self.watched.is_empty() || !self.unanswered.is_empty();
         self.ask_at = asks.then(|| self.ask_at.unwrap_or(now));
     }
 
@@ -69,7 +71,7 @@ impl JoinerWatch {
 
     /// Returns the nodes to ask now.
     pub(super) fn on_deadline(&mut self, now: Millis) -> Vec<NodeNo> {
-        for &no in self.joining.iter().filter(|no| !self.excused.contains_key(no)) {
+        for &no in self.watched.iter().filter(|no| !self.excused.contains_key(no)) {
             self.unanswered.entry(no).or_default();
         }
         self.unanswered.values_mut().for_each(|count| *count = count.saturating_add(1));

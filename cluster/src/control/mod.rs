@@ -1196,13 +1196,20 @@ impl Control {
         self.plan_at = self.plan_at.min(now.mono + PLAN_SOON_MS);
     }
 
-    /// A voter watches the nodes that shards move to: it may have to lead in the place of one.
+    /// A voter watches the nodes that shards move to, and meanwhile the voters that would lead before it: it may have
+    /// to turn the moves back in their place.
     fn watch_joiners(&mut self, now: Now) {
         let Some(map) = &self.map else { return };
-        let votes = map.member(self.me).is_some_and(|me| map.voters.contains(&me.seat));
-        let joining = map.placements.iter().filter_map(|placement| placement.joining);
-        let others = joining.filter(|no| votes && *no != self.me && self.alive.contains(no));
-        self.joiners.watch(now.mono, others.collect(), &self.alive);
+        let mut watched = BTreeSet::new();
+        if let Some(me) = map.member(self.me).filter(|me| map.voters.contains(&me.seat)) {
+            watched.extend(map.placements.iter().filter_map(|placement| placement.joining));
+            if !watched.is_empty() {
+                let before = map.voters.iter().filter(|seat| **seat < me.seat);
+                watched.extend(before.filter_map(|&seat| map.seated(seat)).map(|voter| voter.no));
+            }
+        }
+        watched.retain(|no| *no != self.me && self.alive.contains(no));
+        self.joiners.watch(now.mono, watched, &self.alive);
     }
 
     /// Asks the nodes that shards move to for a sign of life: their clocks.

@@ -448,30 +448,41 @@ fn is_silent(map: &Map, view: &PlannerView, no: NodeNo, epoch: u64) -> bool {
 }
 
 /// Chooses the voters for the map: 1, 3 or 5 seats, depending on the number of nodes. Current voters are preferred
-/// if they are alive and stay. Of the others, one in each zone comes first. Nodes that joined a moment ago or hold
-/// no complete copy are not chosen, because they may soon be gone again. A stopping node votes as the third
-/// beside two that stay, until it is `spared`.
+/// if they are alive and stay. Of the others, one in each zone comes first. Nodes that hold no complete copy are
+/// not chosen, and one that joined a moment ago only as the third beside two that stay: it may soon be gone again. If
+/// there is none, a stopping node votes as the third until it is `spared`.
 fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Option<MapChange> {
     if !map.next_voters.is_empty() {
         return Some(MapChange::VotersDone);
     }
     let life = |seat: &NodeNo| map.last_seated(*seat);
     let takes_part = |m: &&Member| matches!(m.standing, Standing::Up | Standing::Away);
-    // A voter that leaves for good, or whose absence would block changes, loses its vote to another node.
-    let goes =
-        |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !decides_without(map, view, m.no));
+    let holders = map.holders();
+    let staying = map.present().filter(|m| view.stays(m.no) && holders.contains(&m.no)).count();
+    // A voter that will return keeps its vote, unless its absence would block changes; or would do so after one more
+    // failure, which three other voters could bear.
+    let keeps_vote = |life: NodeNo| {
+        let spare = map.spare_votes(&map.voters, |no| no != life && view.alive.contains(&no));
+        decides_without(map, view, life) && (staying < 3 || spare != Some(0))
+    };
+    let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
     let is_missed = |m: &Member| view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now);
     let stays = |m: &&Member| takes_part(m) && !goes(m) && !is_missed(m);
     let mut kept: Vec<&Member> = map.voters.iter().filter_map(life).filter(stays).collect();
     kept.sort_by_key(|m| (!view.alive.contains(&m.no), m.seat));
-    let holders = map.holders();
     // If all current voters are new too, the cluster has just been founded. Three voters that may leave are then
     // better than one.
     let all_fresh = map.voters.iter().filter_map(life).all(|m| view.fresh.contains(&m.no));
-    let is_proven = |no| view.stays(no) && (all_fresh || !view.fresh.contains(&no)) && holders.contains(&no);
-    let may_vote = |m: &&Member| m.standing == Standing::Up && is_proven(m.no) && !map.voters.contains(&m.seat);
-    let mut others: Vec<&Member> = map.present().filter(may_vote).collect();
+    let may_vote = |m: &&Member| {
+        m.standing == Standing::Up && view.stays(m.no) && holders.contains(&m.no) && !map.voters.contains(&m.seat)
+    };
+    let (mut others, fresh): (Vec<&Member>, Vec<&Member>) =
+        map.present().filter(may_vote).partition(|m| all_fresh || !view.fresh.contains(&m.no));
     others.sort_by_key(|m| m.seat);
+    if kept.len() + others.len() == 2 {
+        // Otherwise one node would vote alone. The two decide without the newcomer if it disappears.
+        others.extend(fresh.first());
+    }
     if kept.is_empty() && others.is_empty() {
         // All nodes are stopping. One with copies ends later than one without.
         let waits = |m: &&Member| view.alive.contains(&m.no) && holders.contains(&m.no);

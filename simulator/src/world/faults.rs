@@ -187,7 +187,11 @@ impl World {
         let may = self.nodes[node].up && self.may_lose(node);
         if may {
             self.stop(node);
-            self.push(down_ms * MS, What::Start { node });
+            match self.nodes[node].next.take() {
+                // It was stopping already.
+                Some(next) => self.follow(node, next),
+                None => self.push(down_ms * MS, What::Start { node }),
+            }
         }
         may
     }

@@ -818,3 +818,60 @@ fn nodes_that_are_cut_off_in_a_move_write_the_shards_of_which_they_have_both_quo
     story.until("the move ends", |story| story.is_whole(6));
     assert_served(&mut story, &[0, 1, 2, 3, 4, 5], &mut values);
 }
+
+/// Each instance was replaced as soon as the one before was ready. Newcomers got no vote in their first five seconds,
+/// so one node voted alone throughout, and its death would have needed an operator.
+#[test]
+fn three_nodes_vote_throughout_a_quick_redeploy() {
+    let mut story = Story::new(3);
+    story.pass(10_000);
+    for old in 0..6 {
+        story.world.nodes.push(crate::node::Node::new(old + 3, 0));
+        story.start(old + 3);
+        story.until("it is a member", |story| story.map().present().count() == 4);
+        story.world.ask_to_stop(old, false);
+        story.until("the old one has ended", |story| {
+            assert_eq!(story.map().voters.len(), 3, "while node {old} stops");
+            !story.world.nodes[old].up
+        });
+        story.world.nodes[old].gone = true;
+    }
+}
+
+/// A node kept its vote while it restarted, although another one could have had it. One failure in that time left too
+/// few voters, and no other node could take over the conditional commands.
+#[test]
+fn a_voter_may_fail_while_others_restart() {
+    for (nodes, restarting) in [(4, 1), (5, 2)] {
+        let mut story = Story::of(nodes, Quorums { n: 5, w: 3, r: 3 }, usual_gossip());
+        story.pass(10_000);
+        let voters = |story: &Story| -> Vec<usize> {
+            let lives = story.map().voters.iter().filter_map(|&seat| story.map().seated(seat));
+            lives.map(|member| story.world.lives[&member.no].0).collect()
+        };
+        for _ in 0..restarting {
+            story.leave(voters(&story)[0], true);
+        }
+        story.stop(voters(&story)[0]);
+        let runs = |no| story.world.nodes[story.world.lives[&no].0].up;
+        assert!(story.map().is_majority(runs), "of {nodes} nodes: {:?}", story.map().voters);
+    }
+}
+
+/// The leader and the joining node were behind the same switch. The other voters noticed the joining node in time, but
+/// waited for the leader until gossip had missed it.
+#[test]
+fn a_move_is_turned_back_although_the_leader_is_cut_off_with_the_joining_node() {
+    let mut story = Story::new(5);
+    story.pass(10_000);
+    story.world.nodes.push(crate::node::Node::new(5, 0));
+    story.start(5);
+    story.until("shards move", |story| story.map().placements.iter().any(|p| p.stage == Stage::WriteBoth));
+    let epoch = story.map().epoch;
+    story.until("all know it", |story| story.world.nodes.iter().all(|n| n.cores[0].shards.view().map.epoch >= epoch));
+    let links = story.world.links_of(&[0, 5]);
+    story.world.network.cut(&links);
+    story.pass(1_500);
+    let took = time_until_served(&mut story, 1);
+    assert!(took < 500, "{took} ms more");
+}

@@ -205,7 +205,7 @@ impl World {
         }
     }
 
-    fn follow(&mut self, node: usize, next: Next) {
+    pub(super) fn follow(&mut self, node: usize, next: Next) {
         self.nodes[node].gone = next.node != node;
         let down_ms = if self.healed { next.down_ms.min(1000) } else { next.down_ms };
         self.push(down_ms * MS, What::Start { node: next.node });
