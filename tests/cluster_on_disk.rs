@@ -271,6 +271,27 @@ fn after_a_takeover_the_data_of_other_nodes_comes_back_by_import() {
     assert!(others.iter().any(|value| matches!(value, Reply::Bulk(_))), "missing keys come back");
 }
 
+/// Two of three nodes came back without their volumes. They founded an empty cluster that was ready for traffic, and
+/// the node with data was told to remove its directory.
+#[test]
+fn no_empty_cluster_is_founded_beside_a_node_with_data() {
+    let machines = [FILE, FILE, FILE].map(Machine::new);
+    let seeds: Vec<&Machine> = machines.iter().collect();
+    let flags = |at: usize| [&machines[at].flags(&seeds)[..], &["--expect-nodes", "3"]].concat();
+    let mut nodes = [0, 1, 2].map(|at| Node::begin(&flags(at)));
+    nodes.iter_mut().for_each(Node::until_ready);
+    until("all three vote", || nodes.iter().all(|node| ask(node, "STATUS")["voters"][2].is_u64()).then_some(()));
+    spread(&nodes[0], 3);
+    fill(&nodes[0]);
+    nodes.iter_mut().for_each(kill);
+    machines[1..].iter().for_each(|machine| fs::remove_dir_all(&machine.dir).unwrap());
+    let nodes =
+        [0, 1, 2].map(|at| Node::launch(&[&flags(at)[..], &["--listen", "127.0.0.1:0", "--http", "none"]].concat()));
+    let said = |text| nodes.iter().filter(|node| node.output().contains(text)).count();
+    until("they decide", || (said("founds a new") > 0 || said("too few of its voters answer") == 2).then_some(()));
+    assert_eq!(said("founds a new"), 0);
+}
+
 #[test]
 fn a_damaged_value_is_an_error_at_every_node_and_ends_none() {
     let [a, b] = [TIERED, FILE].map(Machine::new);

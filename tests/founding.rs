@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use support::resp::Reply;
-use support::{Node, free_address, free_peer_address, refused, until};
+use support::{Node, free_address, free_peer_address, node_command, refused, until};
 
 /// Instances with the same configuration; their seeds are the addresses of all of them.
 struct Instances {
@@ -127,21 +127,72 @@ fn the_last_of_the_expected_instances_waits_for_a_successor() {
     assert!(instances.nodes[0].wait().success(), "without keys it has nothing to wait for");
 }
 
-/// New instances had a wrong flag. The members refused them, so they saw no cluster, and founded an empty one that was
-/// ready for traffic.
+/// Two new instances that expect each other, and have one more seed: the address of an old node.
+struct Successors([Node; 2]);
+
+impl Successors {
+    fn of(old: &str, more: &[&str]) -> Successors {
+        let peers = [0; 2].map(|_| free_peer_address().to_string());
+        let seeds = format!("{old},{}", peers.join(","));
+        let common = ["--cores", "1", "--shards", "32", "--seed", &seeds, "--expect-nodes", "2", "--http", "none"];
+        let launch = |peer: &String| {
+            Node::launch(&[&common[..], more, &["--listen", "127.0.0.1:0", "--peer-listen", peer]].concat())
+        };
+        Successors(peers.each_ref().map(launch))
+    }
+
+    /// How many of them have logged this text.
+    fn said(&self, text: &str) -> usize {
+        self.0.iter().filter(|node| node.output().contains(text)).count()
+    }
+
+    /// Asserts that both wait for this reason, and found no cluster.
+    fn assert_wait(&self, reason: &str) {
+        until("they decide", || (self.said("founds a new") > 0 || self.said(reason) == 2).then_some(()));
+        assert_eq!(self.said("founds a new"), 0, "{}", self.0[0].output());
+    }
+}
+
+/// New instances had a wrong flag, or the first secret. The members refused them, so they saw no cluster, and founded
+/// an empty one that was ready for traffic.
 #[test]
 fn instances_that_a_member_refuses_found_no_cluster_beside_it() {
-    let peers: Vec<String> = (0..3).map(|_| free_peer_address().to_string()).collect();
-    let mut member = Node::start(&["--cores", "1", "--shards", "64", "--peer-listen", &peers[0]]);
-    let flags = ["--cores", "1", "--shards", "32", "--seed", &peers.join(","), "--expect-nodes", "2", "--peer-listen"];
-    let new = [1, 2]
-        .map(|at| Node::launch(&[&flags[..], &[&peers[at], "--listen", "127.0.0.1:0", "--http", "none"]].concat()));
-    let said = |text| new.iter().filter(|node| node.output().contains(text)).count();
-    until("they decide", || (said("founds a new") > 0 || said("no other one is founded") == 2).then_some(()));
-    assert_eq!(said("founds a new"), 0);
-    member.signal(libc::SIGTERM);
-    member.wait();
-    until("they found a cluster", || (said("founds a new") == 1).then_some(()));
+    let secret = format!("{}/founding-{}.secret", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    std::fs::write(&secret, node_command(&["secret"]).output().expect("gridkv-node runs").stdout).unwrap();
+    for (shards, more) in [("64", &[][..]), ("32", &["--secret-file", &secret])] {
+        let peer = free_peer_address().to_string();
+        let mut member = Node::start(&["--cores", "1", "--shards", shards, "--peer-listen", &peer]);
+        let new = Successors::of(&peer, more);
+        new.assert_wait("no other one is founded");
+        member.signal(libc::SIGTERM);
+        member.wait();
+        until("they found a cluster", || (new.said("founds a new") == 1).then_some(()));
+    }
+    std::fs::remove_file(secret).unwrap();
+}
+
+/// The last old instance stood still for two seconds while its successors started. They were as many as expected, so
+/// they founded an empty cluster after one second.
+#[test]
+fn instances_wait_for_a_seed_that_is_slow_to_answer() {
+    let peer = free_peer_address().to_string();
+    let member = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &peer]);
+    member.signal(libc::SIGSTOP);
+    let new = Successors::of(&peer, &[]);
+    new.assert_wait("may only be slow");
+    member.signal(libc::SIGCONT);
+    cluster(&member, 3);
+}
+
+/// One of three instances had `--replicas 1` by mistake, and happened to found the cluster. Nobody said a word.
+#[test]
+fn instances_with_other_replicas_do_not_vote_together() {
+    let peers = [0; 2].map(|_| free_peer_address().to_string());
+    let common = ["--cores", "1", "--seed", &peers.join(","), "--expect-nodes", "2", "--http", "none", "--listen"];
+    let launch = |peer: &str, replicas| {
+        Node::launch(&[&common[..], &["127.0.0.1:0", "--peer-listen", peer, "--replicas", replicas]].concat())
+    };
+    Successors([launch(&peers[0], "3"), launch(&peers[1], "1")]).assert_wait("give all the same replicas");
 }
 
 #[test]

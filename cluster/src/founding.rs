@@ -17,7 +17,9 @@
 //!   voter keeps it for `LEAVE_MS` after it received that hello.
 //! - **An instance that has just started may have forgotten a vote.** It gives none until the forgotten one has
 //!   expired. Until `LEAVE_MS` it votes only if all expected instances are there and none of them knows a cluster.
-//! - **A node that refuses this one may know a cluster.** Nobody votes beside it.
+//! - **A node that refuses this one may know a cluster.** Nobody votes beside it. One that does not answer may know
+//!   a cluster, too, so nobody votes before `LEAVE_MS`.
+//! - **Only instances with the same settings count.** The founder's copies and quorums hold for the cluster's life.
 //! - **Times are compared on one clock only.** A hello carries the time of the last hello from its receiver, so an
 //!   old one proves nothing new.
 //!
@@ -34,6 +36,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ids::{NodeId, Now};
+use crate::map::Quorums;
 
 /// Interval between hellos.
 const HELLO_MS: Millis = 150;
@@ -66,6 +69,8 @@ pub struct Instance {
 pub struct FoundingHello {
     /// Number of instances that it expects.
     pub expect: u16,
+    /// The copies and quorums of a cluster that it would found.
+    pub quorums: Quorums,
     /// Its own time, in milliseconds.
     pub sent: u64,
     /// The instance that it last heard at the receiver's address, and the time in that hello.
@@ -76,6 +81,15 @@ pub struct FoundingHello {
     pub follows: Option<(Instance, u64)>,
     /// Addresses of other instances.
     pub others: Vec<SocketAddr>,
+}
+
+/// Seeds that may know a cluster, and have not said so. The driver sees this from its links.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DoubtfulSeeds {
+    /// A node that runs, but refuses this one.
+    pub refusing: Option<SocketAddr>,
+    /// An address that neither answers nor rejects the connection.
+    pub silent: Option<SocketAddr>,
 }
 
 /// Work for the driver.
@@ -130,6 +144,7 @@ enum Choice {
 #[derive(Debug)]
 pub struct Founding {
     expect: usize,
+    quorums: Quorums,
     me: Instance,
     peer: SocketAddr,
     /// Addresses to greet, and the instance that answered at each.
@@ -145,17 +160,17 @@ pub struct Founding {
     hello_at: Millis,
     /// Position in the list of addresses for the next hello.
     named: usize,
-    /// An instance that expects another number of instances: its address, and that number.
-    disagrees: Option<(SocketAddr, u16)>,
-    /// A node that refuses this one. It may be a member of a cluster, and cannot say so.
-    refused_by: Option<SocketAddr>,
+    /// An instance with other settings: its address, the number of instances that it expects, and its quorums.
+    disagrees: Option<(SocketAddr, u16, Quorums)>,
+    doubtful: DoubtfulSeeds,
 }
 
 impl Founding {
     /// An instance that listens at `peer` and expects `expect` instances, itself included.
-    pub fn new(expect: usize, me: Instance, peer: SocketAddr, seeds: &[SocketAddr]) -> Founding {
+    pub fn new(expect: usize, quorums: Quorums, me: Instance, peer: SocketAddr, seeds: &[SocketAddr]) -> Founding {
         let mut founding = Founding {
             expect,
+            quorums,
             me,
             peer,
             known: BTreeMap::new(),
@@ -167,7 +182,7 @@ impl Founding {
             hello_at: 0,
             named: 0,
             disagrees: None,
-            refused_by: None,
+            doubtful: DoubtfulSeeds::default(),
         };
         founding.set_seeds(seeds);
         founding
@@ -178,9 +193,9 @@ impl Founding {
         seeds.iter().for_each(|&seed| self.meet(seed));
     }
 
-    /// Sets a node that runs but refuses this one, if there is one. Meanwhile this instance gives no vote.
-    pub fn set_refused_by(&mut self, node: Option<SocketAddr>) {
-        self.refused_by = node;
+    /// Sets the seeds that may know a cluster. They delay this instance's vote.
+    pub fn set_doubtful(&mut self, seeds: DoubtfulSeeds) {
+        self.doubtful = seeds;
     }
 
     /// This instance goes on as another life. It has not voted since a cluster invited it.
@@ -217,13 +232,28 @@ impl Founding {
     /// A text that says what this instance waits for.
     pub fn waits_for(&self, now: Now) -> String {
         let Founding { expect, .. } = self;
-        if let Some((at, theirs)) = self.disagrees {
-            return format!("{at} expects {theirs} nodes and this one {expect}: give all the same expect_nodes");
+        match self.disagrees {
+            Some((at, _, theirs)) if theirs != self.quorums => {
+                let own = self.quorums;
+                return format!("{at} wants {theirs}, and this node {own}: give all the same replicas and quorums");
+            }
+            Some((at, theirs, _)) => {
+                return format!("{at} expects {theirs} nodes and this one {expect}: give all the same expect_nodes");
+            }
+            None => {}
         }
-        if let Some(at) = self.refused_by {
+        if let Some(at) = self.doubtful.refusing {
             return format!("{at} refuses this node, and may know a cluster: no other one is founded while it runs");
         }
         let seen = self.in_sight(now.mono);
+        if 2 * (seen.len() + 1) > *expect {
+            let missing = match self.doubtful.silent {
+                Some(at) => format!("{at} does not answer; it"),
+                None => format!("{} of {expect} nodes are here; another one", seen.len() + 1),
+            };
+            let seconds = LEAVE_MS / 1000;
+            return format!("{missing} may know a cluster and may only be slow, so none is founded for {seconds} s");
+        }
         let names: Vec<String> = seen.iter().take(MAX_NAMED).map(ToString::to_string).collect();
         let others = if names.is_empty() { "no other one".to_owned() } else { names.join(", ") };
         format!("no node knows a cluster; this one sees {others}, and needs more than half of {expect} to found one")
@@ -270,10 +300,11 @@ impl Founding {
         if from.id == self.me.id || at == self.peer {
             return;
         }
-        if usize::from(hello.expect) != self.expect {
-            self.disagrees = Some((at, hello.expect));
+        if usize::from(hello.expect) != self.expect || hello.quorums != self.quorums {
+            self.disagrees = Some((at, hello.expect, hello.quorums));
             return;
         }
+        self.disagrees.take_if(|(other, ..)| *other == at);
         hello.others.iter().take(MAX_NAMED).for_each(|&other| self.meet(other));
         self.meet(at);
         let Some(known) = self.known.get_mut(&at) else { return };
@@ -323,8 +354,9 @@ impl Founding {
                 // By now, a vote from a former life of this instance has expired, and nobody has founded a cluster
                 // with it.
                 let all = self.seen(now, since + VOTE_MS + 1) >= self.expect && now > since + VOTE_MS;
+                let all = all && self.doubtful.silent.is_none();
                 let most = 2 * self.seen(now, 0) > self.expect && now >= since + LEAVE_MS;
-                if !all && !most || self.refused_by.is_some() {
+                if !all && !most || self.doubtful.refusing.is_some() {
                     self.open_since = None;
                     return;
                 }
@@ -399,8 +431,8 @@ impl Founding {
             // An instance that has heard of a cluster must not count as one that knows none. It keeps asking until
             // it is a member.
             let heard = other.filter(|_| !joins).map(|other| (other.who, other.sent));
-            let (expect, term) = (self.expect as u16, self.term);
-            out.hellos.push((at, FoundingHello { expect, sent: now, heard, term, follows, others: others.clone() }));
+            let (expect, quorums, term, others) = (self.expect as u16, self.quorums, self.term, others.clone());
+            out.hellos.push((at, FoundingHello { expect, quorums, sent: now, heard, term, follows, others }));
         }
     }
 
@@ -416,6 +448,8 @@ impl Founding {
 mod tests {
     use super::*;
 
+    const Q: Quorums = Quorums { n: 3, w: 2, r: 2 };
+
     fn instance(n: u64) -> Instance {
         Instance { id: NodeId(n.into()), boot: n }
     }
@@ -430,12 +464,13 @@ mod tests {
 
     /// The hello of an instance that heard the first one at `heard`.
     fn hello(heard: Millis, term: u64, follows: Option<(Instance, u64)>) -> FoundingHello {
-        FoundingHello { expect: 3, sent: 1, heard: Some((instance(1), heard)), term, follows, others: Vec::new() }
+        let heard = Some((instance(1), heard));
+        FoundingHello { expect: 3, quorums: Q, sent: 1, heard, term, follows, others: Vec::new() }
     }
 
     /// The first of three instances, which has been standing since 1200 ms.
     fn candidate() -> Founding {
-        let mut first = Founding::new(3, instance(1), at(1), &[at(2), at(3)]);
+        let mut first = Founding::new(3, Q, instance(1), at(1), &[at(2), at(3)]);
         let mut out = FoundingOutput::default();
         first.on_deadline(now(0), &mut out);
         for (peer, other) in [(2, instance(2)), (3, instance(3))] {

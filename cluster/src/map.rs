@@ -267,6 +267,12 @@ impl Quorums {
     }
 }
 
+impl std::fmt::Display for Quorums {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "replicas {} (write quorum {}, read quorum {})", self.n, self.w, self.r)
+    }
+}
+
 /// The whole map.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Map {

@@ -146,7 +146,7 @@ pub(crate) fn respond(request: &HttpRequest, content: Content<'_>, out: &mut Vec
         Page::Metrics => ("200 OK", "text/plain; version=0.0.4; charset=utf-8", content.text),
         Page::Health => ("200 OK", TEXT, "ok\n"),
         Page::Ready if content.yes => ("200 OK", TEXT, "ready\n"),
-        Page::Ready => ("503 Service Unavailable", TEXT, "not ready\n"),
+        Page::Ready => ("503 Service Unavailable", TEXT, "not ready: `gridkv-node admin status` says why\n"),
         Page::SafeToRestart if content.yes => ("200 OK", TEXT, "safe to restart: one node at a time\n"),
         Page::SafeToRestart => ("503 Service Unavailable", TEXT, content.text),
         Page::NotFound => {

@@ -54,6 +54,8 @@ pub(crate) const EVENTS: usize = 1024;
 /// What a node needs to start its control plane.
 pub(crate) struct Opening {
     pub(crate) settings: ControlSettings,
+    /// The copies and quorums of this node's settings.
+    pub(crate) quorums: Quorums,
     pub(crate) seeds: Seeds,
     pub(crate) remembered: Remembered,
     pub(crate) disk: DiskThread,
@@ -139,6 +141,8 @@ pub(crate) struct Gossiped {
 pub(crate) struct ControlDriver {
     cores: usize,
     control: Control,
+    /// The copies and quorums of this node's settings. Only those of the founder count.
+    quorums: Quorums,
     seeds: Seeds,
     door: JoinDoor,
     history: MapHistory,
@@ -200,6 +204,7 @@ impl ControlDriver {
         ControlDriver {
             cores,
             control: Control::new(opening.settings, opening.remembered, opening.seed),
+            quorums: opening.quorums,
             seeds: opening.seeds,
             door: JoinDoor::default(),
             history: MapHistory::default(),
@@ -257,12 +262,12 @@ impl ControlDriver {
     /// Handles an event on a link of this core.
     pub(crate) fn on_link(&mut self, links: &Links, event: &LinkEvent) {
         let address = |link| links.views().find(|view| view.link == link).map(|view| view.addr);
+        let now = self.now().mono;
         match event {
-            LinkEvent::Failed { link, reason } => address(*link).iter().for_each(|&at| self.door.on_failed(at, reason)),
-            LinkEvent::TurnedAway { from, reason: Reason::Untrusted(why) } => {
-                let now = self.now().mono;
-                self.door.on_untrusted(now, *from, why);
+            LinkEvent::Failed { link, reason } => {
+                address(*link).iter().for_each(|&at| self.door.on_failed(now, at, reason));
             }
+            LinkEvent::TurnedAway { from, reason: Reason::Untrusted(why) } => self.door.on_untrusted(now, *from, why),
             LinkEvent::Up { link, dialled: true, .. } => address(*link).iter().for_each(|&at| self.door.on_up(at)),
             _ => {}
         }
@@ -290,8 +295,8 @@ impl ControlDriver {
             return;
         };
         let asked = self.control.asked();
-        self.control.set_refused_by(self.door.refusing_node(&asked).map(|(at, _)| at));
-        match self.door.verdict(&asked) {
+        self.control.set_doubtful(self.door.doubtful(&asked));
+        match self.door.verdict(now.mono, &asked) {
             Some(why) => {
                 let _ = verdict.send(Err(StartError::refused(&why).into()));
                 self.verdict = None;
@@ -493,6 +498,10 @@ impl ControlDriver {
         match event {
             ClusterEvent::Admitted(_) => {
                 self.admitted.get_or_insert_with(Instant::now);
+                if let Some(cluster) = self.control.map().map(|map| map.quorums).filter(|of| *of != self.quorums) {
+                    let own = self.quorums;
+                    tracing::warn!("the cluster was founded with {cluster}; this node's setting, {own}, has no effect");
+                }
                 if let Some(verdict) = self.verdict.take() {
                     let _ = verdict.send(Ok(()));
                 }

@@ -4,9 +4,10 @@
 //! it asks has refused it for good, the new node stops with the reason. Otherwise it logs every few seconds what
 //! it waits for. Only links that this node has dialled count, so no message from outside can stop it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use gridkv_cluster::founding::DoubtfulSeeds;
 use gridkv_engine::Millis;
 use gridkv_net::peer::Reason;
 
@@ -18,6 +19,10 @@ const TELL_MS: Millis = 5000;
 const LOOK_MS: Millis = 10_000;
 /// Time between two warnings of the same kind about an address.
 const AGAIN_MS: Millis = 60_000;
+/// How long a node that has refused this one may be silent before it counts as gone.
+const SILENT_MS: Millis = 10_000;
+/// When a node that is still refused ends with that reason. Soon after, it would end without one.
+const REFUSED_MS: Millis = 50_000;
 /// Most addresses remembered.
 const MOST: usize = 1024;
 
@@ -27,14 +32,28 @@ struct JoinRefusal {
     why: String,
     /// Whether the reason may be gone a moment later.
     may_pass: bool,
-    /// Whether a GridKV node runs there, and has refused.
-    is_node: bool,
+    listener: SeedListener,
+    /// When the link failed.
+    at: Millis,
+}
+
+/// What listens at an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SeedListener {
+    /// Nothing, or no node.
+    Nobody,
+    /// It does not answer in time.
+    Silent,
+    /// A node that refuses this one. One without a secret just hangs up on TLS.
+    Refusing,
 }
 
 /// The refusals that this node has received and given.
 #[derive(Debug, Default)]
 pub(crate) struct JoinDoor {
     answers: BTreeMap<SocketAddr, JoinRefusal>,
+    /// Addresses whose links have come up, and have not failed since.
+    linked: BTreeSet<SocketAddr>,
     /// Nodes that were refused here: when that was logged, and why.
     turned_away: BTreeMap<SocketAddr, (Millis, String)>,
     /// By reason, of which the ring has a few fixed ones.
@@ -45,12 +64,28 @@ pub(crate) struct JoinDoor {
 
 impl JoinDoor {
     /// A link that this node dialled has failed.
-    pub(crate) fn on_failed(&mut self, at: SocketAddr, reason: &Reason) {
+    pub(crate) fn on_failed(&mut self, now: Millis, at: SocketAddr, reason: &Reason) {
+        self.linked.remove(&at);
+        let listener = match reason {
+            Reason::Refused(_) | Reason::TurnedAway(_) | Reason::Untrusted(_) | Reason::NoTls(_) => {
+                SeedListener::Refusing
+            }
+            Reason::TooSlow | Reason::Silent => SeedListener::Silent,
+            _ => SeedListener::Nobody,
+        };
+        let has_refused = |last: &JoinRefusal| last.listener == SeedListener::Refusing && now < last.at + SILENT_MS;
+        if listener == SeedListener::Silent && self.answers.get(&at).is_some_and(has_refused) {
+            return;
+        }
         let (why, may_pass) = match reason {
             Reason::Refused(why) | Reason::TurnedAway(why) | Reason::Untrusted(why) => (why.clone(), false),
             Reason::Format(_) => {
                 let why = "the server there does not speak the protocol between nodes: name a --peer-listen address, not the port for clients or HTTP";
                 (why.to_owned(), false)
+            }
+            Reason::NoTls(_) => {
+                let why = "it hangs up on TLS, so it has no secret: to join it, start this node with `--peers either`";
+                (why.to_owned(), true)
             }
             reason => (reason.to_string(), true),
         };
@@ -59,14 +94,16 @@ impl JoinDoor {
             tracing::warn!(%at, why, "another node refuses this one");
         }
         if known || self.answers.len() < MOST {
-            self.answers
-                .insert(at, JoinRefusal { why, may_pass, is_node: !may_pass && !matches!(reason, Reason::Format(_)) });
+            self.answers.insert(at, JoinRefusal { why, may_pass, listener, at: now });
         }
     }
 
     /// A link that this node dialled is up.
     pub(crate) fn on_up(&mut self, at: SocketAddr) {
         self.answers.remove(&at);
+        if self.linked.len() < MOST {
+            self.linked.insert(at);
+        }
     }
 
     /// This node has refused the node that listens at `peer`.
@@ -102,11 +139,25 @@ impl JoinDoor {
 
     /// A node among these that refuses this one, and why.
     pub(crate) fn refusing_node(&self, asked: &[SocketAddr]) -> Option<(SocketAddr, &str)> {
-        asked.iter().find_map(|at| Some((*at, self.answers.get(at).filter(|answer| answer.is_node)?.why.as_str())))
+        let refusal = |at| self.answers.get(at).filter(|answer| answer.listener == SeedListener::Refusing);
+        asked.iter().find_map(|at| Some((*at, refusal(at)?.why.as_str())))
     }
 
-    /// Why waiting is useless, if all nodes asked have refused this one for good.
-    pub(crate) fn verdict(&self, asked: &[SocketAddr]) -> Option<String> {
+    /// The addresses among these that may have a member of a cluster, although no link to them is up.
+    pub(crate) fn doubtful(&self, asked: &[SocketAddr]) -> DoubtfulSeeds {
+        let is_silent = |at: &SocketAddr| {
+            !self.linked.contains(at) && self.answers.get(at).is_none_or(|last| last.listener == SeedListener::Silent)
+        };
+        let refusing = self.refusing_node(asked).map(|(at, _)| at);
+        DoubtfulSeeds { refusing, silent: asked.iter().copied().find(is_silent) }
+    }
+
+    /// Why waiting is useless: all addresses have refused this node for good, or one still does when the time
+    /// for admission is nearly over.
+    pub(crate) fn verdict(&self, now: Millis, asked: &[SocketAddr]) -> Option<String> {
+        if let Some((at, why)) = self.refusing_node(asked).filter(|_| now >= REFUSED_MS) {
+            return Some(format!("{at} refuses it, {why}"));
+        }
         let refuses = |at: &SocketAddr| self.answers.get(at).filter(|answer| !answer.may_pass);
         let all = asked.iter().map(refuses).collect::<Option<Vec<&JoinRefusal>>>()?;
         Some(format!("{} refuses it, {}", asked.first()?, all.first()?.why))
@@ -121,15 +172,15 @@ impl JoinDoor {
             return;
         }
         self.tell_at = now + TELL_MS;
-        let silent = |at: &SocketAddr| Some(format!("{at}: {}", self.answers.get(at)?.why));
-        let silent: Vec<String> = asked.iter().filter_map(silent).take(8).collect();
+        let failure = |at: &SocketAddr| Some(format!("{at}: {}", self.answers.get(at)?.why));
+        let failed: Vec<String> = asked.iter().filter_map(failure).take(8).collect();
         let waits_for = waits_for.unwrap_or_else(|| match asked.is_empty() {
             true => "the address of another node. If every seed is this node itself, start it without --seed to found \
                      a cluster, or with --expect-nodes on all nodes"
                 .to_owned(),
             false => "a member of the cluster that admits it".to_owned(),
         });
-        tracing::warn!(waits_for, ?asked, ?silent, "this node is not a member of a cluster yet");
+        tracing::warn!(waits_for, ?asked, ?failed, "this node is not a member of a cluster yet");
     }
 }
 
@@ -141,13 +192,34 @@ mod tests {
     fn a_node_gives_up_only_when_everybody_refuses_it_for_good() {
         let [one, two] = ["10.0.0.1:7380", "10.0.0.2:7380"].map(|at| at.parse().unwrap());
         let mut door = JoinDoor::default();
-        assert_eq!(door.verdict(&[]), None, "whoever asks nobody waits for a seed");
-        door.on_failed(one, &Reason::Refused("the cluster has 32 shards: start it with --shards 32".into()));
-        door.on_failed(two, &Reason::Broken("connection refused".into()));
-        assert_eq!(door.verdict(&[one, two]), None, "the other one may start yet");
+        assert_eq!(door.verdict(0, &[]), None, "whoever asks nobody waits for a seed");
+        door.on_failed(0, one, &Reason::Refused("the cluster has 32 shards: start it with --shards 32".into()));
+        door.on_failed(0, two, &Reason::Broken("connection refused".into()));
+        assert_eq!(door.verdict(0, &[one, two]), None, "the other one may start yet");
         let why = "10.0.0.1:7380 refuses it, the cluster has 32 shards: start it with --shards 32";
-        assert_eq!(door.verdict(&[one]).as_deref(), Some(why));
+        assert_eq!(door.verdict(0, &[one]).as_deref(), Some(why));
+        assert_eq!(door.verdict(REFUSED_MS, &[two, one]).as_deref(), Some(why), "the other one has not started");
         door.on_up(one);
-        assert_eq!(door.verdict(&[one]), None);
+        assert_eq!(door.verdict(0, &[one]), None);
+    }
+
+    /// The old nodes stood still for four seconds, and the new ones forgot that they had been refused.
+    #[test]
+    fn a_node_that_has_refused_is_gone_when_its_port_is_closed_or_it_is_silent_for_long() {
+        let at: SocketAddr = "10.0.0.1:7380".parse().unwrap();
+        let (refusing, silent) =
+            (DoubtfulSeeds { refusing: Some(at), silent: None }, DoubtfulSeeds { refusing: None, silent: Some(at) });
+        let mut door = JoinDoor::default();
+        assert_eq!(door.doubtful(&[at]), silent, "it has not answered yet");
+        for (now, reason, doubtful) in [
+            (0, Reason::Untrusted("another secret".into()), refusing),
+            (9_999, Reason::TooSlow, refusing),
+            (10_000, Reason::TooSlow, silent),
+            (11_000, Reason::NoTls("reset".into()), refusing),
+            (11_001, Reason::Broken("connection refused".into()), DoubtfulSeeds::default()),
+        ] {
+            door.on_failed(now, at, &reason);
+            assert_eq!(door.doubtful(&[at]), doubtful, "at {now}");
+        }
     }
 }

@@ -76,7 +76,8 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         }
         () if other_secret(view).is_some() => return other_secret(view),
         () if view.refused_by.is_some() => {
-            return view.refused_by.as_ref().map(|(at, why)| format!("{at} refuses this node: {why}"));
+            let (at, why) = view.refused_by.as_ref()?;
+            format!("look at the seed {at}, which is not in this cluster and cannot talk to it: {why}")
         }
         () if view.memory_full => FULL.to_owned(),
         () if drained.is_some() => {
@@ -143,7 +144,8 @@ mod tests {
         let full = ClusterView { memory_full: true, ..whole.clone() };
         assert!(advice(&full).unwrap().contains("raise maxmemory"), "{:?}", advice(&full));
         let split = ClusterView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
-        assert_eq!(advice(&split).unwrap(), "10.0.0.9:7380 refuses this node: two clusters");
+        let look = "look at the seed 10.0.0.9:7380, which is not in this cluster and cannot talk to it: two clusters";
+        assert_eq!(advice(&split).unwrap(), look);
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
         let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use gridkv_cluster::map::Placement;
 
 use crate::cluster::ClusterView;
-use crate::cluster::view::shard_counts;
+use crate::cluster::view::{serves_nothing, shard_counts};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::executor;
@@ -67,7 +67,8 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
         Some((control.view()?, control.member_for()?))
     };
     let seen = on_core(core, 0, seen).await.flatten();
-    let ready = seen.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
+    let serving = seen.filter(|(view, _)| !serves_nothing(view));
+    let ready = serving.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
     let ready = ready.is_some_and(Readiness::is_ready);
     if ready && core.topology.lifecycle.set_ready() {
         tracing::info!("this node is ready for traffic");

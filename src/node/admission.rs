@@ -113,6 +113,7 @@ pub(crate) fn prepare(
     let (events_to, events) = flume::bounded(EVENTS);
     let opening = Opening {
         settings: control::settings(cluster, start, shards, about),
+        quorums,
         seeds,
         remembered,
         disk: opened.disk,

@@ -46,7 +46,7 @@ use std::sync::Arc;
 use gridkv_engine::Millis;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::founding::{self, Founding, FoundingHello, Instance};
+use crate::founding::{self, DoubtfulSeeds, Founding, FoundingHello, Instance};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, Map, MapChange, MapRefusal, NodeStorage, Standing, TAKEOVER_EPOCHS};
 use crate::membership::{self, Identity, Membership};
@@ -510,9 +510,9 @@ impl Control {
         };
         let about = &settings.about;
         let founding = match &settings.start {
-            Start::Agree { seeds, expect, .. } if known.is_none() => {
+            Start::Agree { seeds, expect, new } if known.is_none() => {
                 let me = Instance { id: about.id, boot: about.boot };
-                Some(Founding::new(*expect, me, about.peer, seeds))
+                Some(Founding::new(*expect, new.quorums, me, about.peer, seeds))
             }
             _ => None,
         };
@@ -715,7 +715,7 @@ impl Control {
             Body::JoinAgain { boot, ticket } => {
                 let founds = self.founding.as_ref().is_some_and(Founding::founds);
                 if boot == self.settings.about.boot && self.me == NodeNo(0) && !self.refused && !founds {
-                    self.cluster = sender.cluster;
+                    (self.cluster, self.heard_at) = (sender.cluster, now.mono);
                     self.founding.iter_mut().for_each(Founding::on_cluster);
                     self.invited = Some((sender.peer, sender.boot));
                     let candidate = self.settings.about.clone();
@@ -772,7 +772,8 @@ impl Control {
     /// Handles a hello from an instance that knows no cluster. A member invites it. Other instances check whether
     /// they are enough to found a cluster.
     fn on_hello(&mut self, now: Now, sender: &Sender, hello: &FoundingHello, out: &mut ControlOutput) {
-        if self.me != NodeNo(0) {
+        // A node on disk may have data of a cluster that cannot admit it yet. No empty one may take its place.
+        if self.me != NodeNo(0) || self.map.is_some() && self.settings.about.storage.lasts() {
             let ticket = Ticket { boot: self.settings.about.boot, at: now.mono };
             return self.send(sender.peer, Body::JoinAgain { boot: sender.boot, ticket }, out);
         }
@@ -1170,7 +1171,7 @@ impl Control {
                     Some(_) => self.settle_by = Some(now.mono + SETTLE_MS),
                 }
                 (self.join_at, self.refused) = (None, false);
-                (self.asked, self.taken) = (0, None);
+                (self.asked, self.taken, self.invited) = (0, None, None);
                 self.start_membership(now, out);
                 self.invite(now, out);
             }
@@ -1384,9 +1385,9 @@ impl Control {
         }
     }
 
-    /// Sets a node that refuses this one, if there is one: [`Founding::set_refused_by`].
-    pub fn set_refused_by(&mut self, node: Option<SocketAddr>) {
-        self.founding.iter_mut().for_each(|founding| founding.set_refused_by(node));
+    /// Sets the seeds that may know a cluster: [`Founding::set_doubtful`].
+    pub fn set_doubtful(&mut self, seeds: DoubtfulSeeds) {
+        self.founding.iter_mut().for_each(|founding| founding.set_doubtful(seeds));
     }
 
     /// Call this when all cores have adopted the map of that epoch.
@@ -1769,10 +1770,18 @@ impl Control {
         }
     }
 
-    /// What a node without a cluster waits for, as text. `None` if there is no more to say than that nobody
+    /// What a node that is not a member waits for, as text. `None` if there is no more to say than that nobody
     /// answers.
     pub fn waits_for(&self, now: Now) -> Option<String> {
-        self.founding.as_ref().filter(|_| self.cluster == 0).map(|founding| founding.waits_for(now))
+        let cluster = self.cluster;
+        match (self.invited, &self.founding) {
+            (Some((peer, _)), _) => Some(format!(
+                "{peer} knows cluster {cluster:016x}, but too few of its voters answer: start them with their former \
+                 --dir, or see \"Most voters are lost\" in OPERATIONS.md"
+            )),
+            (None, Some(founding)) if cluster == 0 => Some(founding.waits_for(now)),
+            _ => None,
+        }
     }
 
     /// Checks the invariants.

@@ -19,7 +19,7 @@ use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
 /// This node's protocol version. Links are only possible between equal versions.
-pub const PROTOCOL: u16 = 5;
+pub const PROTOCOL: u16 = 6;
 /// `gridlink` in ASCII.
 const MAGIC: u64 = u64::from_le_bytes(*b"gridlink");
 /// Bytes of a Hello and of a Welcome.
