@@ -4,9 +4,11 @@
 //! *If a shard had complete copies on N nodes when a fault began, and more than N/2 of those nodes live and can talk,
 //! its keys are served again within 2 s (commands that depend on what they find: within 5 s), whatever other nodes do.*
 //!
-//! A fault is the end of a process with a complete copy, or a partition that cuts it off from most voters. Events on other nodes do not count, and extend no
-//! deadline: a shard must not depend on those nodes. If half of the copies or fewer are left, nothing is promised
-//! until the shard has been served again.
+//! The nodes must also reach most voters (`docs/decisions/0021-no-change-without-voters.md`).
+//!
+//! A fault is the end of a process with a complete copy, or a partition that cuts it off from most voters. Events on
+//! other nodes do not count, and extend no deadline: a shard must not depend on those nodes. If half of the copies or
+//! fewer are left, nothing is promised until the shard has been served again.
 //!
 //! A process that is told to stop ends when the others release it. After that nothing is missing: one other complete
 //! copy is enough.
@@ -148,7 +150,7 @@ impl World {
         !self.healed && self.kill_one_of(movers, pick, down_ms)
     }
 
-    /// Cuts off a minority of the nodes, without most voters, if a shard is in this stage.
+    /// Cuts some nodes off from most voters, if a shard is in this stage.
     pub(super) fn cut_in_stage(&mut self, stage: Stage, pick: usize) -> bool {
         let map = self.map().clone();
         if self.healed || map.placements.iter().all(|placement| placement.stage != stage) {
@@ -173,7 +175,7 @@ impl World {
         true
     }
 
-    /// Ends the partition. The nodes that return have the usual time to serve again.
+    /// Ends the partition. Requests to the nodes that return are judged again.
     pub(super) fn end_cut(&mut self) {
         self.trace.note(self.time, AUTHORITY, None, || "partition over".into());
         let side = std::mem::take(&mut self.cut_off);
