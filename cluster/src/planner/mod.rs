@@ -193,7 +193,7 @@ impl Planner {
             .collect();
         self.deadline = waiting.values().min().copied();
         let farewells = &self.farewells;
-        spared(map, view, |no| waiting.contains_key(&no) || !farewells.others_were_heard(map, view, no))
+        spared(map, view, |no| waiting.contains_key(&no) || !farewells.others_were_heard(now, map, view, no))
     }
 
     /// Finds a life to give up.
@@ -504,6 +504,10 @@ fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Opti
     };
     // A voter that is away for a moment keeps its seat, and does not cause more seats.
     let mut want = seats_for(kept.len() + others.len()).min(seats_for(there).max(map.voters.len()));
+    if map.placements.iter().any(|placement| placement.joining.is_some()) {
+        // More than three voters can wait. If new ones do not answer, no move can be turned back for seconds.
+        want = want.min(map.voters.len().max(3));
+    }
     if there == 0 {
         return None;
     }

@@ -35,6 +35,9 @@ const REPLACED_MS: Millis = 3_000;
 /// process 30 seconds after it has told it to stop.
 const COMPLETED_MS: Millis = 20_000;
 
+/// How old a node's report may be when another one leaves. Nodes report each second.
+const LATELY_MS: Millis = 1_200;
+
 /// Since when nodes are stopping.
 #[derive(Debug, Default)]
 pub(super) struct Farewells(BTreeMap<NodeNo, Millis>);
@@ -46,10 +49,11 @@ impl Farewells {
         view.leaving.keys().for_each(|&no| _ = self.0.entry(no).or_insert(now));
     }
 
-    /// Whether the voters and the nodes that share its shards were heard since it began to stop. One that has just died
-    /// counts as alive for some seconds, and nobody may rely on it.
-    pub(super) fn others_were_heard(&self, map: &Map, view: &PlannerView, no: NodeNo) -> bool {
+    /// Whether the voters and the nodes that share its shards were heard lately, and since it began to stop. One that
+    /// has just died counts as alive for some seconds, and nobody may rely on it.
+    pub(super) fn others_were_heard(&self, now: Millis, map: &Map, view: &PlannerView, no: NodeNo) -> bool {
         let Some(&since) = self.0.get(&no) else { return false };
+        let since = since.max(now.saturating_sub(LATELY_MS));
         let is_heard = |other: NodeNo| {
             other == no || !view.alive.contains(&other) || view.heard.get(&other).is_none_or(|&at| at >= since)
         };

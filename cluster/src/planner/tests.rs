@@ -700,7 +700,7 @@ fn a_node_that_leaves_for_good_hands_its_copies_over_first() {
 #[test]
 fn nobody_leaves_on_the_word_of_a_node_that_may_just_have_died() {
     let begun = 50_000;
-    let is_released = |heard: Millis| {
+    let is_released = |now: Millis, heard: Millis| {
         let (mut map, mut planner) =
             (follow(cluster(32, Q, &[(100, 0); 3]), &[]), Planner::new(PlannerSettings::default()));
         loop {
@@ -708,18 +708,21 @@ fn nobody_leaves_on_the_word_of_a_node_that_may_just_have_died() {
             let view = PlannerView {
                 adopted: alive.iter().map(|&no| (no, map.epoch)).collect(),
                 leaving: [(NodeNo(1), true)].into(),
-                heard: [(NodeNo(2), begun + 1000), (NodeNo(3), heard)].into(),
+                heard: [(NodeNo(2), now), (NodeNo(3), heard)].into(),
                 alive,
                 ..PlannerView::default()
             };
-            match planner.plan(begun, &map, &view) {
+            planner.farewells.look(begun, &view);
+            match planner.plan(now, &map, &view) {
                 Some(MapChange::Leave { life: NodeNo(1), .. }) => return true,
                 Some(change) => map = map.apply(&change).unwrap(),
                 None => return false,
             }
         }
     };
-    assert!(!is_released(begun - 1) && is_released(begun));
+    assert!(!is_released(begun, begun - 1) && is_released(begun, begun));
+    let later = begun + 9_000;
+    assert!(!is_released(later, later - 2_000) && is_released(later, later - 1_000), "after a long hand-over");
 }
 
 #[test]

@@ -20,6 +20,8 @@ impl World {
             let lost = map.member(no).is_none_or(|m| m.standing == Standing::Lost);
             lost || index == node
                 || !self.is_life(index, boot)
+                // It restarts without handing its copies over, and its release may be on its way.
+                || self.nodes[index].next.is_some_and(|next| next.node == index)
                 || self.nodes[index].paused_until > self.time
                 || self.nodes[index].no != no
                 || !self.is_seen(no)
