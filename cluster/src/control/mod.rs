@@ -50,7 +50,7 @@ use crate::founding::{self, DoubtfulSeeds, Founding, FoundingHello, Instance};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, Map, MapChange, MapRefusal, NodeStorage, Standing, TAKEOVER_EPOCHS};
 use crate::membership::{self, Identity, Membership};
-use crate::planner::{self, Planner};
+use crate::planner::{self, LEASE_MS, Planner};
 use crate::planted::{Bug, Planted};
 use crate::quorum::Quorums;
 use crate::register::{self, Acceptor, Proposer, RegisterHead, RegisterMessage, Rules};
@@ -304,7 +304,7 @@ struct PendingChange {
 /// counts as cut off until a majority of the voters has told it that they know no newer one.
 #[derive(Clone, Debug)]
 enum Contact {
-    /// It does not see enough voters.
+    /// It does not see enough voters, or they have not answered for [`LEASE_MS`].
     Lost,
     /// It sees them again, and asks them.
     Asking { since: Millis, by: BTreeSet<NodeNo> },
@@ -412,6 +412,8 @@ pub struct Control {
     away_since: BTreeMap<NodeNo, Millis>,
     /// Since when each reachable member is reachable.
     there_since: BTreeMap<NodeNo, Millis>,
+    /// When this node sent the last question that each reachable member has answered, or first saw the member.
+    answered: BTreeMap<NodeNo, Millis>,
     /// The boot and address of former members that ask to be admitted again. If all nodes start at new addresses, this
     /// is the only way to their votes.
     returning: BTreeMap<NodeId, (u64, SocketAddr)>,
@@ -548,6 +550,7 @@ impl Control {
             orphaned: false,
             away_since: BTreeMap::new(),
             there_since: BTreeMap::new(),
+            answered: BTreeMap::new(),
             returning: BTreeMap::new(),
             map_sent: BTreeMap::new(),
             next_seed: 0,
@@ -751,6 +754,7 @@ impl Control {
             Body::ClockTold { sent, wall } if self.alive.contains(&sender.no) && sender.no != self.me => {
                 self.clocks.on_answer(now, sender.no, sent, wall);
                 self.look_at_clocks(now, out);
+                self.answered.entry(sender.no).and_modify(|at| *at = sent.min(now.mono).max(*at));
                 if let Contact::Asking { since, by } = &mut self.contact
                     && sent >= *since
                     && sender.epoch <= self.map.as_ref().map_or(0, |map| map.epoch)
@@ -1290,6 +1294,7 @@ impl Control {
         self.statuses.clear();
         self.alive.clear();
         self.away_since.clear();
+        self.answered.clear();
         self.joiners = JoinerWatch::default();
         out.alive = Some((BTreeSet::new(), true));
         (self.contact, self.isolated) = (Contact::Lost, true);
@@ -1341,8 +1346,10 @@ impl Control {
             });
         }
         self.there_since.retain(|no, _| alive.contains(no));
+        self.answered.retain(|no, _| alive.contains(no));
         for &no in &alive {
             self.there_since.entry(no).or_insert(now.mono);
+            self.answered.entry(no).or_insert(now.mono);
         }
         let changed = alive != self.alive;
         // A node that is gone may have left a change unfinished.
@@ -1719,8 +1726,10 @@ impl Control {
 
     /// Updates what is known about the voters. They are asked when this node sees enough of them again.
     fn look_at_contact(&mut self, now: Now) {
+        let has_answered = |no| no == self.me || self.answered.get(&no).is_some_and(|at| at + LEASE_MS > now.mono);
+        let has_lease = self.map.as_ref().is_some_and(|map| map.is_majority(has_answered));
         self.contact = match std::mem::replace(&mut self.contact, Contact::Lost) {
-            _ if self.is_isolated() => Contact::Lost,
+            _ if self.is_isolated() || !has_lease => Contact::Lost,
             Contact::Lost => {
                 self.clocks_at = now.mono;
                 Contact::Asking { since: now.mono, by: BTreeSet::from([self.me]) }

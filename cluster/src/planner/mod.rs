@@ -53,6 +53,9 @@ pub const MERCY: Millis = 10;
 /// Part of [`PlannerSettings::replace_after_ms`], as a divisor, after which a life without complete copies is
 /// given up: nothing is lost with it.
 const SOON: Millis = 6;
+/// A node counts as cut off when most voters have not answered it for this long, whatever gossip says. Where one answer
+/// is enough for a read, no node with a copy is given up sooner.
+pub const LEASE_MS: Millis = 10_000;
 /// How long a voter may be away before another node gets its vote.
 const VOTER_AWAY_MS: Millis = 10_000;
 
@@ -228,6 +231,10 @@ impl Planner {
                 () if has_room => replace_after,
                 () => continue,
             };
+            // It may only be cut off, and answer reads alone until its lease is over.
+            let has_copy = |p: &Placement| p.replicas.iter().any(|r| r.node == member.no && !r.filling);
+            let may_answer = map.quorums.r == 1 && !is_away && map.placements.iter().any(has_copy);
+            let patience = if may_answer { patience.max(LEASE_MS + LEASE_MS / 5) } else { patience };
             let due = view.down_since[&member.no].saturating_add(patience);
             if due > now {
                 self.deadline = Some(self.deadline.map_or(due, |at| at.min(due)));

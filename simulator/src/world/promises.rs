@@ -875,3 +875,19 @@ fn a_move_is_turned_back_although_the_leader_is_cut_off_with_the_joining_node() 
     let took = time_until_served(&mut story, 1);
     assert!(took < 500, "{took} ms more");
 }
+
+/// With a read quorum of one a node answers alone, until it knows that it is cut off. Gossip may take long to tell it,
+/// the longer the more nodes there are. The others gave it up before that, and it returned deleted values.
+#[test]
+fn a_node_that_is_cut_off_stops_answering_alone_before_it_is_given_up() {
+    let mut story = Story::of(12, Quorums { n: 2, w: 2, r: 1 }, usual_gossip());
+    story.pass(20_000);
+    turn(&[0]).for_each(|(key, node)| _ = story.set(node, key));
+    let (life, links) = (story.world.nodes[11].no, story.world.links_of(&[11]));
+    story.world.network.cut(&links);
+    story.pass(planner::LEASE_MS + 1_000);
+    assert!(story.map().present().any(|member| member.no == life));
+    for key in 0..KEYS {
+        assert_eq!(story.ask(11, key, Asked::Get), Came::Failed, "key {key}");
+    }
+}
