@@ -240,7 +240,7 @@ fn a_founder_by_mistake_that_is_started_again_with_a_seed_names_both_clusters() 
     let _ = std::fs::remove_dir_all(&dir);
     let told = "does not take a node of cluster";
     assert!(!again.status.success() && again.output.contains(told), "{}", again.output);
-    assert!(again.output.contains("hint: remove the directory"), "{}", again.output);
+    assert!(again.output.contains("hint: correct the seeds, or restart"), "{}", again.output);
     assert!(one.output().contains(told), "{}", one.output());
     assert_eq!(one.connect().call(&["GET", "key"]), Reply::bulk("value"));
 }

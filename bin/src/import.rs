@@ -242,7 +242,7 @@ fn hint(text: &str) -> &'static str {
         "OOM" => "raise maxmemory (CONFIG SET maxmemory 8gb) and import again",
         "MISCONF" => "free some space on the node's disk and import again",
         "READONLY" => "the node follows another server; send it REPLICAOF NO ONE first",
-        _ => "import again when the cause is gone; keys that are there already are replaced",
+        _ => "`gridkv-node admin status` says what to do; then import again",
     }
 }
 

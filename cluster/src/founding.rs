@@ -256,7 +256,10 @@ impl Founding {
         }
         let names: Vec<String> = seen.iter().take(MAX_NAMED).map(ToString::to_string).collect();
         let others = if names.is_empty() { "no other one".to_owned() } else { names.join(", ") };
-        format!("no node knows a cluster; this one sees {others}, and needs more than half of {expect} to found one")
+        format!(
+            "no node knows a cluster; this one sees {others}, and needs more than half of {expect} to found one: start \
+             the others, or check --seed"
+        )
     }
 
     /// A member of a cluster has answered: this instance joins it, and will not found one.

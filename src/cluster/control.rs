@@ -296,12 +296,13 @@ impl ControlDriver {
         };
         let asked = self.control.asked();
         self.control.set_doubtful(self.door.doubtful(&asked));
-        match self.door.verdict(now.mono, &asked) {
+        let waits_for = self.control.waits_for(now);
+        match self.door.verdict(now.mono, &asked, waits_for.as_deref()) {
             Some(why) => {
                 let _ = verdict.send(Err(StartError::refused(&why).into()));
                 self.verdict = None;
             }
-            None => self.door.tell(now.mono, &asked, self.control.waits_for(now)),
+            None => self.door.tell(now.mono, &asked, waits_for),
         }
     }
 
@@ -456,6 +457,10 @@ impl ControlDriver {
             }
         }
         for event in &out.events {
+            if matches!(event, ClusterEvent::Orphaned(voter) if self.door.refusing_node(&[*voter]).is_some()) {
+                // The voter runs, and the log has the reason for its refusal.
+                continue;
+            }
             self.on_event(event, lifecycle);
             if matches!(event, ClusterEvent::Orphaned(_)) && !self.returns {
                 // With a directory, the voter returns, and so does this node.

@@ -21,8 +21,8 @@ const LOOK_MS: Millis = 10_000;
 const AGAIN_MS: Millis = 60_000;
 /// How long a node that has refused this one may be silent before it counts as gone.
 const SILENT_MS: Millis = 10_000;
-/// When a node that is still refused ends with that reason. Soon after, it would end without one.
-const REFUSED_MS: Millis = 50_000;
+/// When a node that still waits ends with the reason. Soon after, it would end without one.
+const LAST_MS: Millis = 58_000;
 /// Most addresses remembered.
 const MOST: usize = 1024;
 
@@ -152,11 +152,12 @@ impl JoinDoor {
         DoubtfulSeeds { refusing, silent: asked.iter().copied().find(is_silent) }
     }
 
-    /// Why waiting is useless: all addresses have refused this node for good, or one still does when the time
-    /// for admission is nearly over.
-    pub(crate) fn verdict(&self, now: Millis, asked: &[SocketAddr]) -> Option<String> {
-        if let Some((at, why)) = self.refusing_node(asked).filter(|_| now >= REFUSED_MS) {
-            return Some(format!("{at} refuses it, {why}"));
+    /// Why waiting is useless: all addresses have refused this node for good, or the time for admission is nearly
+    /// over and the node knows what it `waits_for`.
+    pub(crate) fn verdict(&self, now: Millis, asked: &[SocketAddr], waits_for: Option<&str>) -> Option<String> {
+        if now >= LAST_MS {
+            let refusal = self.refusing_node(asked).map(|(at, why)| format!("{at} refuses it, {why}"));
+            return refusal.or(waits_for.map(str::to_owned));
         }
         let refuses = |at: &SocketAddr| self.answers.get(at).filter(|answer| !answer.may_pass);
         let all = asked.iter().map(refuses).collect::<Option<Vec<&JoinRefusal>>>()?;
@@ -192,15 +193,16 @@ mod tests {
     fn a_node_gives_up_only_when_everybody_refuses_it_for_good() {
         let [one, two] = ["10.0.0.1:7380", "10.0.0.2:7380"].map(|at| at.parse().unwrap());
         let mut door = JoinDoor::default();
-        assert_eq!(door.verdict(0, &[]), None, "whoever asks nobody waits for a seed");
+        assert_eq!(door.verdict(0, &[], None), None, "whoever asks nobody waits for a seed");
         door.on_failed(0, one, &Reason::Refused("the cluster has 32 shards: start it with --shards 32".into()));
         door.on_failed(0, two, &Reason::Broken("connection refused".into()));
-        assert_eq!(door.verdict(0, &[one, two]), None, "the other one may start yet");
+        assert_eq!(door.verdict(0, &[one, two], None), None, "the other one may start yet");
         let why = "10.0.0.1:7380 refuses it, the cluster has 32 shards: start it with --shards 32";
-        assert_eq!(door.verdict(0, &[one]).as_deref(), Some(why));
-        assert_eq!(door.verdict(REFUSED_MS, &[two, one]).as_deref(), Some(why), "the other one has not started");
+        assert_eq!(door.verdict(0, &[one], None).as_deref(), Some(why));
+        assert_eq!(door.verdict(LAST_MS, &[two, one], None).as_deref(), Some(why), "the other one has not started");
+        assert_eq!(door.verdict(LAST_MS, &[two], Some("other replicas")).as_deref(), Some("other replicas"));
         door.on_up(one);
-        assert_eq!(door.verdict(0, &[one]), None);
+        assert_eq!(door.verdict(0, &[one], None), None);
     }
 
     /// The old nodes stood still for four seconds, and the new ones forgot that they had been refused.

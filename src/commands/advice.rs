@@ -29,6 +29,8 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         map.present().find(|m| m.standing == Standing::Draining && !map.placements.iter().any(|p| p.names(m.no)));
     Some(match () {
         () if view.me.0 == 0 => return None,
+        // It looks like a node that is gone, and the cures for that would do harm.
+        () if refusing_member(view).is_some() => return refusing_member(view),
         () if view.isolated || spare_votes(view).is_none() => {
             let voters = map.voters.iter().filter_map(|&seat| map.last_seated(seat));
             let takeover = takeover_elsewhere(view).unwrap_or_else(|| "`gridkv-node admin takeover`".to_owned());
@@ -106,6 +108,12 @@ pub(crate) fn is_awaited(map: &Map, member: &Member) -> bool {
         && (map.voters.contains(&member.seat) || map.placements.iter().any(|placement| placement.names(member.no)))
 }
 
+/// What to do if a member runs, but has no link with this node.
+fn refusing_member(view: &ClusterView) -> Option<String> {
+    let (at, why) = view.refused_by.as_ref().filter(|(at, _)| view.map.present().any(|m| m.about.peer == *at))?;
+    Some(format!("compare the settings of this node and {at}, which runs; they refuse each other: {why}"))
+}
+
 /// What to do if members have different secret files. Their links go on, but a node that restarts may get none.
 pub(crate) fn other_secret(view: &ClusterView) -> Option<String> {
     let differing = &view.secret.as_ref().filter(|secret| !secret.differing.is_empty())?.differing;
@@ -146,6 +154,9 @@ mod tests {
         let split = ClusterView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
         let look = "look at the seed 10.0.0.9:7380, which is not in this cluster and cannot talk to it: two clusters";
         assert_eq!(advice(&split).unwrap(), look);
+        let refused_by = Some((([10, 0, 0, 2], 7380).into(), "it has another secret".to_owned()));
+        let compare = advice(&ClusterView { refused_by, isolated: true, ..seen(&[1]) }).unwrap();
+        assert!(compare.starts_with("compare the settings") && compare.ends_with("another secret"), "{compare}");
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
         let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");

@@ -1782,13 +1782,17 @@ impl Control {
     /// What a node that is not a member waits for, as text. `None` if there is no more to say than that nobody
     /// answers.
     pub fn waits_for(&self, now: Now) -> Option<String> {
+        const START_VOTERS: &str =
+            "start them with their former --dir, or see \"Most voters are lost\" in OPERATIONS.md";
         let cluster = self.cluster;
         match (self.invited, &self.founding) {
-            (Some((peer, _)), _) => Some(format!(
-                "{peer} knows cluster {cluster:016x}, but too few of its voters answer: start them with their former \
-                 --dir, or see \"Most voters are lost\" in OPERATIONS.md"
-            )),
+            (Some((peer, _)), _) => {
+                Some(format!("{peer} knows cluster {cluster:016x}, but too few of its voters answer: {START_VOTERS}"))
+            }
             (None, Some(founding)) if cluster == 0 => Some(founding.waits_for(now)),
+            (None, None) if self.map.is_some() => Some(format!(
+                "its directory belongs to cluster {cluster:016x}, and too few of its voters answer: {START_VOTERS}"
+            )),
             _ => None,
         }
     }

@@ -332,6 +332,12 @@ impl PeerIdentity {
     /// # Errors
     /// The reason in words.
     pub fn fits(&self, other: &PeerIdentity) -> Result<(), String> {
+        if self.shards != other.shards && self.cluster == 0 && other.cluster == 0 {
+            let (fewer, more) = (self.shards.min(other.shards), self.shards.max(other.shards));
+            return Err(format!(
+                "one of two new nodes has {fewer} shards and the other {more}: give all the same --shards"
+            ));
+        }
         if self.shards != other.shards {
             // A member may be the one that dials.
             let (member, node) = if self.cluster == 0 && other.cluster != 0 { (other, self) } else { (self, other) };
@@ -342,7 +348,7 @@ impl PeerIdentity {
         }
         if self.cluster != 0 && other.cluster != 0 && self.cluster != other.cluster {
             return Err(format!(
-                "cluster {:016x} does not take a node of cluster {:016x}: remove the directory (if any) of the nodes whose cluster you do not want and restart them, or correct the seeds",
+                "cluster {:016x} does not take a node of cluster {:016x}: correct the seeds, or restart the nodes of the cluster that you do not want with empty directories; `gridkv-node import` brings over old ones with data",
                 self.cluster, other.cluster
             ));
         }

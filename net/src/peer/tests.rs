@@ -302,7 +302,7 @@ fn a_dialer_does_not_take_a_node_of_another_cluster() {
     server.links.set_identity(PeerIdentity { cluster: 6, ..me(1) });
     let link = client.links.dial(addr, 0);
     both(0, &mut client, &mut server, |client, _| !client.owner.events.is_empty());
-    let text = "cluster 0000000000000005 does not take a node of cluster 0000000000000006: remove the directory (if any) of the nodes whose cluster you do not want and restart them, or correct the seeds";
+    let text = "cluster 0000000000000005 does not take a node of cluster 0000000000000006: correct the seeds, or restart the nodes of the cluster that you do not want with empty directories; `gridkv-node import` brings over old ones with data";
     assert_eq!(client.owner.events, [LinkEvent::Failed { link, reason: Reason::TurnedAway(text.into()) }]);
     both(0, &mut client, &mut server, |_, server| server.event(|e| matches!(e, LinkEvent::Down { .. })));
 }
