@@ -153,13 +153,29 @@ impl Successors {
     }
 }
 
+/// The path of a new secret.
+struct SecretFile(String);
+
+impl SecretFile {
+    fn new(name: &str) -> SecretFile {
+        let path = format!("{}/founding-{}-{name}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+        std::fs::write(&path, node_command(&["secret"]).output().expect("gridkv-node runs").stdout).unwrap();
+        SecretFile(path)
+    }
+}
+
+impl Drop for SecretFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
 /// New instances had a wrong flag, or the first secret. The members refused them, so they saw no cluster, and founded
 /// an empty one that was ready for traffic.
 #[test]
 fn instances_that_a_member_refuses_found_no_cluster_beside_it() {
-    let secret = format!("{}/founding-{}.secret", env!("CARGO_TARGET_TMPDIR"), std::process::id());
-    std::fs::write(&secret, node_command(&["secret"]).output().expect("gridkv-node runs").stdout).unwrap();
-    for (shards, more) in [("64", &[][..]), ("32", &["--secret-file", &secret])] {
+    let secret = SecretFile::new("first");
+    for (shards, more) in [("64", &[][..]), ("32", &["--secret-file", &secret.0])] {
         let peer = free_peer_address().to_string();
         let mut member = Node::start(&["--cores", "1", "--shards", shards, "--peer-listen", &peer]);
         let new = Successors::of(&peer, more);
@@ -168,7 +184,6 @@ fn instances_that_a_member_refuses_found_no_cluster_beside_it() {
         member.wait();
         until("they found a cluster", || (new.said("founds a new") == 1).then_some(()));
     }
-    std::fs::remove_file(secret).unwrap();
 }
 
 /// The last old instance stood still for two seconds while its successors started. They were as many as expected, so
@@ -182,6 +197,17 @@ fn instances_wait_for_a_seed_that_is_slow_to_answer() {
     new.assert_wait("may only be slow");
     member.signal(libc::SIGCONT);
     cluster(&member, 3);
+}
+
+/// A proxy in front of a dead node accepts connections and hangs up. That was taken for a node without a secret.
+#[test]
+fn a_seed_that_only_hangs_up_does_not_prevent_a_founding() {
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (seed, secret) = (proxy.local_addr().unwrap().to_string(), SecretFile::new("proxy"));
+    std::thread::spawn(move || proxy.incoming().for_each(drop));
+    let new = Successors::of(&seed, &["--secret-file", &secret.0]);
+    until("they decide", || (new.said("founds a new") + new.said("no other one is founded") > 0).then_some(()));
+    assert_eq!(new.said("founds a new"), 1);
 }
 
 /// One of three instances had `--replicas 1` by mistake, and happened to found the cluster. Nobody said a word.

@@ -42,9 +42,9 @@ struct JoinRefusal {
 enum SeedListener {
     /// Nothing, or no node.
     Nobody,
-    /// It does not answer in time.
+    /// It does not answer in time, or hangs up on TLS without a word.
     Silent,
-    /// A node that refuses this one. One without a secret just hangs up on TLS.
+    /// A node that refuses this one.
     Refusing,
 }
 
@@ -67,10 +67,10 @@ impl JoinDoor {
     pub(crate) fn on_failed(&mut self, now: Millis, at: SocketAddr, reason: &Reason) {
         self.linked.remove(&at);
         let listener = match reason {
-            Reason::Refused(_) | Reason::TurnedAway(_) | Reason::Untrusted(_) | Reason::NoTls(_) => {
+            Reason::Refused(_) | Reason::TurnedAway(_) | Reason::Untrusted(_) | Reason::NoSecret(_) => {
                 SeedListener::Refusing
             }
-            Reason::TooSlow | Reason::Silent => SeedListener::Silent,
+            Reason::TooSlow | Reason::Silent | Reason::NoTls(_) => SeedListener::Silent,
             _ => SeedListener::Nobody,
         };
         let has_refused = |last: &JoinRefusal| last.listener == SeedListener::Refusing && now < last.at + SILENT_MS;
@@ -82,10 +82,6 @@ impl JoinDoor {
             Reason::Format(_) => {
                 let why = "the server there does not speak the protocol between nodes: name a --peer-listen address, not the port for clients or HTTP";
                 (why.to_owned(), false)
-            }
-            Reason::NoTls(_) => {
-                let why = "it hangs up on TLS, so it has no secret: to join it, start this node with `--peers either`";
-                (why.to_owned(), true)
             }
             reason => (reason.to_string(), true),
         };
@@ -217,7 +213,7 @@ mod tests {
             (0, Reason::Untrusted("another secret".into()), refusing),
             (9_999, Reason::TooSlow, refusing),
             (10_000, Reason::TooSlow, silent),
-            (11_000, Reason::NoTls("reset".into()), refusing),
+            (11_000, Reason::NoSecret("it has none".into()), refusing),
             (11_001, Reason::Broken("connection refused".into()), DoubtfulSeeds::default()),
         ] {
             door.on_failed(now, at, &reason);

@@ -69,6 +69,11 @@ use crate::trust::TlsKeys;
 
 /// What a node without a secret gets from one with a secret: the alert of TLS for a failed handshake.
 const SECRET_NEEDED: &[u8] = &[0x15, 3, 3, 0, 2, 2, 0x28];
+/// What a node with a secret gets from one without: the alert of TLS for denied access. Merely hanging up would look
+/// like a proxy in front of a dead node.
+const NO_SECRET: &[u8] = &[0x15, 3, 3, 0, 2, 2, 0x31];
+/// How a handshake of TLS begins.
+const TLS_HELLO: &[u8] = &[0x16, 3];
 /// Most connections waiting to be accepted.
 const BACKLOG: i32 = 256;
 /// Messages of up to this many bytes are limited by their number only. Otherwise one long value on a link would make it
@@ -169,6 +174,9 @@ pub enum Reason {
     /// The connection ended before or during the TLS handshake.
     #[error("{0}")]
     NoTls(String),
+    /// The peer is a node without a secret, and this one has dialled it with TLS.
+    #[error("{0}")]
+    NoSecret(String),
     /// One of the two nodes does not have the secret of the other one's cluster.
     #[error("{0}")]
     Untrusted(String),
@@ -777,20 +785,34 @@ impl Links {
     }
 
     fn refuse(&mut self, port: &mut RingPort<'_>, id: LinkId, mut text: String, peers: &mut impl Peers) {
-        let Some(mut link) = self.remove(id) else { return };
         let mut end = text.len().min(REFUSE_LEN);
         while !text.is_char_boundary(end) {
             end -= 1;
         }
         text.truncate(end);
+        let Some(link) = self.get_mut(id) else { return };
+        let mut last = std::mem::take(&mut link.out);
+        link.writer.push(&mut last, LinkFrameKind::Refuse, text.as_bytes());
+        self.turn_away(port, id, last, Reason::TurnedAway(text), peers);
+    }
+
+    /// Ends an accepted connection after these `last` bytes.
+    fn turn_away(
+        &mut self,
+        port: &mut RingPort<'_>,
+        id: LinkId,
+        last: Vec<u8>,
+        reason: Reason,
+        peers: &mut impl Peers,
+    ) {
+        let Some(link) = self.remove(id) else { return };
         let conn = link.conn.expect("only who was heard is refused");
         self.let_go(conn);
-        link.writer.push(&mut link.out, LinkFrameKind::Refuse, text.as_bytes());
         // These few bytes fit into the kernel's buffer, even if the peer never reads them.
-        let _ = port.send(conn, link.out);
+        let _ = port.send(conn, last);
         port.finish(conn);
         self.counters.turned_away += 1;
-        peers.on_link(self, LinkEvent::TurnedAway { from: link.addr, reason: Reason::TurnedAway(text) });
+        peers.on_link(self, LinkEvent::TurnedAway { from: link.addr, reason });
     }
 
     fn welcome(&mut self, id: LinkId, hello: &Hello, peers: &mut impl Peers) {
@@ -895,7 +917,8 @@ impl Links {
         let until = now + half + random % (pause - half + 1);
         let marked = link.marked;
         // The peer did answer, but not with TLS.
-        let finds_no_tls = link.stage == LinkStage::Connecting && matches!(reason, Reason::NoTls(_) | Reason::TooSlow);
+        let finds_no_tls = link.stage == LinkStage::Connecting
+            && matches!(reason, Reason::NoTls(_) | Reason::NoSecret(_) | Reason::TooSlow);
         let is_plain = protection == LinkProtection::Either && finds_no_tls && !link.is_plain;
         *link = PeerLink {
             until,
@@ -926,6 +949,7 @@ impl Links {
             let is_greeting = link.stage == LinkStage::Connecting;
             let reason = error.map_or(Reason::Closed, |error| match error.kind() {
                 io::ErrorKind::PermissionDenied => Reason::Untrusted(error.to_string()),
+                io::ErrorKind::Unsupported if is_greeting => Reason::NoSecret(error.to_string()),
                 io::ErrorKind::InvalidData | io::ErrorKind::ConnectionReset if is_greeting => {
                     Reason::NoTls(error.to_string())
                 }
@@ -948,6 +972,10 @@ impl Links {
                        node runs in a cluster without a secret, start the other one with `--peers either`";
             let why = why.to_owned();
             return self.down(port, id, Reason::Untrusted(why), peers);
+        }
+        if link.stage == LinkStage::Awaiting && link.reader.held() == 0 && bytes.starts_with(TLS_HELLO) {
+            let why = Reason::TurnedAway("it speaks TLS, and this node has no secret".into());
+            return self.turn_away(port, id, NO_SECRET.to_vec(), why, peers);
         }
         // Taken out, so that the owner can use the links while it handles a message.
         let mut reader = std::mem::take(&mut link.reader);

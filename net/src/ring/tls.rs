@@ -87,11 +87,11 @@ pub(super) enum TlsFault {
     /// The peer speaks without TLS, and may not.
     #[error("it has no secret, or is no node: copy the same `secret_file` to all nodes")]
     NoTls,
+    /// The peer is a node without a secret, and has said so.
+    #[error("it has no secret: a running cluster gets its first one with `--peers either`")]
+    NoSecret,
     /// The peer has ended the connection during the handshake.
-    #[error(
-        "it ended the connection during the handshake: perhaps it has no secret; a running cluster gets its first one \
-         with `--peers either`"
-    )]
+    #[error("it ended the connection during the handshake")]
     CutOff,
     /// The peer has shown a key or a certificate that is not accepted, for that reason.
     #[error("it has another secret: copy the same `secret_file` to all nodes")]
@@ -122,6 +122,7 @@ impl TlsFault {
     pub(super) fn into_io(self) -> io::Error {
         let kind = match &self {
             TlsFault::Untrusted(_) | TlsFault::NoTls | TlsFault::NotAccepted(_) => io::ErrorKind::PermissionDenied,
+            TlsFault::NoSecret => io::ErrorKind::Unsupported,
             TlsFault::Broken(_) | TlsFault::CutOff => io::ErrorKind::InvalidData,
         };
         io::Error::new(kind, self)
@@ -371,6 +372,7 @@ impl Tls {
             TlsLibraryError::AlertReceived(AlertDescription::HandshakeFailure) if dialled => {
                 TlsFault::Untrusted("it is a port for clients: name a --peer-listen address")
             }
+            TlsLibraryError::AlertReceived(AlertDescription::AccessDenied) if dialled => TlsFault::NoSecret,
             error => explain(error),
         })
     }
