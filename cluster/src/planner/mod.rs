@@ -185,14 +185,17 @@ impl Planner {
         let exchanges = &self.exchanges;
         let hands_over = |no: NodeNo| {
             let shares = |e: &&Exchange| map.placements[usize::from(e.shard)].names(no);
-            let takes_over = |e: &&Exchange| e.joining.is_some() && view.go_for_good([e.leaving, Some(no)]);
+            let takes_over = |e: &&Exchange| {
+                e.joining.is_some() && view.go_for_good([e.leaving, Some(no)])
+                    || regrows(map, &map.placements[usize::from(e.shard)], e.joining)
+            };
             exchanges.iter().filter(takes_over).filter(shares).any(|e| matches!(begin(map, view, e), Begin::Now(_)))
         };
         let waiting: BTreeMap<NodeNo, Millis> = view
             .leaving
             .keys()
             .filter_map(|&no| Some((no, self.farewells.patience(now, no)?)))
-            .filter(|&(no, _)| hands_over(no) || map.placements.iter().any(|p| is_completing(view, p, no)))
+            .filter(|&(no, _)| hands_over(no) || map.placements.iter().any(|p| is_completing(map, view, p, no)))
             .collect();
         self.deadline = waiting.values().min().copied();
         let farewells = &self.farewells;
@@ -376,7 +379,8 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
     if would_block(map, view, joining, leaving) {
         return Begin::Later;
     }
-    let is_fresh = |no: NodeNo| view.fresh.contains(&no);
+    let regrows = regrows(map, placement, joining);
+    let is_fresh = |no: NodeNo| view.fresh.contains(&no) && !regrows;
     if leaving.is_none() && joining.is_some_and(is_fresh) && !placement.replicas.iter().all(|r| is_fresh(r.node)) {
         // The larger set may need the copy of the node that has just joined. It may have replaced one whose loss nobody
         // has noticed yet, and may be gone as quickly.
@@ -385,7 +389,7 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
     let alive = placement.replicas.iter().filter(|r| view.alive.contains(&r.node)).count();
     let is_held_up =
         |no| Some(no) != leaving && view.leaving.contains_key(&no) && !view.go_for_good([leaving, Some(no)]);
-    if placement.replicas.iter().any(|r| is_held_up(r.node)) {
+    if !regrows && placement.replicas.iter().any(|r| is_held_up(r.node)) {
         return Begin::Later;
     }
     if joining.is_none() {
@@ -403,6 +407,13 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
         return Begin::Later;
     }
     Begin::Now(Transition::Begin { joining, leaving })
+}
+
+/// Whether a node that has restarted joins a set that got smaller when it stopped, and serves without it. That is like
+/// filling a copy: it begins at once, and stopping nodes wait for it. It may take the place of one of them.
+fn regrows(map: &Map, placement: &Placement, joining: Option<NodeNo>) -> bool {
+    let has_returned = joining.and_then(|no| map.member(no)).is_some_and(|m| m.seat != m.no);
+    has_returned && (3..usize::from(map.quorums.n)).contains(&placement.replicas.len())
 }
 
 /// Whether the only copy of a shard would move to a node without room. Its keys need both nodes until the move ends.
@@ -576,7 +587,9 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             // Abort if a node that must be filled is down, because writes would wait for nothing, or if it can never
             // be filled completely. A node that is stopping waits for a copy to join only if it must.
             let is_to_stop = |no| {
-                let waits = placement.leaving == Some(no) || view.go_for_good([placement.leaving, Some(no)]);
+                let waits = placement.leaving == Some(no)
+                    || view.go_for_good([placement.leaving, Some(no)])
+                    || regrows(map, placement, placement.joining);
                 view.leaving.contains_key(&no) && !waits && !needs(map, view, placement, no)
             };
             let is_in_vain = match placement.joining {

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use gridkv_engine::Millis;
 
 use super::rendezvous::{Salt, score};
-use super::{MAX_STEPS, PlannerView, is_lost};
+use super::{MAX_STEPS, PlannerView, is_lost, regrows};
 use crate::ids::NodeNo;
 use crate::map::{Map, Member, Placement, Replica, Stage, Standing, Transition};
 
@@ -78,8 +78,9 @@ pub(super) fn drained(map: &Map, view: &PlannerView) -> Map {
 
 /// Whether a copy of this shard will soon be complete on a node that stays, and is better waited for: when this life
 /// has ended, the shard has one copy less to lose.
-pub(super) fn is_completing(view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
-    let leaves_it = placement.leaving == Some(life) && view.leaving.get(&life) == Some(&false);
+pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
+    let leaves_it = placement.leaving == Some(life)
+        && (view.leaving.get(&life) == Some(&false) || regrows(map, placement, placement.joining));
     let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no));
     let is_filled = || placement.replicas.iter().any(|r| r.filling && r.node != life && view.stays(r.node));
     takes_over || placement.is_readable(life) && is_filled()

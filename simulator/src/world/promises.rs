@@ -891,3 +891,19 @@ fn a_node_that_is_cut_off_stops_answering_alone_before_it_is_given_up() {
         assert_eq!(story.ask(11, key, Asked::Get), Came::Failed, "key {key}");
     }
 }
+
+/// Four nodes with four copies restart in turn. Each one used to return without a place and wait like a newcomer, so
+/// the next one left two copies, and one failure lost data.
+#[test]
+fn a_node_that_stops_waits_until_the_one_before_has_its_fourth_copy_back() {
+    let mut story = Story::of(4, Quorums { n: 4, w: 3, r: 3 }, usual_gossip());
+    story.pass(10_000);
+    let mut values: Vec<u64> = turn(&[0, 1, 2, 3]).map(|(key, node)| story.set(node, key)).collect();
+    story.leave(3, true);
+    story.start(3);
+    story.until("it is a member", |story| story.map().present().count() == 4);
+    let took = story.leave(2, true);
+    assert!(took < 4_000, "{took} ms");
+    story.stop(1);
+    assert_served(&mut story, &[0, 3], &mut values);
+}
