@@ -453,6 +453,19 @@ fn the_log_tells_each_change_of_members_and_each_move_once() {
     assert_eq!([count(&given_up), count("one node votes alone")], [1, 1], "{}", first.output());
 }
 
+/// Gossip had not missed the killed node yet, so its replacement was ready at once, without a copy. A rollout that went
+/// on then lost the data.
+#[test]
+fn the_replacement_of_a_killed_node_is_ready_when_it_has_the_copies() {
+    let (places, mut nodes) = three();
+    nodes[2].signal(libc::SIGKILL);
+    nodes[2].wait();
+    let mut new = Place::new().deploy(&[&places[0]]);
+    new.until_ready();
+    until("it is ready", || (new.http_get("/readyz")?.0 == 200).then_some(()));
+    assert_eq!(copies(&new), (32, 0));
+}
+
 /// Readiness was once noted only when somebody asked: a node that nobody had asked was not ready when another died.
 #[test]
 fn a_node_that_was_ready_stays_so_although_nobody_has_asked() {

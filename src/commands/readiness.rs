@@ -11,12 +11,16 @@ use gridkv_cluster::map::Placement;
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{serves_nothing, shard_counts};
+use crate::commands::view;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::executor;
 
 /// How long a member waits for copies that no other node can provide, or that other nodes lack.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Time for a newcomer's links to tell of a killed process, whose copies it will get. Gossip takes seconds.
+const LINKED: Duration = Duration::from_millis(200);
 
 /// How often a new node looks whether it is ready.
 const LOOK: Duration = Duration::from_millis(100);
@@ -39,7 +43,8 @@ struct Readiness {
 
 impl Readiness {
     fn is_ready(self) -> bool {
-        let whole = self.filling == 0 && (self.returned && self.held > 0 || self.degraded == 0);
+        let none_lacks = self.degraded == 0 && (self.held > 0 || self.member_for >= LINKED);
+        let whole = self.filling == 0 && (self.returned && self.held > 0 || none_lacks);
         whole || self.member_for >= READY_PATIENCE && self.going_on == 0
     }
 }
@@ -61,11 +66,7 @@ fn readiness(view: &ClusterView, member_for: Duration, going_on: u64) -> Option<
 pub(crate) async fn look(core: &CoreRc) -> bool {
     let filling = |core: &CoreRc| core.cluster_part.borrow().as_ref().map(|part| part.stats().fill);
     let going_on = each_core(core, filling).await.into_iter().flatten().map(|fill| fill.filling - fill.blocked).sum();
-    let seen = |core: &CoreRc| {
-        let control = core.control.borrow();
-        let control = control.as_ref()?;
-        Some((control.view()?, control.member_for()?))
-    };
+    let seen = |core: &CoreRc| Some((view::seen(core)?, core.control.borrow().as_ref()?.member_for()?));
     let seen = on_core(core, 0, seen).await.flatten();
     let serving = seen.filter(|(view, _)| !serves_nothing(view));
     let ready = serving.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
@@ -135,7 +136,9 @@ mod tests {
         map.placements.iter_mut().for_each(|placement| placement.replicas.retain(|replica| replica.node != me));
         assert!(!soon(&view), "two copies where three could be");
         Arc::make_mut(&mut view.map).quorums.n = 2;
-        assert!(soon(&view), "there is nothing for it to hold");
+        let after = |time| readiness(&view, time, 0).is_some_and(Readiness::is_ready);
+        assert!(after(LINKED), "there is nothing for it to hold");
+        assert!(!after(LINKED / 2), "its links may yet tell of a node whose place it takes");
     }
 
     #[test]
