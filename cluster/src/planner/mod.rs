@@ -484,7 +484,10 @@ fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Opti
         decides_without(map, view, life) && (staying < 3 || spare != Some(0))
     };
     let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
-    let is_missed = |m: &Member| view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now);
+    // A voter that is down is waited for, unless other nodes have taken all its places.
+    let is_replaced = |m: &Member| m.standing == Standing::Up && !map.placements.iter().any(|p| p.names(m.no));
+    let is_missed =
+        |m: &Member| view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now || is_replaced(m));
     let stays = |m: &&Member| takes_part(m) && !goes(m) && !is_missed(m);
     let mut kept: Vec<&Member> = map.voters.iter().filter_map(life).filter(stays).collect();
     kept.sort_by_key(|m| (!view.alive.contains(&m.no), m.seat));

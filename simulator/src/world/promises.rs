@@ -907,3 +907,19 @@ fn a_node_that_stops_waits_until_the_one_before_has_its_fourth_copy_back() {
     story.stop(1);
     assert_served(&mut story, &[0, 3], &mut values);
 }
+
+/// A killed voter kept its seat for ten seconds after its replacement had all its copies. A rollout that killed the
+/// next node then needed an operator.
+#[test]
+fn the_replacement_of_a_killed_voter_votes_as_soon_as_it_has_the_copies() {
+    let mut story = Story::new(3);
+    story.pass(10_000);
+    let dead = story.world.nodes[2].no;
+    story.stop(2);
+    story.world.nodes[2].gone = true;
+    story.world.nodes.push(crate::node::Node::new(3, 0));
+    story.start(3);
+    story.until("it has the copies", |story| story.map().placements.iter().all(|p| !p.names(dead)));
+    story.pass(200);
+    assert!(story.map().voters.contains(&story.world.nodes[3].no), "{:?}", story.map().voters);
+}
