@@ -227,7 +227,8 @@ impl Planner {
             let patience = match () {
                 () if !is_away && !holders.contains(&member.no) => replace_after / SOON,
                 () if is_zone_down(&member.about.zone) => continue,
-                () if !is_away && map.needing(member.no, |_| true) > 0 => match few {
+                // Another node that is down may be the dead one, and this one only cut off.
+                () if !is_away && map.needing(member.no, |other| view.alive.contains(&other)) > 0 => match few {
                     true => replace_after.saturating_mul(MERCY),
                     false => continue,
                 },
@@ -613,8 +614,11 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
         Stage::ReadNew => match placement.joining {
             // No good copy is dropped for one on a node that may just have died.
             Some(joining) if view.alive.contains(&joining) && !view.has_adopted(joining, placement.epoch) => None,
+            // If too many of the old set are lost, the joining node may have the only copy of a write.
             Some(joining)
-                if !view.alive.contains(&joining) && placement.leaving.is_none_or(|no| view.alive.contains(&no)) =>
+                if !view.alive.contains(&joining)
+                    && placement.leaving.is_none_or(|no| view.alive.contains(&no))
+                    && old().filter(|&node| !is_lost(map, node)).count() >= map.quorums.sources(copies) =>
             {
                 Some(Transition::Abort)
             }

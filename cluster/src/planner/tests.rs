@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::assign::{assign, shares};
 use super::*;
 use crate::ids::NodeId;
-use crate::map::testing::{candidate, three};
+use crate::map::testing::{candidate, step_all, three};
 use crate::map::{Candidate, NodeStorage, Replica};
 use crate::quorum::Quorums;
 
@@ -577,7 +577,7 @@ fn many_nodes_down_are_not_given_up() {
         matches!(change, Some(MapChange::GiveUp { .. }))
     };
     assert!(gives_up(&mut world, &[1]));
-    assert!(gives_up(&mut world, &[1, 3]));
+    assert!(!gives_up(&mut world, &[1, 3]), "either may have the only copy of a write");
     assert!(!gives_up(&mut world, &[1, 2]), "a zone");
     assert!(!gives_up(&mut world, &[1, 3, 5]), "three of seven");
 }
@@ -771,4 +771,36 @@ fn steps_of_moves_are_taken_together_while_other_shards_are_filled() {
     assert!(planner.plan(BETWEEN_STEPS_MS, &map, &view).is_some());
     view.filled.extend(moving);
     assert!(planner.plan(BETWEEN_STEPS_MS + 1, &map, &view).is_some(), "nothing is left to wait for");
+}
+
+/// When two of the old set have ended, the joining node may have the only copy of a write. An abort would drop it.
+#[test]
+fn a_move_is_not_turned_back_to_a_set_that_has_lost_its_data() {
+    let map = three().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
+    let begun = step_all(&map, Transition::Begin { joining: Some(NodeNo(4)), leaving: Some(NodeNo(1)) });
+    let mut map = step_all(&begun, Transition::ReadNew);
+    let step = |map: &Map| {
+        let view = PlannerView { alive: [NodeNo(1)].into(), ..PlannerView::default() };
+        leave_stage(map, &view, 0, &map.placements[0])
+    };
+    assert_eq!(step(&map), Some(Transition::Abort));
+    map.members[1..3].iter_mut().for_each(|member| member.standing = Standing::Lost);
+    assert_eq!(step(&map), None);
+}
+
+/// Seed 741: of two nodes that were down, one was given up, because the other had the same data. But that one was dead,
+/// and this one only cut off.
+#[test]
+fn a_node_is_not_given_up_for_the_copies_of_another_that_is_down() {
+    let mut map = cluster(256, Q, &[(100, 0); 12]);
+    settle(&mut map);
+    let given_up = |down: &[NodeNo], now| {
+        let alive = all(&map).into_iter().filter(|no| !down.contains(no)).collect();
+        let view = PlannerView { alive, down_since: down.iter().map(|&no| (no, 0)).collect(), ..Default::default() };
+        Planner::new(PlannerSettings::default()).lose(now, &map, &view)
+    };
+    let [one, other] = [0, 1].map(|at| map.placements[0].replicas[at].node);
+    assert_eq!(given_up(&[one], 30_000), Some(one));
+    assert_eq!(given_up(&[one, other], 30_000), None);
+    assert!(given_up(&[one, other], 30_000 * MERCY).is_some());
 }
