@@ -340,11 +340,9 @@ impl Table {
         let mut wanted: Vec<usize> = (0..self.slots.len()).filter(may).collect();
         wanted.sort_by_cached_key(|&shard| (std::cmp::Reverse(self.score(shard, node)), shard));
         // A newcomer may be the replacement of a node that is down. Its fair share counts that one, so it is too small:
-        // it may hold a little more than the fullest other node.
-        let weight = |node: usize| usize::from(self.nodes[node].weight);
-        let others = (0..self.nodes.len()).filter(|&other| other != node && self.is_up(other));
-        let fullest = others.map(|other| self.counts[other] * weight(node) / weight(other)).max().unwrap_or(0);
-        let most = fullest + fullest / 32 + 1;
+        // it may hold as much as with one node less. Never more, however many are down: the memory may not suffice.
+        let up = (0..self.nodes.len()).filter(|&other| self.is_up(other)).count();
+        let most = self.shares[node].high * up / (up - 1).max(1);
         for &shard in &wanted {
             let is_down = |&held: &usize| down.contains(&held) && self.may_take(shard, Some(held), node);
             if let Some(down) = self.slots[shard].iter().copied().find(is_down).filter(|_| self.counts[node] < most) {

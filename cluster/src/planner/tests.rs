@@ -194,6 +194,22 @@ fn a_newcomer_takes_the_last_places_of_a_node_that_is_down_in_a_later_round() {
     }
 }
 
+/// Round by round the nodes that were left took all places of a third of the cluster, and filled their memory.
+#[test]
+fn nodes_that_are_left_take_no_more_than_the_share_of_one_node_less() {
+    let mut map = cluster(256, Q, &[(100, 0); 8]);
+    settle(&mut map);
+    let mut map = map.apply(&MapChange::Admit(node(9, 1, (100, 0)))).unwrap();
+    let alive = all(&map).into_iter().filter(|no| no.0 > 3).collect();
+    for _ in 0..30 {
+        for exchange in assign(&map, &alive) {
+            let replicas = &mut map.placements[usize::from(exchange.shard)].replicas;
+            replicas.iter_mut().find(|r| Some(r.node) == exchange.leaving).unwrap().node = exchange.joining.unwrap();
+        }
+    }
+    assert!(loads(&map).values().all(|&copies| copies <= 100), "{:?}", loads(&map));
+}
+
 #[test]
 fn shares_follow_weights_until_a_node_holds_everything() {
     let fair = |shapes: &[Shape]| shares(&cluster(1024, Q, shapes)).iter().map(|s| s.floor).collect::<Vec<_>>();
