@@ -177,6 +177,12 @@ fn a_newcomer_takes_all_places_of_a_node_that_is_down() {
     }
 }
 
+/// Gives the leaving node's place to the joining one, without the stages of a move.
+fn swap_copy(map: &mut Map, exchange: Exchange) {
+    let replicas = &mut map.placements[usize::from(exchange.shard)].replicas;
+    replicas.iter_mut().find(|r| Some(r.node) == exchange.leaving).unwrap().node = exchange.joining.unwrap();
+}
+
 /// The first round of moves to the newcomer was cut short. The rest waited until the dead node was given up.
 #[test]
 fn a_newcomer_takes_the_last_places_of_a_node_that_is_down_in_a_later_round() {
@@ -186,8 +192,7 @@ fn a_newcomer_takes_the_last_places_of_a_node_that_is_down_in_a_later_round() {
         let mut map = map.apply(&MapChange::Admit(node(9, 1, (100, 0)))).unwrap();
         let alive = all(&map).into_iter().filter(|no| *no != NodeNo(2)).collect();
         for exchange in assign(&map, &alive).into_iter().take(first_round) {
-            let replicas = &mut map.placements[usize::from(exchange.shard)].replicas;
-            replicas.iter_mut().find(|r| Some(r.node) == exchange.leaving).unwrap().node = exchange.joining.unwrap();
+            swap_copy(&mut map, exchange);
         }
         let from_dead = assign(&map, &alive).iter().filter(|exchange| exchange.leaving == Some(NodeNo(2))).count();
         assert_eq!(from_dead, loads(&map)[&NodeNo(2)], "of {nodes} nodes, after {first_round}");
@@ -203,8 +208,7 @@ fn nodes_that_are_left_take_no_more_than_the_share_of_one_node_less() {
     let alive = all(&map).into_iter().filter(|no| no.0 > 3).collect();
     for _ in 0..30 {
         for exchange in assign(&map, &alive) {
-            let replicas = &mut map.placements[usize::from(exchange.shard)].replicas;
-            replicas.iter_mut().find(|r| Some(r.node) == exchange.leaving).unwrap().node = exchange.joining.unwrap();
+            swap_copy(&mut map, exchange);
         }
     }
     assert!(loads(&map).values().all(|&copies| copies <= 100), "{:?}", loads(&map));
