@@ -8,16 +8,6 @@
 //!
 //! Replies of a turn leave together.
 //!
-//! **Clients and node never wait for each other for ever.** A client may write all its requests before it reads.
-//! So its socket is read while replies wait; the session decides which requests run. The limit is the memory that
-//! the client makes us hold, requests and replies together ([`ConnectionTable::allowance`]). At the limit we stop
-//! reading; a client that reads its replies notices nothing else. A client that reads nothing for [`PATIENCE_MS`]
-//! is then disconnected, with a line in the log. If all clients of the node together hold too much, each one's
-//! limit becomes an equal share and the time short: only greedy clients are disconnected.
-//!
-//! Connections over the limit get an error and are closed. HTTP connections have a small limit of their own: clients
-//! that take all places must not make a liveness probe fail, and idle scrapers must not take the clients' places.
-//!
 //! A stalled session is tried again when something that it waits for has changed: after output was sent, after an
 //! answer came, and every turn if it needs room in a lane.
 //!
@@ -25,15 +15,17 @@
 //! again when the gate has moved. So a closing connection still gets its waiting replies; if the client is gone,
 //! they are dropped. HTTP pages do not wait for the gate: a probe is answered even if a disk hangs.
 //!
-//! Not here: what commands mean (the session), and the content of HTTP pages (`http`).
+//! Not here: what commands mean (the session), who is admitted (`admission`), how much a client may hold (`limits`),
+//! and HTTP (`http`).
+
+mod admission;
+mod limits;
 
 use std::collections::VecDeque;
-use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
@@ -41,59 +33,37 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::gossip::Gossip;
 use gridkv_net::peer::Links;
-use gridkv_net::resp::{DecodeLimits as WireLimits, Protocol, Writer};
-use gridkv_net::ring::{ConnId, ListenerId, Ring, RingConfig, RingEvent, RingPort};
+use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::ring::{ConnId, Ring, RingConfig, RingEvent, RingPort};
 use gridkv_net::seal::Seal;
 use gridkv_net::session::{Client, RemoteAnswer, Session, SessionLimits};
 use gridkv_net::trust::TlsKeys;
-use gridkv_net::trust::certificate::user_names;
 
 use crate::clients::backplane::CoreBackplane;
-use crate::clients::http;
+use crate::clients::http::{
+    self,
+    connection::{Http, next_page},
+};
 use crate::clients::revocation::Revocation;
-use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
-use crate::clients::{About, ClientAddresses, ClientView, Clients, ConnectionKeys, CoreParts, Question};
-use crate::config::{PATIENCE_MS, TlsMode};
+use crate::clients::strangers::Strangers;
+use crate::clients::{ClientView, Clients, ConnectionKeys, CoreParts, Question};
+use crate::config::TlsMode;
 use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
 use crate::error::PANIC_REPLY;
 use crate::metrics::seldom::Seldom;
 use crate::{Error, config};
 
-/// Connections waiting to be accepted.
-const BACKLOG: i32 = 1024;
-/// Input kept for a stalled session before its socket is no longer read.
-const PAUSE_ABOVE: usize = 256 << 10;
-/// Output above which requests wait while clients hold more than half of their common limit. Also the smallest
-/// allowance of a client.
-const TIGHT_OUTPUT: usize = 16 << 10;
-/// As [`PATIENCE_MS`], while all clients together hold too much.
-const SHORT_PATIENCE_MS: Millis = 1000;
-/// How long a client may be silent while it still has to send the rest of a refused request.
-const REST_OF_REFUSED_MS: Millis = 500;
+use admission::ClientListener;
+pub(crate) use admission::MOST_PAGES;
+use limits::{MOST_OUTPUT, session_limits, settle, tight};
+
 /// Larger send buffers are freed.
 const KEEP_BUFFER: usize = 256 << 10;
 /// Replies that wait for the next ones of their pipeline: at most so many bytes, for so long. One send for all
 /// costs half of two.
 const FEW_REPLIES: usize = 16 << 10;
 const WAIT_FOR_MORE_MS: Millis = 1;
-/// Output that an HTTP connection may hold when its next request is answered.
-const PAGE_OUTPUT: usize = 64 << 10;
-/// Bytes of waiting replies above which a client is disconnected when another answer comes. Requests accepted
-/// before the session's limits applied can produce more output than those allow.
-const MOST_OUTPUT: usize = 256 << 20;
-/// HTTP connections of a node, besides those of clients. One that is idle for `PAGE_IDLE_MS` is closed. If there
-/// is no room for a new one, the one that was idle for longest is closed.
-pub(crate) const MOST_PAGES: u32 = 64;
-/// Connections per core that may wait to be refused inside TLS. Others are refused at once, in plain text.
-const MOST_SURPLUS: usize = 4;
-const PAGE_IDLE_MS: Millis = 300_000;
-const LOOK_AT_STRANGERS_MS: Millis = 500;
-/// Error for a client without TLS on a port that demands it.
-const TLS_ONLY: &[u8] = b"-ERR this port speaks TLS only: connect with --tls\r\n";
-/// Error for a client beyond the limit.
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
-
 /// Facts about a client that its session does not need.
 pub(crate) struct ConnectedClient {
     pub(crate) addr: SocketAddr,
@@ -112,19 +82,6 @@ enum ConnectionKind {
     Surplus,
     /// Got an error and is being closed: there was no place, or its session panicked.
     Refused,
-}
-
-/// An HTTP connection of a browser or a scraper.
-#[derive(Default)]
-struct Http {
-    input: Vec<u8>,
-    /// A task is making a page.
-    busy: bool,
-    last: bool,
-    /// The input was not HTTP; this must be logged.
-    strange: bool,
-    /// Only probes are answered: the connection should be encrypted, and is not.
-    open: bool,
 }
 
 struct ClientConnection {
@@ -169,25 +126,6 @@ struct ClientConnection {
     open: usize,
     /// In the list of connections whose replies wait for more.
     early: bool,
-}
-
-impl ClientConnection {
-    /// It no longer counts as one that has not logged in.
-    fn make_known(&mut self, strangers: &mut Strangers, clients: &Clients) {
-        if let Some(number) = self.stranger.take() {
-            strangers.remove(number);
-            clients.strangers.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Tells it that there is no place.
-    fn refuse(&mut self) {
-        self.kind = ConnectionKind::Refused;
-        match self.page {
-            true => http::refuse_connection(&mut self.out),
-            false => self.out.extend_from_slice(TOO_MANY),
-        }
-    }
 }
 
 /// Requests answered in this turn, grouped by when they were read: for the latency histogram.
@@ -294,34 +232,6 @@ struct ConnectionTable {
     times: RequestTimes,
 }
 
-/// A listener for RESP clients.
-#[derive(Clone, Copy, Debug)]
-struct ClientListener {
-    id: ListenerId,
-    addr: SocketAddr,
-    /// Whether its port belongs to this core alone.
-    is_at_core: bool,
-}
-
-fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
-    SessionLimits {
-        wire: WireLimits {
-            max_args: u32::try_from(limits.max_args).unwrap_or(u32::MAX),
-            max_bulk: u32::try_from(limits.max_value).unwrap_or(u32::MAX),
-            ..WireLimits::default()
-        },
-        max_key: limits.max_key,
-        query_buffer: limits.query_buffer,
-        output_high_water: limits.output_high_water,
-        max_pending: limits.max_pending,
-        multi_queue: limits.multi_queue,
-    }
-}
-
-fn tight(limits: SessionLimits) -> SessionLimits {
-    SessionLimits { output_high_water: limits.output_high_water.min(TIGHT_OUTPUT), ..limits }
-}
-
 impl Connections {
     /// Creates the connections of one core; it does not listen yet.
     pub(crate) fn open(
@@ -365,38 +275,6 @@ impl Connections {
             times: RequestTimes::default(),
         };
         Ok(Connections { ring, table, links: None, keys })
-    }
-
-    /// Starts to listen for clients.
-    pub(crate) fn listen(&mut self, ClientAddresses { resp, own, http }: ClientAddresses) -> Result<(), Error> {
-        for (addr, is_at_core) in [(resp, false), (own, true)] {
-            let Some(addr) = addr else { continue };
-            let (listener, addr) = self.ring.listen(addr, BACKLOG)?;
-            self.ring.guard(listener, self.keys.door(Some(TLS_ONLY)));
-            self.table.resp.push(ClientListener { id: listener, addr, is_at_core });
-        }
-        if let Some(addr) = http {
-            let (listener, _) = self.ring.listen(addr, BACKLOG)?;
-            self.ring.guard(listener, self.keys.door(None));
-        }
-        Ok(())
-    }
-
-    /// Takes the connection over which the changes of the node's primary arrive.
-    pub(crate) fn take_primary(&mut self, core: &CoreParts<'_>, fd: OwnedFd) -> Result<(), Error> {
-        let Connections { ring, table, .. } = self;
-        let id = ring.port().adopt(fd)?;
-        let state = &mut *core.state.borrow_mut();
-        table.clients.open.fetch_add(1, Ordering::Relaxed);
-        state.metrics.connections += 1;
-        state.metrics.connections_total += 1;
-        let number = table.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
-        // It has no address, and CLIENT LIST does not show it.
-        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
-        let name = "primary".to_owned();
-        let client = ConnectedClient { addr, came_to: None, name, created: state.now, last_active: state.now };
-        table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false);
-        Ok(())
     }
 
     /// Starts the links to other nodes. Their connections arrive at `addr`, on core 0 only. Returns the address in use.
@@ -701,150 +579,6 @@ impl Connections {
         }
         killed
     }
-
-    /// Closes clients that were idle for `patience`, if set, and HTTP connections that were idle for too long.
-    /// Returns whether it closed any.
-    pub(crate) fn kill_idle(&mut self, now: Millis, patience: Option<Millis>) -> bool {
-        let mut some = false;
-        let look_at_pages = now >= self.table.look_at_pages;
-        if look_at_pages {
-            self.table.look_at_pages = now + PAGE_IDLE_MS / 8;
-        }
-        if patience.is_none() && !look_at_pages {
-            return false;
-        }
-        for conn in self.table.conns.iter_mut().flatten() {
-            let silent = now.saturating_sub(conn.client.last_active);
-            match &mut conn.kind {
-                ConnectionKind::Resp(session)
-                    if patience.is_some_and(|most| silent > most)
-                        && !session.is_waiting()
-                        && !session.client().is_primary =>
-                {
-                    session.close();
-                }
-                ConnectionKind::Http(page) if silent > PAGE_IDLE_MS && !page.busy => page.last = true,
-                _ => continue,
-            }
-            end(&mut self.ring, &mut self.table.marked, conn);
-            some = true;
-        }
-        some
-    }
-
-    /// Bytes held for clients that do not read: replies, and the requests behind them.
-    pub(crate) fn held_bytes(&self) -> u64 {
-        self.table.held as u64
-    }
-
-    /// Closes clients that have stopped sending a refused request, or have no place and say nothing. Returns whether
-    /// it closed any.
-    pub(crate) fn close_refused(&mut self, now: Millis) -> bool {
-        let Connections { ring, table, .. } = self;
-        let before = table.refusing.len();
-        table.refusing.retain(|&id| {
-            let Some(conn) = live(&mut table.conns, id) else { return false };
-            let is_silent = now.saturating_sub(conn.client.last_active) > REST_OF_REFUSED_MS;
-            match conn.kind {
-                _ if !is_silent => {}
-                ConnectionKind::Surplus if !ring.port().is_greeting(id) => {
-                    conn.refuse();
-                    mark(&mut table.marked, conn);
-                }
-                _ => ring.finish(id),
-            }
-            !is_silent
-        });
-        table.refusing.len() < before
-    }
-
-    /// Closes clients that do not log in or do not end their handshake ([`Strangers`]). Returns whether it closed any.
-    pub(crate) fn close_strangers(&mut self, now: Millis, need_login: bool) -> bool {
-        let Connections { ring, table, .. } = self;
-        if now < table.look_at_strangers {
-            return false;
-        }
-        table.look_at_strangers = now + LOOK_AT_STRANGERS_MS;
-        let port = ring.port();
-        let begun_before = |conn: &ClientConnection, most| now.saturating_sub(conn.client.created) > most;
-        let conns = table.conns.iter().flatten();
-        let slow = conns.filter(|conn| begun_before(conn, HANDSHAKE_MS) && port.is_greeting(conn.id));
-        let mut closed: Vec<ConnId> = slow.map(|conn| conn.id).collect();
-        let all = table.clients.strangers.load(Ordering::Relaxed);
-        if need_login && all > 0 {
-            closed.extend(table.strangers.leaving(now, all, table.config_limits.max_connections.into()));
-        }
-        if !closed.is_empty()
-            && let Some(left_out) = table.unknown.due(now)
-        {
-            let count = closed.len();
-            tracing::warn!(count, left_out, "closed clients that did not log in, or did not end their TLS handshake");
-        }
-        closed.iter().for_each(|id| ring.close(*id));
-        !closed.is_empty()
-    }
-
-    /// Closes clients whose certificates are no longer accepted ([`Revocation`]). Returns whether it closed any.
-    pub(crate) fn close_revoked(&mut self) -> bool {
-        let Connections { ring, table, keys, .. } = self;
-        let Some(keys) = &keys.clients else { return false };
-        let open = table.conns.iter().flatten().map(|conn| (conn.id, conn.client.created));
-        let revoked = table.revocation.revoked(keys, &ring.port(), open);
-        if let Some(conn) = revoked.first().and_then(|id| live(&mut table.conns, *id)) {
-            let (first, count) = (conn.client.addr, revoked.len());
-            tracing::warn!(%first, count, "closed clients whose certificates are no longer accepted");
-        }
-        revoked.iter().for_each(|id| ring.close(*id));
-        !revoked.is_empty()
-    }
-
-    /// Closes clients that are at their limit and read nothing. Returns whether it closed any.
-    pub(crate) fn close_greedy(&mut self, now: Millis) -> bool {
-        let Connections { ring, table, .. } = self;
-        table.tell_held();
-        let allowance = table.allowance();
-        let crowded = table.is_crowded(1);
-        if crowded {
-            let ConnectionTable { conns, full, .. } = table;
-            conns.iter_mut().flatten().filter(|conn| conn.held > allowance).for_each(|conn| list_full(full, conn, now));
-        }
-        let patience = if crowded { SHORT_PATIENCE_MS } else { PATIENCE_MS };
-        let mut some = false;
-        let mut full = std::mem::take(&mut table.full);
-        full.retain(|&id| {
-            // Its allowance may have grown.
-            table.regulate(&mut ring.port(), id, now);
-            let Some(conn) = live(&mut table.conns, id) else { return false };
-            let Some((taken, since)) = &mut conn.full else { return false };
-            // If nothing is being sent, the client is not the reason for the wait.
-            if conn.sending == 0 || !(conn.paused || crowded && conn.held > allowance) {
-                conn.full = None;
-                return false;
-            }
-            let takes = conn.taken + ring.port().sent(id) as u64;
-            if takes != *taken {
-                (*taken, *since) = (takes, now);
-            } else if now.saturating_sub(*since) > patience {
-                some = true;
-                let setting = if crowded { "maxmemory_clients" } else { "client_output_buffer_limit" };
-                if let Some(left_out) = table.greedy.due(now) {
-                    tracing::warn!(
-                        client = %conn.client.addr,
-                        held = conn.held,
-                        limit = allowance,
-                        setting,
-                        left_out,
-                        "closed a client that sends requests and does not read the replies"
-                    );
-                }
-                ring.close(id);
-                return false;
-            }
-            true
-        });
-        table.full.append(&mut full);
-        some
-    }
 }
 
 #[inline]
@@ -879,18 +613,6 @@ fn end(ring: &mut Ring, marked: &mut Vec<ConnId>, conn: &mut ClientConnection) {
     }
 }
 
-/// Updates the bytes held for a connection. An unfinished request does not count: it has its own limits.
-#[inline]
-fn settle(held: &mut usize, conn: &mut ClientConnection) {
-    let behind = match &conn.kind {
-        ConnectionKind::Resp(session) if conn.stalled => session.input_bytes() + session.parked_bytes(),
-        _ => 0,
-    };
-    let holds = conn.out.len() + conn.sending + behind;
-    *held = *held + holds - conn.held;
-    conn.held = holds;
-}
-
 #[inline]
 fn mark(marked: &mut Vec<ConnId>, conn: &mut ClientConnection) {
     if !conn.marked {
@@ -899,62 +621,7 @@ fn mark(marked: &mut Vec<ConnId>, conn: &mut ClientConnection) {
     }
 }
 
-#[inline]
-fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection, now: Millis) {
-    if conn.full.is_none() {
-        conn.full = Some((u64::MAX, now));
-        full.push(conn.id);
-    }
-}
-
 impl ConnectionTable {
-    /// Whether all clients of the node hold more than 1/`parts` of their common limit.
-    #[inline]
-    fn is_crowded(&self, parts: usize) -> bool {
-        (self.elsewhere + self.held) * parts > self.config_limits.maxmemory_clients
-    }
-
-    /// How many bytes may be held for a connection before its socket is no longer read.
-    fn allowance(&self) -> usize {
-        let own = self.config_limits.client_output_buffer_limit;
-        if !self.is_crowded(1) {
-            return own;
-        }
-        let open = self.clients.open.load(Ordering::Relaxed).max(1) as usize;
-        (self.config_limits.maxmemory_clients / open).clamp(TIGHT_OUTPUT.min(own), own)
-    }
-
-    /// Publishes how much this core holds, and learns how much the others hold.
-    fn tell_held(&mut self) {
-        let (now, before) = (self.held as u64, std::mem::replace(&mut self.told, self.held) as u64);
-        let all = self.clients.held.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-        self.elsewhere = all.wrapping_sub(before) as usize;
-    }
-
-    /// Stops reading the socket of a stalled session when too much is held for it, and starts again afterwards.
-    #[cold]
-    fn regulate(&mut self, port: &mut RingPort<'_>, id: ConnId, now: Millis) {
-        let limits = if self.is_crowded(2) { &self.tight } else { &self.limits };
-        let (allowance, high_water) = (self.allowance(), limits.output_high_water);
-        let most_input = limits.query_buffer / 2;
-        let Some(conn) = live(&mut self.conns, id) else { return };
-        let ConnectionKind::Resp(session) = &conn.kind else { return };
-        // Only the client can make room for replies, and it may have more to write first. Anything else that a
-        // session waits for comes without the client, so little needs to be held meanwhile.
-        let for_client = session.waits_for_client(conn.out.len(), high_water);
-        let enough = if for_client { conn.held > allowance } else { session.input_bytes() > PAUSE_ABOVE };
-        let pause = conn.stalled && (enough || session.input_bytes() > most_input);
-        match (conn.paused, pause) {
-            (false, true) => port.pause_reads(id),
-            (true, false) => port.resume_reads(id),
-            _ => {}
-        }
-        conn.paused = pause;
-        if pause && for_client {
-            list_full(&mut self.full, conn, now);
-        }
-    }
-
     #[inline]
     fn on_event(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, event: RingEvent<'_>) {
         match event {
@@ -990,39 +657,6 @@ impl ConnectionTable {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// Logs in the user whom a client's certificate names. A certificate that names none changes nothing.
-    fn on_certificate(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, certificate: &[u8]) {
-        let Some(conn) = live(&mut self.conns, id) else { return };
-        // A handshake ends with the keys that it began with, and a resumed one checks no certificate at all.
-        let now = core.state.borrow().now;
-        if !self.tls_keys.as_ref().is_some_and(|keys| port.is_certified_by(id, keys, Duration::from_millis(now))) {
-            if let Some(left_out) = self.failed_tls.due(now) {
-                let client = conn.client.addr;
-                tracing::warn!(%client, left_out, "closed a client whose certificate has expired or lost its authority");
-            }
-            return port.close(id);
-        }
-        let ConnectionKind::Resp(session) = &mut conn.kind else { return };
-        let (state, names) = (core.state.borrow(), user_names(certificate));
-        match state.users.certified(&names) {
-            Some(Ok(user)) => {
-                session.certify(user);
-                conn.make_known(&mut self.strangers, &self.clients);
-            }
-            Some(Err(name)) => {
-                let text = format!("WRONGPASS the user '{name}', whom your certificate names, is off");
-                Writer::new(Protocol::Resp2, &mut conn.out).error(&text);
-                conn.kind = ConnectionKind::Refused;
-                mark(&mut self.marked, conn);
-            }
-            None if state.users.need_login() && !self.clients.met_nameless.swap(true, Ordering::Relaxed) => {
-                let client = conn.client.addr;
-                tracing::warn!(%client, ?names, "a certificate names no user of this node: its client needs a password");
-            }
-            None => {}
         }
     }
 
@@ -1288,133 +922,5 @@ impl ConnectionTable {
             early: false,
         };
         self.conns[id.index()] = Some(conn);
-    }
-
-    fn on_accepted(
-        &mut self,
-        core: &CoreParts<'_>,
-        port: &mut RingPort<'_>,
-        id: ConnId,
-        listener: ListenerId,
-        addr: SocketAddr,
-        over_limit: bool,
-    ) {
-        let state = &mut *core.state.borrow_mut();
-        let door = self.resp.iter().find(|known| known.id == listener).copied();
-        let (came_to, is_resp) = (door.map(|door| door.addr), door.is_some());
-        if is_resp && !over_limit && state.gate.is_congested() {
-            // Clients that give up and connect again would each add their requests.
-            port.pause_reads(id);
-            self.held_back.push(id);
-        }
-        let full = if is_resp {
-            let open = self.clients.open.fetch_add(1, Ordering::Relaxed);
-            state.metrics.connections += 1;
-            state.metrics.connections_total += 1;
-            let is_full = over_limit || open >= u64::from(state.settings.config.limits.max_connections);
-            is_full && !(state.users.need_login() && self.close_a_stranger(port))
-        } else {
-            self.clients.pages.fetch_add(1, Ordering::Relaxed) >= u64::from(MOST_PAGES) && !self.close_a_page(port)
-        };
-        let kind = if full {
-            state.metrics.connections_refused += 1;
-            ConnectionKind::Surplus
-        } else if is_resp {
-            let id = self.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
-            let is_at_core = door.is_some_and(|door| door.is_at_core);
-            ConnectionKind::Resp(Box::new(Session::new(id, state.users.need_login()).at_core(is_at_core)))
-        } else {
-            ConnectionKind::Http(Http::default())
-        };
-        let client = ConnectedClient { addr, came_to, name: String::new(), created: state.now, last_active: state.now };
-        self.insert(id, kind, client, !is_resp);
-        let Some(conn) = live(&mut self.conns, id) else { return };
-        // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
-        if full && !(self.tls_keys.is_some() && self.refusing.len() < MOST_SURPLUS) {
-            conn.refuse();
-            mark(&mut self.marked, conn);
-            return port.pause_reads(id);
-        }
-        if over_limit {
-            // Connections that are being closed occupy the places at the moment.
-            port.resume_reads(id);
-        }
-        if full {
-            self.refusing.push(id);
-        } else if is_resp && state.users.need_login() {
-            conn.stranger = Some(self.strangers.add(id, state.now));
-            self.clients.strangers.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Makes room for a client by closing one that has not logged in, if this core has one that must go.
-    fn close_a_stranger(&mut self, port: &mut RingPort<'_>) -> bool {
-        let all = self.clients.strangers.load(Ordering::Relaxed);
-        let id = self.strangers.displaced(all, self.config_limits.max_connections.into());
-        let Some(conn) = id.and_then(|id| live(&mut self.conns, id)) else { return false };
-        conn.make_known(&mut self.strangers, &self.clients);
-        port.close(conn.id);
-        true
-    }
-
-    /// Makes room for an HTTP connection by closing the one that was idle for longest, if this core has an idle one.
-    fn close_a_page(&mut self, port: &mut RingPort<'_>) -> bool {
-        let conns = self.conns.iter_mut().flatten();
-        let pages = conns.filter_map(|conn| match &mut conn.kind {
-            ConnectionKind::Http(page) if !page.busy && !page.last && conn.out.is_empty() => {
-                Some((conn.client.last_active, conn.id, page))
-            }
-            _ => None,
-        });
-        let Some((_, id, page)) = pages.min_by_key(|(active, ..)| *active) else { return false };
-        page.last = true;
-        port.close(id);
-        true
-    }
-
-    fn on_closed(&mut self, core: &CoreParts<'_>, id: ConnId, error: Option<io::Error>) {
-        if let Some(conn) = live(&mut self.conns, id) {
-            if let Some(why) = error.filter(|error| error.raw_os_error().is_none())
-                && let Some(left_out) = self.failed_tls.due(core.state.borrow().now)
-            {
-                tracing::warn!(client = %conn.client.addr, left_out, "TLS with a client failed: {why}");
-            }
-            self.held -= conn.held;
-            let page = conn.page;
-            conn.make_known(&mut self.strangers, &self.clients);
-            self.conns[id.index()] = None;
-            if page {
-                self.clients.pages.fetch_sub(1, Ordering::Relaxed);
-            } else {
-                self.clients.open.fetch_sub(1, Ordering::Relaxed);
-                core.state.borrow_mut().metrics.connections -= 1;
-            }
-        }
-    }
-}
-
-/// Answers the next request of an HTTP connection, if it is complete.
-fn next_page(core: &CoreParts<'_>, questions: &mut Vec<Question>, conn: ConnId, page: &mut Http, out: &mut Vec<u8>) {
-    while !page.busy && !page.last && out.len() <= PAGE_OUTPUT {
-        let http::Parsed::Request(mut request) = http::parse(&page.input) else { return };
-        if page.open && !matches!(request.page, http::Page::Health | http::Page::Ready) {
-            request.page = http::Page::TlsOnly;
-        }
-        page.input.drain(..request.consumed.min(page.input.len()));
-        page.last = !request.keep_alive;
-        page.strange = request.page == http::Page::BadRequest;
-        let goes_on = !core.lifecycle.is_stopping();
-        let ready = goes_on && core.lifecycle.is_ready();
-        let asks_cores = match request.page {
-            http::Page::Metrics | http::Page::SafeToRestart => true,
-            http::Page::Ready => goes_on && !ready,
-            _ => false,
-        };
-        if !asks_cores {
-            http::respond(&request, http::Content { text: "", yes: ready }, out);
-            continue;
-        }
-        page.busy = true;
-        questions.push(Question { conn, slot: 0, about: About::Page(request) });
     }
 }

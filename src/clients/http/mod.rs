@@ -12,6 +12,8 @@
 //!
 //! A head has at most [`MAX_HEAD`] bytes and 64 headers. There is no compression and no path below `/`.
 
+pub(crate) mod connection;
+
 use httparse::Status;
 
 /// Longest head of a request, in bytes. A caller never needs to keep more.
