@@ -270,3 +270,27 @@ fn a_founder_by_mistake_that_is_started_again_with_a_seed_names_both_clusters() 
     assert!(one.output().contains(told), "{}", one.output());
     assert_eq!(one.connect().call(&["GET", "key"]), Reply::bulk("value"));
 }
+
+/// In a container a node listens on all addresses, and nobody knows its own before it starts.
+#[test]
+fn instances_on_all_addresses_find_their_own_and_the_health_check_waits_for_them() {
+    let peers = [0; 3].map(|_| free_peer_address());
+    let seeds = peers.map(|peer| peer.to_string()).join(",");
+    let begin = |peer: &std::net::SocketAddr| {
+        let everywhere = format!("0.0.0.0:{}", peer.port());
+        let common = ["--cores", "1", "--shards", "32", "--seed", &seeds, "--expect-nodes", "3", "--insecure"];
+        Node::begin(&[&common[..], &["--peer-listen", &everywhere]].concat())
+    };
+    let health = |node: &Node| refused(&["health", "--http", &node.http.to_string()]);
+    let mut nodes = vec![begin(&peers[0])];
+    let alone = health(&nodes[0]);
+    assert!(alone.status.code() == Some(1) && alone.output.contains("once it is a member"), "{}", alone.output);
+    nodes.extend(peers[1..].iter().map(begin));
+    for (node, peer) in nodes.iter_mut().zip(peers) {
+        node.until_ready();
+        cluster(node, 3);
+        assert!(node.output().contains(&format!("advertise={peer}")), "{}", node.output());
+        let ready = health(node);
+        assert!(ready.status.success() && ready.output == "ready\n", "{}", ready.output);
+    }
+}

@@ -3,7 +3,8 @@
 //! The process is a thin shell around the crate `gridkv`: it reads the settings (`settings`), starts the log
 //! (`logging`), starts the node and waits for its end. `gridkv-node admin` sends requests to a running node (`admin`),
 //! and `gridkv-node import` the data of a file (`import`), both over `client`. `gridkv-node secret` makes the secret of
-//! a cluster (`secret`). Other orders are about data on disk (`offline`).
+//! a cluster (`secret`), and `gridkv-node health` asks whether a node is ready (`health`). Other orders are about data
+//! on disk (`offline`).
 //!
 //! ```text
 //!   exit code 0   after SIGTERM, SIGINT or SHUTDOWN, when every core has ended
@@ -17,6 +18,7 @@
 mod admin;
 mod allocator;
 mod client;
+mod health;
 mod import;
 mod logging;
 mod offline;
@@ -61,6 +63,7 @@ fn main() -> ExitCode {
             Ok(())
         }
         Ok(Order::Admin(request)) => admin::run(&request).map(|text| print!("{text}")),
+        Ok(Order::Health(check)) => health::run(&check).map(|text| print!("{text}")),
         Ok(Order::Import(order)) => import::run(&order).map(|text| print!("{text}")),
         Ok(Order::Directory(order)) => offline::run(&order).map(|text| print!("{text}")),
         Ok(Order::Secret(request)) => secret::run(&request).map(|text| print!("{text}")),

@@ -2,12 +2,14 @@
 //!
 //! ```text
 //!   secret > cluster.secret        a new secret; the file becomes readable for its owner alone
+//!   secret init cluster.secret     the same without a shell, unless the file has a secret already
 //!   secret ca cluster.secret       the certificate that clients trust
 //!   secret client ann cluster.secret   ann.crt and ann.key: with them a client logs in as the user `ann`
 //!   secret next cluster.secret     changes the secret by one of three steps; copy the file to all nodes after each
 //! ```
 
 use std::fs::{self, File, OpenOptions, Permissions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -25,6 +27,8 @@ use crate::refusal::Refusal;
 pub(crate) enum Request {
     /// A new secret.
     New,
+    /// A new secret in this file, unless it has one.
+    Init(PathBuf),
     /// The certificate for clients of the cluster with this secret.
     Authority(PathBuf),
     /// A certificate for a client that logs in as this user.
@@ -45,6 +49,7 @@ pub(crate) fn command() -> Command {
     Command::new("secret")
         .about("Prints a new secret for a cluster: gridkv-node secret > cluster.secret")
         .disable_help_subcommand(true)
+        .subcommand(of_file("init", "Write a new secret into the file, unless it has one already"))
         .subcommand(of_file("ca", "Print the certificate by which clients know the cluster"))
         .subcommand(client.args([name, file()]))
         .subcommand(of_file("next", "Change the secret by a step; copy the file to all nodes after each of three"))
@@ -54,6 +59,7 @@ pub(crate) fn command() -> Command {
 pub(crate) fn request(matches: &ArgMatches) -> Request {
     let file = |below: &ArgMatches| below.get_one::<PathBuf>("file").expect("clap demands it").clone();
     match matches.subcommand() {
+        Some(("init", below)) => Request::Init(file(below)),
         Some(("ca", below)) => Request::Authority(file(below)),
         Some(("client", below)) => {
             let name = below.get_one::<String>("name").expect("clap demands it").clone();
@@ -76,6 +82,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             keep_to_owner(&io::stdout());
             Ok(secret.to_file())
         }
+        Request::Init(path) => init(path),
         Request::Authority(path) => certificate::authorities(&read(path)?).map_err(refused),
         Request::Client(name, path) => certify(name, &read(path)?, Path::new("")),
         Request::Next(path) => {
@@ -98,6 +105,27 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             }
             .to_owned())
         }
+    }
+}
+
+/// Makes the file of a secret, or checks the one that is there. Of several processes at once, one makes it.
+fn init(path: &Path) -> Result<String, Refusal> {
+    let kept = || read(path).map(|_| format!("{} has a secret already\n", path.display()));
+    if path.exists() {
+        return kept();
+    }
+    let secret = ClusterSecret::random().map_err(|error| Refusal::new(error.problem).with_hint(error.hint))?;
+    // Processes of different containers may have the same id.
+    let mut beside = path.as_os_str().to_owned();
+    beside.push(format!(".{:016x}", RandomState::new().hash_one(path)));
+    // Unlike a new name, a link never replaces a file.
+    let made = write_private(beside.as_ref(), &secret.to_file()).and_then(|()| fs::hard_link(&beside, path));
+    let _ = fs::remove_file(&beside);
+    match made {
+        Ok(()) => Ok(format!("{} has a new secret\n", path.display())),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => kept(),
+        Err(error) => Err(Refusal::new(format!("{} cannot be written: {error}", path.display()))
+            .with_hint("name a file in a folder that exists, and that this user may write to")),
     }
 }
 
@@ -146,10 +174,15 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");
     let _ = fs::remove_file(&beside);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
+    write_private(beside.as_ref(), text)?;
     fs::rename(&beside, path)
+}
+
+/// Writes a new file that only its owner may read.
+fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -161,6 +194,26 @@ mod tests {
         command().debug_assert();
         let asked = command().try_get_matches_from(["secret", "client", "ann", "cluster.secret"]).unwrap();
         assert_eq!(request(&asked), Request::Client("ann".into(), "cluster.secret".into()));
+    }
+
+    #[test]
+    fn a_secret_is_made_once_and_no_file_is_ever_replaced() {
+        let folder = std::env::temp_dir().join(format!("gridkv-init-{}", std::process::id()));
+        let path = folder.join("cluster.secret");
+        assert!(init(&path).unwrap_err().hint.is_some(), "there is no such folder");
+        fs::create_dir_all(&folder).unwrap();
+        let said = std::thread::scope(|scope| [0; 8].map(|_| scope.spawn(|| init(&path))).map(|one| one.join()));
+        assert_eq!(
+            said.map(|said| said.unwrap().unwrap()).iter().filter(|said| said.contains("a new secret")).count(),
+            1
+        );
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1, "nothing is left beside it");
+        let first = fs::read(&path).unwrap();
+        assert!(init(&path).unwrap().contains("already") && fs::read(&path).unwrap() == first);
+        fs::write(&path, "open sesame").unwrap();
+        assert!(init(&path).is_err() && fs::read(&path).unwrap() == b"open sesame");
+        fs::remove_dir_all(&folder).unwrap();
     }
 
     #[test]

@@ -24,6 +24,7 @@ use toml::Value;
 
 use crate::admin;
 use crate::client;
+use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
 use crate::offline::{self, DirectoryOrder};
@@ -39,6 +40,8 @@ pub(crate) enum Order {
     Print(String),
     /// Send a request to a running node.
     Admin(admin::Request),
+    /// Ask a running node whether it is ready.
+    Health(HealthCheck),
     /// Send the contents of a file to a running node.
     Import(Import),
     /// Look at data on disk, or copy it.
@@ -93,6 +96,9 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
     let matches = command().try_get_matches().unwrap_or_else(|error| misunderstood(&error));
     if let Some(("admin", below)) = matches.subcommand() {
         return Ok(Order::Admin(admin::request(below)));
+    }
+    if let Some(("health", below)) = matches.subcommand() {
+        return Ok(Order::Health(health::request(below)));
     }
     if let Some(("import", below)) = matches.subcommand() {
         return Ok(Order::Import(import::import(below)));
@@ -156,6 +162,7 @@ fn command() -> Command {
                 .help_heading("Configuration"),
         )
         .subcommand(admin::command())
+        .subcommand(health::command())
         .subcommand(import::command())
         .subcommands(offline::commands())
         .subcommand(secret::command())

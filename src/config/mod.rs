@@ -182,7 +182,8 @@ pub struct ClusterConfig {
     /// Listening address for other nodes: peer links over TCP and gossip over UDP, on the same port; port 0 picks
     /// a free port. Default: 127.0.0.1:7380.
     pub peer_listen: SocketAddr,
-    /// The address that other nodes use, if it differs from the listening address (behind NAT, or with 0.0.0.0).
+    /// The address that other nodes use, if it differs from the listening address, as behind NAT. Without it a node on
+    /// 0.0.0.0 or `[::]` takes the address of its machine that reaches a seed.
     pub advertise: Option<SocketAddr>,
     /// Peer addresses (`host:port`) of the cluster to join. Names are resolved until the node is a member. Without
     /// seeds the node founds a cluster, unless its directory remembers one.
@@ -676,18 +677,9 @@ impl ClusterConfig {
                 "set `seed` on all nodes to the peer addresses of all, or to one name that resolves to them",
             ));
         }
-        match self.advertise {
-            Some(addr) if addr.ip().is_unspecified() || addr.port() == 0 => {
-                return Err(ConfigError::new("advertise", format!("{addr} is not an address to connect to"))
-                    .with_hint("give the address and port at which other nodes reach this one"));
-            }
-            None if self.peer_listen.ip().is_unspecified() => {
-                let problem = format!("other nodes cannot connect to {}", self.peer_listen);
-                return Err(ConfigError::new("advertise", problem).with_hint(
-                    "set `advertise` to the address at which other nodes reach this one, or set `peer_listen` to it",
-                ));
-            }
-            _ => {}
+        if let Some(addr) = self.advertise.filter(|addr| addr.ip().is_unspecified() || addr.port() == 0) {
+            return Err(ConfigError::new("advertise", format!("{addr} is not an address to connect to"))
+                .with_hint("give the address and port at which other nodes reach this one"));
         }
         if self.zone.len() > MAX_ZONE {
             return Err(ConfigError::new("zone", format!("{:?} is longer than {MAX_ZONE} bytes", self.zone)));

@@ -336,7 +336,8 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| OtherAddress(&mut p.cluster.advertise)),
         help: "Address that other nodes get, if it differs from the listening address",
-        more: "Needed behind NAT, and if the node listens on `0.0.0.0`.",
+        more: "Needed behind NAT. Without it a node on `0.0.0.0` or `[::]` \
+               [finds its own address](CONTAINERS.md#the-address-of-a-node) at the start, and logs it.",
     },
     Setting {
         name: "dir",

@@ -14,8 +14,9 @@ use crate::cluster::control::{self, EVENTS, Opening};
 use crate::cluster::directory::Opened;
 use crate::cluster::seeds::Seeds;
 use crate::config::Config;
+use crate::node::address;
 use crate::node::platform::Patience;
-use crate::{ConfigError, Error, StartError};
+use crate::{Error, StartError};
 
 /// How long a node waits for admission before it gives up.
 const ADMISSION: Duration = Duration::from_secs(60);
@@ -31,26 +32,24 @@ pub(crate) struct Prepared {
     pub(crate) events: flume::Receiver<ClusterEvent>,
 }
 
-/// Collects what the control plane needs.
+/// Collects what the control plane needs. A node on all addresses gets its own as `advertise`, unless that is set.
 ///
 /// # Errors
 /// [`Error::Start`] and [`Error::Config`], each with what to do.
 pub(crate) fn prepare(
-    config: &Config,
+    config: &mut Config,
     patience: &Patience,
     member: Option<(Opened, NodeStorage)>,
     client: Option<SocketAddr>,
     cores: usize,
     seed: u64,
 ) -> Result<Option<Prepared>, Error> {
-    let (Some(cluster), Some((opened, storage))) = (&config.cluster, member) else { return Ok(None) };
+    let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
     let peer = patience.peer_port(cluster.peer_listen)?;
-    let advertised = cluster.advertise.unwrap_or(peer);
-    if advertised.ip().is_unspecified() {
-        return Err(ConfigError::new("advertise", format!("other nodes cannot connect to {advertised}"))
-            .with_hint("set `advertise` to an address at which other nodes reach this one")
-            .into());
+    if cluster.advertise.is_none() && peer.ip().is_unspecified() {
+        cluster.advertise = Some(address::find(peer, &cluster.seeds)?);
     }
+    let advertised = cluster.advertise.unwrap_or(peer);
     let shards = config.shards.get();
     let has_data = storage == NodeStorage::UsedDisk;
     let remembered = opened.remembered.if_founded(if has_data { 0 } else { cluster.expect_nodes.into() }, opened.id);

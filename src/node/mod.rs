@@ -1,5 +1,6 @@
 //! A running node: starts and stops its cores.
 
+mod address;
 pub(crate) mod admission;
 mod files;
 pub(crate) mod keys;
@@ -123,7 +124,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let seed = config.seed.unwrap_or_else(clock::random_seed);
     let NodeFiles { member, place } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
-    let mut cluster = admission::prepare(&config, &patience, member, resp, cpus.len(), seed)?;
+    let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
     let seed = cluster.as_ref().and_then(|cluster| cluster.seed).unwrap_or(seed);
     // In a cluster or with core ports, shards follow the slots of Redis Cluster. Other nodes save that cost.
