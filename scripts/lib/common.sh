@@ -21,6 +21,13 @@ die() {
     exit 1
 }
 
+# A check that cannot run on this machine says why, and ends with this code: neither passed nor failed.
+SKIPPED=77
+skip() {
+    say "skipped: $*"
+    exit "$SKIPPED"
+}
+
 have() { command -v "$1" >/dev/null 2>&1; }
 
 # version_at_least HAVE WANT: dotted numbers.
