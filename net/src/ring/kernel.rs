@@ -1,267 +1,125 @@
-//! The io_uring calls that the ring needs, with the queues.
+//! What the ring asks of the kernel, and what it gets back, as plain values.
 //!
-//! Contract: [`Kernel::enter`] is the only system call of a turn. The kernel posts completions whenever this
-//! thread makes any system call, and never interrupts the thread for it (cooperative task work). A flag in shared
-//! memory says when completions wait to be posted ([`Kernel::has_news`]).
+//! ```text
+//!   ring ── start(KernelOperation), cancel ──▶ Kernel ── reap ──▶ Completion ──▶ ring
+//! ```
 //!
-//! Why not deferred task work (`DEFER_TASKRUN`), which only posts in an enter of the ring, and costs the same?
-//! Since October 2026, stable kernels signal the eventfd of such a ring an RCU grace period late if a socket
-//! caused it. Polling the ring is late too. An idle core then answered after 15 ms instead of 0.2.
+//! # Contract
 //!
-//! If the submission queue is full, entries go to a backlog in order, so a push never fails. The backlog is
-//! limited by the number of operations that all connections can have at once.
+//! - Each started operation has exactly one last completion, also if it is cancelled. A receive, an accept and the
+//!   watch of an alarm may have others before, which say that there is `more`.
+//! - Completions come only from `reap`, never from inside `start` or `cancel`.
+//! - A result is a count, or the negated number of an error, as in the kernel's own calls. After `EAGAIN` or `EINTR`
+//!   the ring starts the operation again.
 
-use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::sync::atomic::{Ordering, fence};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
-use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
-use rustix::event::{EventfdFlags, eventfd};
+use gridkv_engine::disk::FileRead;
+use socket2::SockAddr;
 
-use super::error::{RingError, memlock, setup_error};
+use super::conn::{ConnId, Places};
+use super::listen::{Listener, WatchedDescriptor};
 
-/// `IORING_REGISTER_RING_FDS` and its inverse. We call them directly, because the crate keeps the resulting index
-/// private to a short-lived value.
-const REGISTER_RING_FDS: libc::c_uint = 20;
-const UNREGISTER_RING_FDS: libc::c_uint = 21;
+pub(super) use super::uring::{Buffers as ReceiveBuffers, Lease as ReceivedBytes, Uring as Kernel};
 
-/// `struct io_uring_rsrc_update`.
-#[repr(C)]
-struct RsrcUpdate {
-    offset: u32,
-    resv: u32,
-    data: u64,
+/// Most bytes passed to the kernel in one send; the rest follows. [`super::RingPort::sent`] only changes when the peer
+/// has taken that many bytes.
+const MAX_SEND: usize = 256 << 10;
+/// Pause of a listener after an error that would otherwise repeat at once.
+pub(super) const ACCEPT_REST: Duration = Duration::from_millis(100);
+
+/// An operation on a connection, or on a listener or watched descriptor by its index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KernelOperation {
+    /// Receives until it is cancelled, or the connection ends.
+    Recv(ConnId),
+    /// Sends a part of what is left of the connection's buffer.
+    Send(ConnId),
+    /// Connects to the connection's target.
+    Connect(ConnId),
+    /// Accepts until it is cancelled, or fails.
+    Accept(u32),
+    /// Waits for [`ACCEPT_REST`].
+    Rest(u32),
+    /// Waits until the descriptor is readable; for an alarm, again and again.
+    Watch(u32),
 }
 
-/// The queues shared with the kernel.
-pub(super) struct Kernel {
-    uring: IoUring,
-    /// The ring's index among the thread's registered rings, which saves a descriptor lookup per enter.
-    registered: Option<u32>,
-    wake: OwnedFd,
-    /// Entries in the submission queue that the kernel has not taken yet.
-    unsubmitted: u32,
-    backlog: VecDeque<squeue::Entry>,
+/// The tables that operations refer to.
+#[derive(Clone, Copy)]
+pub(super) struct Operands<'a> {
+    pub(super) places: &'a Places,
+    pub(super) listeners: &'a [Listener],
+    pub(super) watches: &'a [WatchedDescriptor],
 }
 
-impl Kernel {
-    pub(super) fn new(entries: u32) -> Result<Kernel, RingError> {
-        let build = |no_sqarray: bool| {
-            let mut builder = IoUring::builder();
-            builder
-                .dontfork()
-                .setup_clamp()
-                .setup_cqsize(entries.saturating_mul(4).next_power_of_two())
-                .setup_submit_all()
-                .setup_single_issuer()
-                .setup_coop_taskrun()
-                .setup_taskrun_flag();
-            if no_sqarray {
-                builder.setup_no_sqarray();
+impl<'a> Operands<'a> {
+    /// The descriptor of an operation that is under way or begins.
+    #[inline]
+    pub(super) fn fd(self, operation: KernelOperation) -> BorrowedFd<'a> {
+        let fd = match operation {
+            KernelOperation::Recv(conn) | KernelOperation::Send(conn) | KernelOperation::Connect(conn) => {
+                self.places.get(conn).and_then(|place| place.fd.as_ref()).map(AsFd::as_fd)
             }
-            builder.build(entries)
+            KernelOperation::Accept(index) | KernelOperation::Rest(index) => {
+                self.listeners[index as usize].socket.as_ref().map(AsFd::as_fd)
+            }
+            KernelOperation::Watch(index) => self.watches[index as usize].fd.as_ref().map(AsFd::as_fd),
         };
-        // Without the index array (Linux 6.6) there is one cache line less to write. Older kernels refuse the
-        // flag.
-        let uring = build(true).or_else(|_| build(false)).map_err(setup_error)?;
-        if !uring.params().is_feature_ext_arg() || !uring.params().is_feature_nodrop() {
-            return Err(setup_error(io::Error::from_raw_os_error(libc::EINVAL)));
-        }
-        let wake = eventfd(0, EventfdFlags::CLOEXEC)
-            .map_err(|errno| RingError::Setup { what: "make its eventfd", source: errno.into() })?;
-        uring
-            .submitter()
-            .register_eventfd(wake.as_raw_fd())
-            .map_err(|source| RingError::Setup { what: "register its eventfd", source })?;
-        let mut kernel = Kernel { uring, registered: None, wake, unsubmitted: 0, backlog: VecDeque::new() };
-        kernel.set_wakeups(false);
-        kernel.registered = kernel.register_self();
-        Ok(kernel)
+        fd.expect("a descriptor outlives its operations")
     }
 
-    /// Registers the receive buffers as group 0.
-    ///
-    /// # Safety
-    ///
-    /// The entries at `addr` must stay valid until [`Kernel::unregister_buffers`] or the end of the ring.
-    pub(super) unsafe fn register_buffers(&self, addr: u64, count: u16) -> Result<(), RingError> {
-        // SAFETY: passed on to the caller.
-        unsafe { self.uring.submitter().register_buf_ring_with_flags(addr, count, 0, 0) }.map_err(|source| match source
-            .raw_os_error()
-        {
-            Some(libc::ENOMEM) => RingError::Memory { what: "its receive buffers", memlock: memlock(), source },
-            Some(libc::EINVAL) => setup_error(source),
-            _ => RingError::Setup { what: "register its receive buffers", source },
-        })
-    }
-
-    pub(super) fn unregister_buffers(&self) -> bool {
-        self.uring.submitter().unregister_buf_ring(0).is_ok()
-    }
-
-    pub(super) fn wake_fd(&self) -> BorrowedFd<'_> {
-        self.wake.as_fd()
-    }
-
-    /// Sets whether the kernel writes the eventfd when something happens.
-    pub(super) fn set_wakeups(&mut self, on: bool) {
-        let completions = self.uring.completion();
-        if on {
-            completions.enable_eventfd();
-            // The kernel raises its flag, then checks whether to signal. We allow the signal, then check the flag.
-            // With a full fence on each side, at least one of the two sees the other.
-            fence(Ordering::SeqCst);
-        } else {
-            completions.disable_eventfd();
-        }
-    }
-
-    /// Whether there is something to submit or to reap. Only reads shared memory.
+    /// The bytes for a send.
     #[inline]
-    pub(super) fn has_news(&self) -> bool {
-        // SAFETY: queue views exist only inside methods of `Kernel`, none of which calls this one while holding any; a
-        // shared view that is only read publishes the indices that are published already.
-        let (submissions, completions) = unsafe { (self.uring.submission_shared(), self.uring.completion_shared()) };
-        self.unsubmitted > 0 || !completions.is_empty() || submissions.taskrun() || submissions.cq_overflow()
+    pub(super) fn part_to_send(self, conn: ConnId) -> &'a [u8] {
+        let place = self.places.get(conn).expect("a place outlives its send");
+        let rest = &place.buf[place.sent..];
+        &rest[..rest.len().min(MAX_SEND)]
     }
 
-    /// Whether an enter would do anything.
-    #[inline]
-    pub(super) fn wants_enter(&self) -> bool {
-        // SAFETY: as in `has_news`.
-        let submissions = unsafe { self.uring.submission_shared() };
-        self.unsubmitted > 0 || submissions.taskrun() || submissions.cq_overflow()
-    }
-
-    /// Queues an operation. It reaches the kernel with the next enter.
-    ///
-    /// # Safety
-    ///
-    /// Everything that `entry` points to must stay valid and in place until its last completion.
-    #[inline]
-    pub(super) unsafe fn push(&mut self, entry: squeue::Entry) {
-        if self.backlog.is_empty() {
-            // SAFETY: passed on to the caller.
-            if unsafe { self.uring.submission().push(&entry) }.is_ok() {
-                self.unsubmitted += 1;
-                return;
-            }
-        }
-        self.push_slowly(entry);
-    }
-
-    #[cold]
-    fn push_slowly(&mut self, entry: squeue::Entry) {
-        self.backlog.push_back(entry);
-        // Best effort: entries that the kernel does not take now leave with the next enter.
-        let _ = self.submit(0, EnterFlags::empty(), None);
-        self.refill();
-    }
-
-    fn refill(&mut self) {
-        while let Some(entry) = self.backlog.front() {
-            // SAFETY: the entry came through `push`, whose caller answers for it.
-            if unsafe { self.uring.submission().push(entry) }.is_err() {
-                return;
-            }
-            self.backlog.pop_front();
-            self.unsubmitted += 1;
-        }
-    }
-
-    /// Submits queued entries and lets the kernel post completions. Never blocks.
-    #[inline]
-    pub(super) fn enter(&mut self) -> io::Result<()> {
-        let entered = self.submit(0, EnterFlags::GETEVENTS, None);
-        if !self.backlog.is_empty() {
-            self.refill();
-        }
-        entered
-    }
-
-    /// As [`Kernel::enter`], but waits for a completion or the end of `timeout`.
-    pub(super) fn enter_and_wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        self.refill();
-        let entered = self.submit(1, EnterFlags::GETEVENTS, timeout);
-        self.refill();
-        entered
-    }
-
-    fn submit(&mut self, want: u32, flags: EnterFlags, timeout: Option<Duration>) -> io::Result<()> {
-        let (fd, mut flags) = match self.registered {
-            Some(index) => (index as RawFd, flags | EnterFlags::REGISTERED_RING),
-            None => (self.uring.as_raw_fd(), flags),
-        };
-        let timespec = timeout.map(types::Timespec::from);
-        let mut args = types::SubmitArgs::new();
-        let (arg, size) = match &timespec {
-            Some(timespec) => {
-                args = args.timespec(timespec);
-                flags |= EnterFlags::EXT_ARG;
-                ((&raw const args).cast::<libc::c_void>(), size_of::<types::SubmitArgs<'_, '_>>())
-            }
-            None => (std::ptr::null(), 0),
-        };
-        // SAFETY: the descriptor (or the index, together with its flag) is our ring's; `arg` is null, or points to the
-        // extended argument that EXT_ARG announces, alive with its timespec until the call returns. What the queued
-        // entries point to is vouched for by the callers of `push`.
-        let taken =
-            unsafe { libc::syscall(libc::SYS_io_uring_enter, fd, self.unsubmitted, want, flags.bits(), arg, size) };
-        if taken >= 0 {
-            self.unsubmitted -= (taken as u32).min(self.unsubmitted);
-            return Ok(());
-        }
-        let error = io::Error::last_os_error();
-        match error.raw_os_error() {
-            // Interrupted, timed out, or short of memory or of room for completions: reap, then try again.
-            Some(libc::EINTR | libc::ETIME | libc::EAGAIN | libc::EBUSY) => {
-                // A wait that ends this way has still submitted the entries.
-                self.unsubmitted = self.uring.submission().len() as u32;
-                Ok(())
-            }
-            _ => Err(error),
-        }
-    }
-
-    /// Number of completions to reap.
-    #[inline]
-    pub(super) fn reapable(&mut self) -> usize {
-        self.uring.completion().len()
-    }
-
-    /// Takes one completion.
-    #[inline]
-    pub(super) fn reap(&mut self) -> Option<cqueue::Entry> {
-        self.uring.completion().next()
-    }
-
-    fn register_self(&self) -> Option<u32> {
-        let mut update = RsrcUpdate { offset: u32::MAX, resv: 0, data: self.uring.as_raw_fd() as u64 };
-        // SAFETY: one valid update of our own open ring; the kernel writes the index into it before the call returns.
-        let done = unsafe {
-            libc::syscall(libc::SYS_io_uring_register, self.uring.as_raw_fd(), REGISTER_RING_FDS, &raw mut update, 1)
-        };
-        (done == 1).then_some(update.offset)
+    /// The address for a connect.
+    pub(super) fn target(self, conn: ConnId) -> &'a SockAddr {
+        self.places.get(conn).and_then(|place| place.target.as_deref()).expect("a target outlives its connect")
     }
 }
 
-impl Drop for Kernel {
-    fn drop(&mut self) {
-        if let Some(offset) = self.registered {
-            // Otherwise the thread's table would keep the ring alive.
-            let update = RsrcUpdate { offset, resv: 0, data: 0 };
-            // SAFETY: one valid update that names our own index; the kernel only reads it.
-            unsafe {
-                libc::syscall(
-                    libc::SYS_io_uring_register,
-                    self.uring.as_raw_fd(),
-                    UNREGISTER_RING_FDS,
-                    &raw const update,
-                    1,
-                );
-            }
-        }
-    }
+/// What an operation has done.
+pub(super) enum Completion<'a> {
+    Recv {
+        conn: ConnId,
+        result: i32,
+        bytes: Option<ReceivedBytes<'a>>,
+        more: bool,
+    },
+    Send {
+        conn: ConnId,
+        result: i32,
+    },
+    Connect {
+        conn: ConnId,
+        result: i32,
+    },
+    /// The new socket, or the number of the error.
+    Accept {
+        index: u32,
+        socket: Result<OwnedFd, i32>,
+        more: bool,
+    },
+    Rest {
+        index: u32,
+    },
+    Watch {
+        index: u32,
+        result: i32,
+        more: bool,
+    },
+    Read {
+        tag: u64,
+        read: Box<FileRead>,
+        result: io::Result<()>,
+    },
+    /// Nothing that the ring must know.
+    Nothing,
 }

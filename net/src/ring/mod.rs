@@ -47,45 +47,39 @@
 //!
 //! Not here: the meaning of the bytes (`resp`, `session`), scheduling (the driver), timeouts of connections, keys
 //! (`trust`).
-//!
-//! Reasons for some details: `SINGLE_ISSUER` and `COOP_TASKRUN` keep the kernel from interrupting the core. The
-//! completion of a send is not suppressed, because it returns the buffer. Zero-copy sends cost more than copying
-//! for replies of usual size. Direct descriptors, bundled receives and gaps between the buffers were tried and
-//! left out: in an echo of small messages they gained nothing beyond the noise of ±3 %. The kernel's TCP takes
-//! nearly all of the time.
 
-mod buffers;
 mod conn;
+mod encrypted;
 mod error;
 mod kernel;
+mod listen;
 mod records;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod uring;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use gridkv_engine::disk::FileRead;
-use io_uring::{cqueue, opcode, types};
-use slab::Slab;
-use socket2::{SockAddr, SockRef, Socket};
+use socket2::{SockAddr, SockRef};
 
 pub use conn::ConnId;
 pub use error::RingError;
 pub use socket::{PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
 
-use buffers::Buffers;
 use conn::{ConnectionClass, ConnectionPhase, MAX_PLACES, Places, Recv, RingConnection};
-use kernel::Kernel;
-use tls::{OpenedBytes, TlsFault};
+use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, ReceivedBytes};
+use listen::{Listener, WatchedDescriptor};
+use tls::TlsFault;
 
 use crate::trust::TlsKeys;
 
@@ -116,30 +110,11 @@ impl Default for RingConfig {
 /// Most connections with peers in a ring, in addition to those with clients: those of [`Ring::listen_for_peers`],
 /// [`RingPort::connect_peer`] and [`RingPort::adopt`]. So clients cannot keep nodes from talking with each other.
 pub const MAX_PEERS: u32 = 16 << 10;
-/// Connections above the limit that can be refused with a message at the same time. Further ones are closed at
-/// once.
-const OVER_LIMIT_PLACES: u32 = 64;
 /// Most bytes of receive buffers in a ring.
 const MAX_BUFFER_BYTES: u64 = 1 << 30;
-/// Most bytes passed to the kernel in one send; the rest follows. [`RingPort::sent`] only changes when the peer
-/// has taken that many bytes.
-const MAX_SEND: usize = 256 << 10;
 /// Most bytes received in a turn, about. More waits for the next one: so the answers to the first of them leave early,
 /// and a sender of much works while the receiver does.
 const MAX_RECEIVED: u64 = 256 << 10;
-/// Most bytes of a file in one operation; the rest follows.
-const MAX_READ: usize = 1 << 30;
-/// Pause of a listener after an error that would otherwise repeat at once.
-static ACCEPT_REST: types::Timespec = types::Timespec::new().nsec(100_000_000);
-/// Buffers for encrypted bytes that are kept for the next connections to send, and the most bytes of one kept.
-const SPARE_WIRES: usize = 16;
-const KEEP_WIRE: usize = 128 << 10;
-/// The same for short ones, of which a turn needs one for each connection.
-const SPARE_SHORT_WIRES: usize = 256;
-const SHORT_WIRE: usize = 4 << 10;
-/// Most steps of TLS handshakes in a turn, at 0.1 to 0.4 ms each. The others wait, so that connections that work are
-/// not held up.
-const MOST_GREETINGS: usize = 4;
 /// How long a dropped ring waits for the next completion, and how many such waits may fail before it leaks.
 const DRAIN_WAIT: Duration = Duration::from_millis(20);
 const DRAIN_PATIENCE: u32 = 50;
@@ -283,74 +258,12 @@ pub struct RingCounters {
     pub sent: u64,
 }
 
-/// Kind of an operation, in the low byte of its `user_data`. The other bits are a [`ConnId`] or the index of a
-/// listener.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-enum RingOperation {
-    /// A cancellation. Its own result is ignored: the cancelled operation reports everything.
-    Cancel = 0,
-    Recv = 1,
-    Send = 2,
-    Connect = 3,
-    Accept = 4,
-    Rest = 5,
-    Poll = 6,
-    Read = 7,
-}
-
-impl RingOperation {
-    fn of(self, bits: u64) -> u64 {
-        bits << 8 | self as u64
-    }
-
-    fn from_user_data(user_data: u64) -> (RingOperation, u64) {
-        let op = match user_data as u8 {
-            0 => RingOperation::Cancel,
-            1 => RingOperation::Recv,
-            2 => RingOperation::Send,
-            3 => RingOperation::Connect,
-            4 => RingOperation::Accept,
-            5 => RingOperation::Rest,
-            6 => RingOperation::Poll,
-            7 => RingOperation::Read,
-            other => unreachable!("no operation was submitted as {other}"),
-        };
-        (op, user_data >> 8)
-    }
-}
-
-struct Listener {
-    /// `None` once closed.
-    socket: Option<Socket>,
-    /// Whether the kernel has a multishot accept.
-    accepting: bool,
-    /// Whether the kernel has the timer that ends a pause.
-    resting: bool,
-    closing: bool,
-    /// The kind of connections that it accepts.
-    class: ConnectionClass,
-    /// Whether they are encrypted.
-    door: Encryption,
-}
-
-struct WatchedDescriptor {
-    /// `None` once unwatched.
-    fd: Option<OwnedFd>,
-    /// Whether the kernel has a poll.
-    polling: bool,
-    /// An eventfd that only ends waits: it is not reported, and nobody reads it.
-    is_alarm: bool,
-}
-
 /// All parts of a ring except the receive buffers, which an event borrows during the handler's call.
 struct RingState {
     kernel: Kernel,
     places: Places,
     listeners: Vec<Listener>,
     watches: Vec<WatchedDescriptor>,
-    /// Reads from files with their tags, from the submission to the last completion.
-    reads: Slab<(FileRead, u64)>,
     /// Closed connections that the kernel no longer uses, still to be reported.
     closed: VecDeque<ConnId>,
     /// For the plain bytes of an encrypted connection while an event borrows them.
@@ -368,7 +281,7 @@ struct RingState {
 pub struct Ring {
     inner: RingState,
     /// Freed in `drop`, or leaked if the kernel still uses them.
-    buffers: ManuallyDrop<Buffers>,
+    buffers: ManuallyDrop<ReceiveBuffers>,
 }
 
 /// The operations of a ring, for use in an event handler.
@@ -391,27 +304,13 @@ impl Ring {
         if config.max_connections == 0 || config.max_connections > MAX_PLACES / 2 {
             return Err(RingError::Config("max_connections must lie in 1..=2^23"));
         }
-        let kernel = Kernel::new(config.entries)?;
-        let buffers = Buffers::new(config.buffers, config.buffer_len).ok_or_else(|| RingError::Memory {
-            what: "its receive buffers",
-            memlock: error::memlock(),
-            source: io::ErrorKind::OutOfMemory.into(),
-        })?;
-        let (addr, count) = buffers.registration();
-        // SAFETY: the entries live until `Ring::drop`, which unregisters them first or leaks them; on the error path
-        // below nothing was registered, and `buffers` has no destructor.
-        if let Err(error) = unsafe { kernel.register_buffers(addr, count) } {
-            // SAFETY: not registered, and no operation was ever queued.
-            unsafe { buffers.free() };
-            return Err(error);
-        }
+        let (kernel, buffers) = Kernel::new(&config)?;
         Ok(Ring {
             inner: RingState {
                 kernel,
                 places: Places::new(),
                 listeners: Vec::new(),
                 watches: Vec::new(),
-                reads: Slab::new(),
                 closed: VecDeque::new(),
                 opened: Vec::new(),
                 wires: Vec::new(),
@@ -546,19 +445,19 @@ impl Ring {
     /// Submits queued operations before the next turn. Errors are those of [`Ring::turn`].
     #[inline]
     pub fn submit(&mut self) -> io::Result<()> {
-        if !self.inner.kernel.wants_enter() {
+        if !self.inner.kernel.queues.wants_enter() {
             return Ok(());
         }
         self.inner.counters.enters += 1;
-        self.inner.kernel.enter()
+        self.inner.kernel.queues.enter()
     }
 
     /// Submits queued operations and blocks until there is work for a turn, or `timeout` is over (`None`: for
     /// ever). For owners with their own thread.
     pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        if !self.inner.has_rest() && self.inner.kernel.reapable() == 0 {
+        if !self.inner.has_rest() && self.inner.kernel.queues.reapable() == 0 {
             self.inner.counters.enters += 1;
-            self.inner.kernel.enter_and_wait(timeout)?;
+            self.inner.kernel.queues.enter_and_wait(timeout)?;
         }
         Ok(())
     }
@@ -566,18 +465,18 @@ impl Ring {
     /// Whether a turn has something to submit or to take. Only reads memory.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.inner.kernel.has_news() || self.inner.has_rest()
+        self.inner.kernel.queues.has_news() || self.inner.has_rest()
     }
 
     /// While wake-ups are on, the kernel writes this eventfd when a turn is due. It is in blocking mode.
     pub fn wake_fd(&self) -> BorrowedFd<'_> {
-        self.inner.kernel.wake_fd()
+        self.inner.kernel.queues.wake_fd()
     }
 
     /// Turns writing of the eventfd on (before sleeping) or off (when awake; the initial state). After turning it
     /// on, check [`Ring::has_work`] once more, then sleep: later events write the eventfd.
     pub fn set_wakeups(&mut self, on: bool) {
-        self.inner.kernel.set_wakeups(on);
+        self.inner.kernel.queues.set_wakeups(on);
     }
 
     /// Connections that have a place, including those being opened or closed and those over the limit.
@@ -592,26 +491,26 @@ impl Ring {
 
     fn reap(&mut self, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) -> usize {
         let Ring { inner, buffers } = self;
-        let ready = inner.kernel.reapable();
+        let ready = inner.kernel.queues.reapable();
         if inner.greetings > 0 || !inner.greeting.is_empty() {
             inner.greet(on);
         }
         let (mut handled, enough) = (0, inner.counters.received + MAX_RECEIVED);
         while handled < ready && inner.counters.received < enough {
-            let Some(completion) = inner.kernel.reap() else { break };
+            let Some(completion) = inner.kernel.reap(buffers) else { break };
             handled += 1;
             inner.counters.completions += 1;
-            let (result, flags) = (completion.result(), completion.flags());
-            let (op, bits) = RingOperation::from_user_data(completion.user_data());
-            match op {
-                RingOperation::Recv => inner.on_recv(buffers, ConnId::from_bits(bits), result, flags, on),
-                RingOperation::Send => inner.on_send(ConnId::from_bits(bits), result, on),
-                RingOperation::Connect => inner.on_connect(ConnId::from_bits(bits), result, on),
-                RingOperation::Accept => inner.on_accept(bits as u32, result, flags, on),
-                RingOperation::Rest => inner.on_rested(bits as u32),
-                RingOperation::Poll => inner.on_poll(bits as u32, result, flags, on),
-                RingOperation::Read => inner.on_file_read(bits as u32, result, on),
-                RingOperation::Cancel => {}
+            match completion {
+                Completion::Recv { conn, result, bytes, more } => inner.on_recv(conn, result, bytes, more, on),
+                Completion::Send { conn, result } => inner.on_send(conn, result, on),
+                Completion::Connect { conn, result } => inner.on_connect(conn, result, on),
+                Completion::Accept { index, socket, more } => inner.on_accept(index, socket, more, on),
+                Completion::Rest { index } => inner.on_rested(index),
+                Completion::Watch { index, result, more } => inner.on_poll(index, result, more, on),
+                Completion::Read { tag, read, result } => {
+                    on(&mut RingPort { inner }, RingEvent::FileRead { tag, bytes: result.map(|()| read.bytes()) });
+                }
+                Completion::Nothing => {}
             }
         }
         while let Some(conn) = inner.closed.pop_front() {
@@ -646,15 +545,15 @@ impl Ring {
         let mut patience = DRAIN_PATIENCE;
         loop {
             self.reap(&mut |_, _| {});
-            let RingState { places, listeners, watches, reads, .. } = &self.inner;
+            let RingState { places, listeners, watches, kernel, .. } = &self.inner;
             let listening = listeners.iter().any(|l| l.accepting || l.resting);
-            if places.live() == 0 && !listening && !watches.iter().any(|w| w.polling) && reads.is_empty() {
-                return self.inner.kernel.unregister_buffers();
+            if places.live() == 0 && !listening && !watches.iter().any(|w| w.polling) && !kernel.is_reading() {
+                return true;
             }
-            if patience == 0 || self.inner.kernel.enter_and_wait(Some(DRAIN_WAIT)).is_err() {
+            if patience == 0 || self.inner.kernel.queues.enter_and_wait(Some(DRAIN_WAIT)).is_err() {
                 return false;
             }
-            if self.inner.kernel.reapable() == 0 {
+            if self.inner.kernel.queues.reapable() == 0 {
                 patience -= 1;
             }
         }
@@ -664,13 +563,11 @@ impl Ring {
 impl Drop for Ring {
     fn drop(&mut self) {
         if self.drain() {
-            // SAFETY: taken once, here; every operation has completed and the entries are unregistered.
-            unsafe { ManuallyDrop::take(&mut self.buffers).free() };
+            // SAFETY: taken once, here; every operation has completed, and the ring ends.
+            unsafe { self.inner.kernel.release(ManuallyDrop::take(&mut self.buffers)) };
         } else {
-            // The kernel may still use the memory. Receive buffers have no destructor; those of sends and of reads
-            // from files are leaked here.
+            // The kernel may still use the memory. Receive buffers have no destructor; those of sends are leaked here.
             self.inner.places.leak();
-            std::mem::forget(std::mem::take(&mut self.inner.reads));
         }
     }
 }
@@ -717,16 +614,11 @@ impl RingPort<'_> {
         let tls = keys.map(|keys| Tls::dial(keys, addr)).transpose();
         let tls = tls.map_err(|fault| RingError::Socket { addr, source: fault.into_io() })?;
         let socket = socket::connector(addr)?;
-        let fd = types::Fd(socket.as_raw_fd());
         let conn = self.inner.places.take(socket.into(), ConnectionPhase::Connecting, class);
         let place = self.inner.places.get_mut(conn).expect("just taken");
         place.tls = tls;
-        let target = place.target.insert(Box::new(SockAddr::from(addr)));
-        let entry = opcode::Connect::new(fd, target.as_ptr().cast(), target.len())
-            .build()
-            .user_data(RingOperation::Connect.of(conn.to_bits()));
-        // SAFETY: the address is boxed in the place, which is not freed before the completion takes the box out.
-        unsafe { self.inner.kernel.push(entry) };
+        place.target = Some(Box::new(SockAddr::from(addr)));
+        self.inner.start(KernelOperation::Connect(conn));
         Ok(conn)
     }
 
@@ -823,8 +715,7 @@ impl RingPort<'_> {
     /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are
     /// under way: the kernel stops this thread when the queue of the device is full.
     pub fn read_file(&mut self, read: FileRead, tag: u64) {
-        let index = self.inner.reads.insert((read, tag)) as u32;
-        self.inner.push_read(index);
+        self.inner.kernel.read(Box::new(read), tag);
     }
 
     /// Stops receiving. Data that the kernel has already received still arrives as [`RingEvent::Data`].
@@ -833,7 +724,7 @@ impl RingPort<'_> {
         place.reading = false;
         if place.recv == Recv::Armed && place.phase == ConnectionPhase::Open {
             place.recv = Recv::Cancelling;
-            self.inner.cancel(RingOperation::Recv, conn);
+            self.inner.cancel(KernelOperation::Recv(conn));
         }
     }
 
@@ -870,18 +761,16 @@ impl RingPort<'_> {
 impl RingState {
     fn on_recv(
         &mut self,
-        buffers: &mut Buffers,
         conn: ConnId,
         result: i32,
-        flags: u32,
+        mut lease: Option<ReceivedBytes<'_>>,
+        more: bool,
         on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>),
     ) {
-        // Taken first, so that the buffer returns to the kernel in any case.
-        let mut lease = cqueue::buffer_select(flags).map(|bid| buffers.lease(bid, result.max(0) as usize));
         let Some(place) = self.places.get_mut(conn) else {
             unreachable!("a place outlives its receive");
         };
-        let ended = !cqueue::more(flags);
+        let ended = !more;
         if ended {
             place.recv = Recv::Idle;
         }
@@ -984,157 +873,6 @@ impl RingState {
         !self.closed.is_empty() || !self.greeting.is_empty()
     }
 
-    /// Goes on with the handshakes for which the last turn had no time.
-    #[cold]
-    fn greet(&mut self, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        self.greetings = 0;
-        for _ in 0..self.greeting.len().min(MOST_GREETINGS) {
-            let conn = self.greeting.pop_front().expect("its length was just asked");
-            let waits = |place: &RingConnection| place.tls.as_ref().is_some_and(|tls| tls.waits);
-            if self.hears(conn) && self.places.get(conn).is_some_and(waits) {
-                self.on_wire(conn, &mut [], on);
-            }
-        }
-    }
-
-    /// Opens what came on a connection that is encrypted or may become so, and passes it on.
-    fn on_wire(&mut self, conn: ConnId, wire: &mut [u8], on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let place = self.places.get_mut(conn).expect("the caller has just found it");
-        let tls = place.tls.as_mut().expect("the caller has checked it");
-        if tls.greets(wire) {
-            if self.greetings >= MOST_GREETINGS {
-                if let Err(fault) = tls.keep(wire) {
-                    self.fail(conn, fault);
-                } else if !std::mem::replace(&mut tls.waits, true) {
-                    self.greeting.push_back(conn);
-                }
-                return;
-            }
-            self.greetings += 1;
-        }
-        tls.waits = false;
-        let mut plain = std::mem::take(&mut self.opened);
-        let is_dialled = tls.is_dialled();
-        match tls.open(wire, &mut plain) {
-            Ok(OpenedBytes::Plain) => {
-                place.tls = None;
-                on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes: wire });
-            }
-            Ok(OpenedBytes::Tls { up, eof, in_place }) => {
-                let shown =
-                    if up && !is_dialled && place.class == ConnectionClass::Client { tls.shown() } else { None };
-                let certificate = shown.map(<[u8]>::to_vec);
-                self.pump(conn);
-                if up && is_dialled && self.hears(conn) {
-                    on(&mut RingPort { inner: self }, RingEvent::Connected { conn });
-                }
-                if let Some(certificate) = certificate.filter(|_| self.hears(conn)) {
-                    on(&mut RingPort { inner: self }, RingEvent::Certified { conn, certificate: &certificate });
-                }
-                for bytes in [&plain[..], &wire[..in_place]] {
-                    if !bytes.is_empty() && self.hears(conn) {
-                        on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes });
-                    }
-                }
-                if eof && self.hears(conn) {
-                    self.places.get_mut(conn).expect("it hears").eof = true;
-                    on(&mut RingPort { inner: self }, RingEvent::Eof { conn });
-                }
-            }
-            Err(fault) => self.fail(conn, fault),
-        }
-        plain.clear();
-        plain.shrink_to(KEEP_WIRE);
-        self.opened = plain;
-    }
-
-    /// Whether the owner still wants to hear of a connection.
-    fn hears(&self, conn: ConnId) -> bool {
-        self.places.get(conn).is_some_and(|place| place.phase == ConnectionPhase::Open && !place.finishing)
-    }
-
-    /// Ends an encrypted connection, after the alert that the peer gets.
-    #[cold]
-    fn fail(&mut self, conn: ConnId, fault: TlsFault) {
-        if let Some(tls) = self.places.get_mut(conn).and_then(|place| place.tls.as_mut()) {
-            tls.fault = Some(fault);
-        }
-        RingPort { inner: self }.finish(conn);
-    }
-
-    /// Lets the kernel send what an encrypted connection has to send, if it sends nothing at the moment.
-    fn pump(&mut self, conn: ConnId) {
-        let Some(place) = self.places.get_mut(conn) else { return };
-        if place.sending || place.phase != ConnectionPhase::Open {
-            return;
-        }
-        let Some(tls) = place.tls.as_mut().filter(|tls| tls.has_output()) else { return };
-        let mut wire = self.wires.pop().unwrap_or_default();
-        if let Err(fault) = tls.next(&mut wire) {
-            tls.fault.get_or_insert(fault);
-            return self.retire(conn, 0);
-        }
-        (place.buf, place.sent) = (wire, 0);
-        self.push_send(conn);
-    }
-
-    /// The kernel has taken all that was sealed last.
-    fn on_wire_sent(&mut self, conn: ConnId, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let place = self.places.get_mut(conn).expect("the caller has just found it");
-        let wire = std::mem::take(&mut place.buf);
-        let longest = if self.wires.len() < SPARE_WIRES { KEEP_WIRE } else { SHORT_WIRE };
-        if wire.capacity() <= longest && self.wires.len() < SPARE_SHORT_WIRES {
-            self.wires.push(wire);
-        }
-        let buf = place.tls.as_mut().and_then(|tls| tls.on_sent()).filter(|_| !place.finishing);
-        if let Some(buf) = buf {
-            on(&mut RingPort { inner: self }, RingEvent::Sent { conn, buf });
-        }
-        self.pump(conn);
-        if self.places.get(conn).is_some_and(|place| place.finishing && !place.sending) {
-            self.retire(conn, 0);
-        }
-        self.settle(conn);
-    }
-
-    fn on_accept(
-        &mut self,
-        index: u32,
-        result: i32,
-        flags: u32,
-        on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>),
-    ) {
-        if result >= 0 {
-            // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
-            let fd = unsafe { OwnedFd::from_raw_fd(result) };
-            self.counters.accepted += 1;
-            if !self.listeners[index as usize].closing {
-                self.welcome(ListenerId(index), fd, on);
-            }
-        } else if -result != libc::ECANCELED {
-            self.counters.accept_errors += 1;
-        }
-        if cqueue::more(flags) {
-            return;
-        }
-        let listener = &mut self.listeners[index as usize];
-        listener.accepting = false;
-        if listener.closing {
-            listener.socket = None;
-            return;
-        }
-        match -result {
-            // The peer gave up while it waited. The next accept may succeed.
-            errno
-                if errno <= 0 || matches!(errno, libc::ECONNABORTED | libc::EPROTO | libc::EINTR | libc::ECANCELED) =>
-            {
-                self.arm_accept(index);
-            }
-            // Out of descriptors or memory. The connection still waits, and a retry at once would spin.
-            _ => self.rest(index),
-        }
-    }
-
     fn limit_of(&self, class: ConnectionClass) -> u32 {
         match class {
             ConnectionClass::Client => self.max_connections,
@@ -1147,58 +885,6 @@ impl RingState {
         if self.places.live_of(class) < limit as usize { Ok(()) } else { Err(RingError::TooManyConnections { limit }) }
     }
 
-    fn welcome(&mut self, listener: ListenerId, fd: OwnedFd, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let class = self.listeners[listener.0 as usize].class;
-        let (live, limit) = (self.places.live_of(class), self.limit_of(class));
-        if live >= (limit + OVER_LIMIT_PLACES) as usize {
-            self.counters.dropped += 1;
-            return;
-        }
-        // A peer that is already gone has no address.
-        let Some(peer) = SockRef::from(&fd).peer_addr().ok().and_then(|peer| peer.as_socket()) else {
-            self.counters.dropped += 1;
-            return;
-        };
-        let over_limit = live >= limit as usize;
-        let conn = self.places.take(fd, ConnectionPhase::Open, class);
-        let place = self.places.get_mut(conn).expect("just taken");
-        place.reading = !over_limit;
-        place.tls = Tls::accept(&self.listeners[listener.0 as usize].door);
-        on(&mut RingPort { inner: self }, RingEvent::Accepted { conn, listener, peer, over_limit });
-        self.settle(conn);
-    }
-
-    fn on_rested(&mut self, index: u32) {
-        let listener = &mut self.listeners[index as usize];
-        listener.resting = false;
-        if listener.closing {
-            listener.socket = None;
-        } else {
-            self.arm_accept(index);
-        }
-    }
-
-    fn on_poll(&mut self, index: u32, result: i32, flags: u32, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let watch = &mut self.watches[index as usize];
-        if cqueue::more(flags) {
-            return;
-        }
-        watch.polling = false;
-        if watch.fd.is_none() {
-            return;
-        }
-        // An error of the poll itself would repeat at once, and without a poll nothing can be reported. An alarm is
-        // kept in any case: a core that polls is easy to see, one that nobody can wake is not.
-        if result < 0 && result != -libc::ECANCELED && !watch.is_alarm {
-            watch.fd = None;
-            return;
-        }
-        if !watch.is_alarm {
-            on(&mut RingPort { inner: self }, RingEvent::Readable { watch: WatchId(index) });
-        }
-        self.arm_poll(index);
-    }
-
     /// Does what the connection's state requires: starts receiving, or reports it as detached or closed.
     fn settle(&mut self, conn: ConnId) {
         let Some(place) = self.places.get_mut(conn) else { return };
@@ -1206,13 +892,8 @@ impl RingState {
             place.invariants();
         }
         if place.wants_recv() {
-            let fd = place.fd.as_ref().expect("an open connection has a descriptor");
-            let entry = opcode::RecvMulti::new(types::Fd(fd.as_raw_fd()), 0)
-                .build()
-                .user_data(RingOperation::Recv.of(conn.to_bits()));
             place.recv = Recv::Armed;
-            // SAFETY: the entry points to nothing; the buffers of group 0 outlive every operation (see `Ring::drop`).
-            unsafe { self.kernel.push(entry) };
+            self.start(KernelOperation::Recv(conn));
         } else if place.detaching
             && place.phase == ConnectionPhase::Open
             && !place.busy()
@@ -1243,122 +924,33 @@ impl RingState {
                 SockRef::from(place.fd.as_ref().expect("a live connection has a descriptor")).shutdown(Shutdown::Both);
         }
         if receiving {
-            self.cancel(RingOperation::Recv, conn);
+            self.cancel(KernelOperation::Recv(conn));
         }
         if sending {
-            self.cancel(RingOperation::Send, conn);
+            self.cancel(KernelOperation::Send(conn));
         }
         if connecting {
-            self.cancel(RingOperation::Connect, conn);
+            self.cancel(KernelOperation::Connect(conn));
         }
         self.settle(conn);
     }
 
-    fn cancel(&mut self, op: RingOperation, conn: ConnId) {
-        let entry = opcode::AsyncCancel::new(op.of(conn.to_bits())).build().user_data(RingOperation::Cancel.of(0));
-        // SAFETY: the entry points to nothing.
-        unsafe { self.kernel.push(entry) };
+    #[inline]
+    fn start(&mut self, operation: KernelOperation) {
+        let operands = Operands { places: &self.places, listeners: &self.listeners, watches: &self.watches };
+        // SAFETY: the bytes of a send are the heap memory of `place.buf`, which is neither changed, moved out nor
+        // dropped while `sending` is set: `send` refuses, `on_send` clears the flag first, and `Places::release`
+        // asserts it. The target of a connect is boxed in the place, and only its completion takes the box out.
+        unsafe { self.kernel.start(operation, operands) };
     }
 
+    fn cancel(&mut self, operation: KernelOperation) {
+        self.kernel.cancel(operation);
+    }
+
+    #[inline]
     fn push_send(&mut self, conn: ConnId) {
-        let place = self.places.get_mut(conn).expect("only a live connection sends");
-        let fd = place.fd.as_ref().expect("an open connection has a descriptor");
-        let rest = &place.buf[place.sent..];
-        let entry = opcode::Send::new(types::Fd(fd.as_raw_fd()), rest.as_ptr(), rest.len().min(MAX_SEND) as u32)
-            .flags(libc::MSG_NOSIGNAL | libc::MSG_WAITALL)
-            .build()
-            .user_data(RingOperation::Send.of(conn.to_bits()));
-        place.sending = true;
-        // SAFETY: the bytes are the heap memory of `place.buf`, which is neither changed, moved out nor dropped while
-        // `sending` is set: `send` refuses, `on_send` clears the flag first, and `Places::release` asserts it.
-        unsafe { self.kernel.push(entry) };
-    }
-
-    fn on_file_read(&mut self, index: u32, result: i32, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let has_ended = match result {
-            0.. => self.reads[index as usize].0.advance(result as usize),
-            _ => !matches!(-result, libc::EAGAIN | libc::EINTR),
-        };
-        if !has_ended {
-            return self.push_read(index);
-        }
-        let (read, tag) = self.reads.remove(index as usize);
-        let bytes = if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(read.bytes()) };
-        on(&mut RingPort { inner: self }, RingEvent::FileRead { tag, bytes });
-    }
-
-    fn push_read(&mut self, index: u32) {
-        let (file, offset, rest) = self.reads[index as usize].0.rest();
-        let fd = types::Fd(file.as_raw_fd());
-        let entry = opcode::Read::new(fd, rest.as_mut_ptr(), rest.len().min(MAX_READ) as u32)
-            .offset(offset)
-            .build()
-            .user_data(RingOperation::Read.of(u64::from(index)));
-        // SAFETY: the bytes are the heap memory of a buffer that stays in `reads`, untouched, until the completion;
-        // `Ring::drop` forgets it if that does not come.
-        unsafe { self.kernel.push(entry) };
-    }
-
-    fn arm_accept(&mut self, index: u32) {
-        let listener = &mut self.listeners[index as usize];
-        let socket = listener.socket.as_ref().expect("only an open listener accepts");
-        let entry = opcode::AcceptMulti::new(types::Fd(socket.as_raw_fd()))
-            .flags(libc::SOCK_CLOEXEC)
-            .build()
-            .user_data(RingOperation::Accept.of(u64::from(index)));
-        listener.accepting = true;
-        // SAFETY: the entry points to nothing: a multishot accept reports no address.
-        unsafe { self.kernel.push(entry) };
-    }
-
-    /// Arms one poll at a time, and again after each report, so that unread data is reported again.
-    fn arm_poll(&mut self, index: u32) {
-        let watch = &mut self.watches[index as usize];
-        let Some(fd) = &watch.fd else { return };
-        // An alarm's poll goes on: it completes with each write.
-        let entry = opcode::PollAdd::new(types::Fd(fd.as_raw_fd()), libc::POLLIN as u32)
-            .multi(watch.is_alarm)
-            .build()
-            .user_data(RingOperation::Poll.of(u64::from(index)));
-        watch.polling = true;
-        // SAFETY: the entry points to nothing.
-        unsafe { self.kernel.push(entry) };
-    }
-
-    fn unwatch(&mut self, index: u32) {
-        let watch = &mut self.watches[index as usize];
-        watch.fd = None;
-        if watch.polling {
-            let entry = opcode::AsyncCancel::new(RingOperation::Poll.of(u64::from(index)))
-                .build()
-                .user_data(RingOperation::Cancel.of(0));
-            // SAFETY: the entry points to nothing.
-            unsafe { self.kernel.push(entry) };
-        }
-    }
-
-    fn rest(&mut self, index: u32) {
-        let entry = opcode::Timeout::new(&ACCEPT_REST).build().user_data(RingOperation::Rest.of(u64::from(index)));
-        self.listeners[index as usize].resting = true;
-        // SAFETY: the time is a static.
-        unsafe { self.kernel.push(entry) };
-    }
-
-    fn unlisten(&mut self, index: u32) {
-        let listener = &mut self.listeners[index as usize];
-        if listener.closing {
-            return;
-        }
-        listener.closing = true;
-        let (accepting, resting) = (listener.accepting, listener.resting);
-        if accepting || resting {
-            let op = if accepting { RingOperation::Accept } else { RingOperation::Rest };
-            let entry =
-                opcode::AsyncCancel::new(op.of(u64::from(index))).build().user_data(RingOperation::Cancel.of(0));
-            // SAFETY: the entry points to nothing.
-            unsafe { self.kernel.push(entry) };
-        } else {
-            listener.socket = None;
-        }
+        self.places.get_mut(conn).expect("only a live connection sends").sending = true;
+        self.start(KernelOperation::Send(conn));
     }
 }

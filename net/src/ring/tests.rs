@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::encrypted::MOST_GREETINGS;
 use super::*;
 use crate::trust::ClusterSecret;
 

@@ -23,7 +23,7 @@ use io_uring::types::BufRingEntry;
 const PAGE: usize = 4096;
 
 /// Provided buffers of one ring.
-pub(super) struct Buffers {
+pub(in crate::ring) struct Buffers {
     entries: NonNull<BufRingEntry>,
     memory: NonNull<u8>,
     count: u16,
@@ -110,21 +110,21 @@ impl Buffers {
 }
 
 /// A received buffer while its bytes are read. Dropping it returns the buffer to the kernel.
-pub(super) struct Lease<'a> {
+pub(in crate::ring) struct Lease<'a> {
     buffers: &'a mut Buffers,
     bid: u16,
     len: usize,
 }
 
 impl Lease<'_> {
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(in crate::ring) fn bytes(&self) -> &[u8] {
         // SAFETY: the buffer is initialised memory (zeroed at the start), `len` is within it, and until this lease is
         // dropped neither the kernel (it is not in the ring) nor anybody else (the lease borrows `Buffers`) writes it.
         unsafe { std::slice::from_raw_parts(self.buffers.start(self.bid), self.len) }
     }
 
     /// The same bytes, to be decrypted where they are.
-    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(in crate::ring) fn bytes_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `bytes`; the lease is borrowed exclusively, so no other slice of the buffer exists.
         unsafe { std::slice::from_raw_parts_mut(self.buffers.start(self.bid), self.len) }
     }
