@@ -32,7 +32,7 @@
 //! segment. `spilled` of a bucket is exactly the number of entries whose probe passed it. Tag 0 means an empty
 //! slot. Entries that no split could separate go to a list, so that nobody can make the directory explode. These
 //! are many equal hashes, from somebody who knows the seed. When entries are removed, two sparse halves of a split
-//! segment are joined again, and the directory shrinks with them. [`RecordTable::take`] and
+//! segment are joined again, and the directory shrinks with them; the last segment halves. [`RecordTable::take`] and
 //! [`RecordTable::take_range`] empty the table, or a range of hashes.
 //!
 //! References: Fagin et al., "Extendible Hashing" (1979); Folly's F14 for the spill count.
@@ -219,6 +219,11 @@ impl Segment {
             return Ok(());
         }
         Err(record)
+    }
+
+    /// Whether half of its buckets would do, and would not soon be too few.
+    fn is_too_wide(&self) -> bool {
+        usize::from(self.len) > FIRST_BUCKETS && self.records <= self.len + self.len / 2
     }
 
     fn records(&self) -> impl Iterator<Item = &Record> {
@@ -520,6 +525,8 @@ impl RecordTable {
                 let record = buckets[(home + probe) & mask].take(slot);
                 if segment.depth > 0 && usize::from(segment.records) <= SPARSE && segment.records.is_multiple_of(16) {
                     self.join(hash);
+                } else if segment.depth == 0 && segment.is_too_wide() {
+                    self.narrow();
                 }
                 record
             }
@@ -672,7 +679,35 @@ impl RecordTable {
                 self.shrink();
             }
             self.replant(records);
+            if self.segments.len() > 2 * self.directory.len() {
+                self.close_vacancies();
+            }
         }
+    }
+
+    /// Halves the only segment.
+    #[cold]
+    fn narrow(&mut self) {
+        let segment = &mut self.segments[self.directory[0].segment as usize];
+        let (records, buckets) = (segment.drain(), usize::from(segment.len) / 2);
+        *segment = Segment::new(&self.memory, buckets, 0);
+        self.buckets -= buckets;
+        self.point(0..self.directory.len());
+        self.replant(records);
+    }
+
+    /// Makes the list of segments as short as they are many.
+    fn close_vacancies(&mut self) {
+        let mut places = Vec::with_capacity(self.segments.len());
+        let mut kept = 0;
+        self.segments.retain(|segment| {
+            places.push(kept);
+            kept += u32::from(segment.len > 0);
+            segment.len > 0
+        });
+        self.segments.shrink_to_fit();
+        self.vacant = NOWHERE;
+        self.directory.iter_mut().for_each(|pointer| pointer.segment = places[pointer.segment as usize]);
     }
 
     /// Halves the directory while no segment needs its full depth.

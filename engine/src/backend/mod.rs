@@ -631,7 +631,7 @@ impl InMemory {
 
     /// The idle part of [`Backend::memory_bytes`].
     pub(crate) fn idle_bytes(&self) -> usize {
-        self.arena.idle_bytes()
+        self.arena.idle_bytes() + self.buckets.idle_bytes()
     }
 
     /// Whether cleared tables still have to be freed.
