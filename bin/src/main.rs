@@ -84,6 +84,9 @@ fn main() -> ExitCode {
 
 fn run(settings: Settings) -> Result<(), Refusal> {
     logging::start(&settings.log_level, settings.log_format);
+    if let Some(fitted) = &settings.fitted {
+        tracing::info!("{fitted}");
+    }
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }

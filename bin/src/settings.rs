@@ -17,7 +17,9 @@ use std::fs;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::config::table::{ProcessConfig, SETTINGS, Setting, meant};
-use gridkv::config::{BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, format_size, is_on_disk};
+use gridkv::config::{
+    BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
+};
 use gridkv::trust::exposure;
 use gridkv::{ConfigError, EvictionPolicy};
 use toml::Value;
@@ -58,6 +60,8 @@ pub(crate) struct Settings {
     pub(crate) log_level: String,
     /// The log format.
     pub(crate) log_format: Format,
+    /// What was fitted to the control group, for the log.
+    pub(crate) fitted: Option<String>,
     /// Warnings to write when the log has started.
     pub(crate) warnings: Vec<String>,
 }
@@ -111,7 +115,7 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
     }
     let environment: HashMap<String, OsString> =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
-    from(&matches, &environment)
+    from(&matches, &environment, SystemMemory::read())
 }
 
 /// Ends the process with an error. Suggests the right setting if the name is misspelled or Redis's.
@@ -201,7 +205,7 @@ fn defaults() -> ProcessConfig {
 }
 
 /// Combines the layers.
-fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>) -> Result<Order, Refusal> {
+fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: SystemMemory) -> Result<Order, Refusal> {
     let variable = |name: &str| -> Result<Option<String>, Refusal> {
         let Some(value) = environment.get(name) else { return Ok(None) };
         let text = value.to_str().ok_or_else(|| Refusal::new(format!("{name}: its value is not UTF-8 text")))?;
@@ -259,6 +263,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>) -> Result<O
     if origin("read_quorum").is_none() {
         told.cluster.read_quorum = majority;
     }
+    let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
+    let fitted = fitted.unwrap_or_default();
     let wanted = told.node.limits.max_value;
     complete(&mut told)?;
     told.node.validate()?;
@@ -273,11 +279,22 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>) -> Result<O
         ));
     }
     if flags.get_flag("print-config") {
-        let settings = print(&told, |name| origin(name).unwrap_or_else(|| "default".to_owned()));
+        let unsaid = |name: &str| if fitted.contains(&name) { "control group" } else { "default" }.to_owned();
+        let settings = print(&told, |name| origin(name).unwrap_or_else(|| unsaid(name)));
+        warnings.extend(told.node.memory_warning(system));
         let warnings = warnings.iter().map(|warning| format!("# {warning}\n"));
         return Ok(Order::Print(settings + &warnings.collect::<String>()));
     }
-    Ok(Order::Run(Box::new(Settings { config: told.node, log_level, log_format, warnings })))
+    let fitted = system.group.and_then(|group| describe_fitted(&told, group, &fitted));
+    Ok(Order::Run(Box::new(Settings { config: told.node, log_level, log_format, fitted, warnings })))
+}
+
+/// The line of the log about the settings that follow from a control group of `group` bytes, if any do.
+fn describe_fitted(told: &ProcessConfig, group: u64, names: &[&str]) -> Option<String> {
+    let fitted = SETTINGS.iter().filter(|setting| names.contains(&setting.name));
+    let values: Vec<String> = fitted.filter_map(|it| Some(format!("{} {}", it.name, it.show(told)?))).collect();
+    let (group, values) = (format_size(group), values.join(", "));
+    (!values.is_empty()).then(|| format!("the control group limits memory to {group}, so this node takes {values}"))
 }
 
 /// Adds the cluster and the data on disk to the node's configuration.
@@ -453,7 +470,7 @@ mod tests {
     fn order(flags: &[&str], variables: &[(&str, &str)]) -> Result<Order, Refusal> {
         let matches = command().try_get_matches_from([&["gridkv-node"], flags].concat()).expect("a good command line");
         let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())).collect();
-        from(&matches, &environment)
+        from(&matches, &environment, SystemMemory::default())
     }
 
     fn settings(flags: &[&str], variables: &[(&str, &str)]) -> Settings {

@@ -429,6 +429,7 @@ impl Requests {
         let mut replies = Batch::new();
         let frame = Frame { kind, head, payload: &payload, payload_at: HEAD_LEN };
         self.scratch.take_reads();
+        self.scratch.refuse_as(lent.store);
         let runner = Runner { store: &mut self.scratch, metrics: lent.metrics, now: wall, own: None };
         let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None };
         serve::one(&mut serving, &frame, &mut Vec::new(), &mut replies);

@@ -7,6 +7,7 @@ use gridkv_engine::command::glob;
 use gridkv_engine::reply::Reply;
 
 use crate::commands::{Answered, Refused, acl};
+use crate::config::SystemMemory;
 use crate::config::settings::{Parameter, SettingChange, Settings, advice};
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
@@ -40,12 +41,16 @@ pub(crate) async fn set(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> A
         (changes(settings, &args[2..])?, settings.facts.next_serial())
     };
     let sets_password = changes.iter().any(|(place, _)| SETTINGS[*place].name == "requirepass");
+    let sets_memory = changes.iter().any(|(place, _)| SETTINGS[*place].name == "maxmemory");
     each_core(core, move |core| {
         let state = &mut *core.state.borrow_mut();
         state.settings.apply(serial, &changes);
         state.follow_settings();
     })
     .await;
+    if sets_memory && let Some(warning) = core.state.borrow().settings.config.memory_warning(SystemMemory::read()) {
+        tracing::warn!("{warning}");
+    }
     if sets_password {
         acl::follow_requirepass(core).await?;
     }

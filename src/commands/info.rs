@@ -17,8 +17,8 @@ use gridkv_engine::reply::Reply;
 use gridkv_engine::store::KeyCount;
 
 use crate::commands::Answered;
-use crate::config::format_size;
 use crate::config::settings::Settings;
+use crate::config::{SystemMemory, format_size};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 use crate::follow::{LinkState, PrimaryLink};
@@ -39,15 +39,15 @@ const BACKGROUND_HZ: u32 = 10;
 pub(crate) struct Machine {
     /// Kernel and processor, as Redis writes them: `Linux 6.1.0 x86_64`.
     pub(crate) os: String,
-    /// Memory in bytes.
+    /// Bytes of memory that the process can get; 0 if that is not known.
     pub(crate) memory: u64,
 }
 
 impl Machine {
     pub(crate) fn read() -> Machine {
-        let (uname, info) = (rustix::system::uname(), rustix::system::sysinfo());
+        let uname = rustix::system::uname();
         let words = [uname.sysname(), uname.release(), uname.machine()].map(|word| word.to_string_lossy());
-        Machine { os: words.join(" "), memory: info.totalram * u64::from(info.mem_unit) }
+        Machine { os: words.join(" "), memory: SystemMemory::read().total().unwrap_or(0) }
     }
 }
 
@@ -270,6 +270,7 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
     to.none(&["used_memory_vm_eval", "used_memory_scripts_eval", "number_of_cached_scripts", "number_of_functions"]);
     to.none(&["number_of_libraries", "used_memory_vm_functions", "used_memory_functions"]);
     to.bytes("maxmemory", host.settings.config.max_memory);
+    to.line("maxmemory_automatic", u8::from(host.settings.config.is_memory_automatic));
     to.line("maxmemory_policy", host.settings.config.eviction);
     to.line("maxmemory_policy_halted", host.settings.eviction_halted().unwrap_or_default());
     to.line("refused_writes", total.store.refused);

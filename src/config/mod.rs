@@ -4,7 +4,9 @@
 //! [`Config::validate`] checks the values without looking at the machine; whether the machine supports them is checked
 //! when the node starts. Text forms such as `all`, `0-3,6` and `4gb` are parsed here, once for all sources.
 
+mod budget;
 pub(crate) mod settings;
+mod system;
 pub mod table;
 
 use std::fmt;
@@ -23,6 +25,7 @@ use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 use subtle::ConstantTimeEq;
+pub use system::SystemMemory;
 
 use crate::error::{ConfigError, Error, StartError};
 
@@ -62,6 +65,9 @@ pub struct Config {
     /// Limit in bytes for data, divided evenly among the cores. At the limit writes fail or entries are evicted.
     /// Default: 0, no limit.
     pub max_memory: u64,
+    /// Whether `max_memory` follows from a control group ([`Config::fit_into_group`]). Nobody has chosen such a limit,
+    /// so it evicts no entry that was read from disk. Default: false.
+    pub is_memory_automatic: bool,
     /// Which entries to evict at that limit; in force only if each shard has one copy. Default: none, writes fail.
     pub eviction: EvictionPolicy,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
@@ -316,6 +322,7 @@ impl Default for Config {
             data: None,
             registry: Registry::default(),
             max_memory: 0,
+            is_memory_automatic: false,
             eviction: EvictionPolicy::NoEviction,
             is_whole_process: false,
             give_memory_back: || {},

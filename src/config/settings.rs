@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
+use gridkv_engine::store::Store;
 
 use crate::clock;
 use crate::config::table::{SETTINGS, SettingPlace, SettingValue, meant};
@@ -136,7 +137,10 @@ impl Settings {
     }
 
     fn set(&mut self, place: usize, value: &str) -> Result<(), String> {
-        running(place).1(&mut self.config).read_for_redis(value)
+        let (name, field) = running(place);
+        field(&mut self.config).read_for_redis(value)?;
+        self.config.is_memory_automatic &= name != "maxmemory";
+        Ok(())
     }
 
     /// Whether the running node can use these settings, given what it was started with.
@@ -170,6 +174,16 @@ impl Settings {
             _ => return None,
         };
         Some(format!("maxmemory-policy {policy} is not in force, because {why}"))
+    }
+
+    /// Gives a core's store its limits and its policy.
+    pub(crate) fn limit(&self, store: &mut Store) {
+        let config = &self.config;
+        store.set_max_memory(self.max_memory_of_core());
+        store.set_eviction(config.eviction);
+        store.spare_restored(config.is_memory_automatic);
+        // The group has no room for the copies of a longer value, whichever command makes it.
+        store.set_longest_write(if config.is_memory_automatic { config.limits.max_value } else { usize::MAX });
     }
 
     /// The memory limit of one core's data.

@@ -146,8 +146,7 @@ impl CoreState {
 
     /// Applies the settings to the store.
     pub(crate) fn follow_settings(&mut self) {
-        self.store.set_max_memory(self.settings.max_memory_of_core());
-        self.store.set_eviction(self.settings.config.eviction);
+        self.settings.limit(&mut self.store);
         self.tell_eviction();
     }
 

@@ -8,7 +8,10 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use gridkv_engine::evict::EvictionPolicy;
+
 use crate::clock::unix_ms;
+use crate::config::{SystemMemory, format_size};
 use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
 use crate::executor::{self, BackgroundQueue};
@@ -21,6 +24,7 @@ const SLICE_ENTRIES: usize = 512;
 
 /// Starts the background task of a core; it ends with the core.
 pub(crate) fn start(core: &CoreRc) {
+    begin_limit(core);
     let queue = BackgroundQueue::new();
     let core = std::rc::Rc::downgrade(core);
     queue.spawn_later(async move {
@@ -62,6 +66,39 @@ pub(crate) fn start(core: &CoreRc) {
     });
 }
 
+/// Gives the store its limits before its first request, and warns of those that will surprise.
+fn begin_limit(core: &CoreRc) {
+    let CoreState { store, settings, .. } = &mut *core.state.borrow_mut();
+    settings.limit(store);
+    let config = &settings.config;
+    if core.id.index() == 0
+        && let Some(warning) = config.memory_warning(SystemMemory::read())
+    {
+        tracing::warn!("{warning}");
+    }
+    if !config.is_memory_automatic || store.is_tiered() || store.is_empty() {
+        return;
+    }
+    let (core, keys, maxmemory) = (core.id.0, store.len(), format_size(config.max_memory));
+    if store.memory_bytes() as u64 >= store.max_memory() {
+        tracing::warn!(
+            core,
+            keys,
+            maxmemory,
+            "the data from disk is larger than the automatic maxmemory: all keys stay, none of them is evicted, and \
+             writes are refused; give the container more memory, delete keys, or set maxmemory"
+        );
+    } else if config.eviction != EvictionPolicy::NoEviction {
+        tracing::warn!(
+            core,
+            keys,
+            maxmemory,
+            "the automatic maxmemory evicts no key that was read from disk, only those written from now on; set \
+             maxmemory to let all be evicted"
+        );
+    }
+}
+
 /// Memory that a process uses besides data, in total and per core. This much does not count; more reduces the part
 /// for data.
 const BESIDES_DATA: u64 = 40 << 20;
@@ -101,7 +138,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
     if refused > std::mem::replace(before, refused) && state.settings.facts.note_refused_write(unix_ms()) {
         let limit = state.settings.config.max_memory;
         tracing::warn!(
-            maxmemory = crate::config::format_size(limit),
+            maxmemory = format_size(limit),
             "memory is full: writes are refused; raise maxmemory, delete keys, or set maxmemory-policy where it is in force"
         );
     }

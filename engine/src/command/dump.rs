@@ -68,7 +68,14 @@ pub(super) fn restore(ctx: &mut CommandContext<'_>) {
         let ttl = parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
         let ttl = u64::try_from(ttl).map_err(|_| CommandFailure::Text("ERR Invalid TTL value, must be >= 0"))?;
         let expires_at = if ttl == 0 || absolute { ttl } else { ttl.saturating_add(ctx.now) };
-        let value = read(ctx.args[3], ctx.store.config().max_value)?;
+        // A few bytes can unpack to many.
+        let most = ctx.store.longest_value();
+        let value = read(ctx.args[3], most).or_else(|failure| {
+            if failure == StoreError::ValueTooLong.into() {
+                ctx.store.check_write(key, most + 1)?;
+            }
+            Err(failure)
+        })?;
         put(ctx, key, &value, expires_at)?;
         ctx.out.ok();
         Ok(())

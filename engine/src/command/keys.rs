@@ -154,6 +154,8 @@ fn copy_options(options: &[&[u8]]) -> Result<bool, CommandFailure> {
 
 /// Copies value and expiry to another key. False if the source does not exist.
 fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash, &[u8])) -> Result<bool, StoreError> {
+    let Some(source) = ctx.store.describe(from.0, from.1, ctx.now) else { return Ok(false) };
+    ctx.store.foresee(to.0, to.1, source.value_len, ctx.now)?;
     let Some(entry) = ctx.store.peek(from.0, from.1, ctx.now) else { return Ok(false) };
     let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
     ctx.store.set(to.0, to.1, &value, expires_at, ctx.now)?;

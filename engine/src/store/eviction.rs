@@ -15,7 +15,8 @@
 //! as any other, however uneven the shards are.
 //!
 //! Shards that have copies on other nodes are left alone: a copy that dropped an entry would differ from the
-//! others, and get the entry back. Tombstones are never evicted.
+//! others, and get the entry back. Tombstones are never evicted. Entries that were read from disk may be spared, too:
+//! they are known by their versions, which are older than any made since.
 //!
 //! The backend `tiered` evicts only values: they go to disk, and their entries stay (`tiers.rs`). Nothing is lost, so a
 //! write that does not fit the headroom evicts as many as it needs, and is not refused.
@@ -29,6 +30,7 @@ use crate::Millis;
 use crate::backend::{Backend, Chosen, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
 use crate::hash::{KeyHash, ShardId};
+use crate::hlc::Hlc;
 use crate::record::{Entry, Record};
 
 /// Most entries that one write evicts.
@@ -42,7 +44,7 @@ const MOVED_AT_ONCE: usize = 8;
 /// [`BUCKET`].
 const SEARCH_OF_WRITE: usize = 8192;
 const BUCKET: usize = 8;
-/// The same for values that go to disk. It ends a search among millions of keys for a few long values.
+/// The same for the next value that must go to disk. It ends a search among millions of keys for a few long values.
 const SEARCH_FOR_VALUES: usize = 64 * SEARCH_OF_WRITE;
 /// Attempts that free nothing before a write stops to make room.
 const FRUITLESS: usize = 64;
@@ -71,6 +73,9 @@ pub(super) struct Eviction {
     pub(super) brought: VecDeque<(KeyHash, Vec<u8>)>,
     /// A value could not be written to disk. Until the next write tries again, only values that are there leave.
     pub(super) is_stuck: bool,
+    /// The latest time in the entries that were read from disk, if there were any.
+    pub(super) restored: Option<Hlc>,
+    spares_restored: bool,
     /// Bytes of a refused write, in case the client tries again.
     wanted: u64,
     chance: u64,
@@ -103,6 +108,8 @@ impl Eviction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Leaving {
     Entries,
+    /// Entries that were written after this time.
+    EntriesAfter(Hlc),
     /// Values, which stay on disk.
     Values,
     /// The same, but nothing can be written: only those that are there already.
@@ -114,6 +121,7 @@ impl Leaving {
     fn takes(self, record: &Record) -> bool {
         match self {
             Leaving::Entries => true,
+            Leaving::EntriesAfter(time) => record.meta().version.hlc > time,
             Leaving::Values => can_leave(record),
             Leaving::CleanValues => can_leave(record) && record.place().is_some(),
         }
@@ -146,6 +154,12 @@ impl Store {
         }
         self.eviction.shared = self.shards.iter().filter(|shard| shard.is_shared).count();
         self.switch_eviction();
+    }
+
+    /// Sets whether the entries that were read from disk are safe from eviction, until they are written again.
+    pub fn spare_restored(&mut self, spares: bool) {
+        self.eviction.spares_restored = spares;
+        self.look_for_room();
     }
 
     /// The policy in force.
@@ -189,11 +203,15 @@ impl Store {
         self.settle(now);
         let mut search = entries * SEARCH_OF_SLICE;
         let least = if self.is_tiered() { self.memory_bytes().saturating_sub(MOVED_OF_SLICE) } else { 0 };
-        for _ in 0..entries.div_ceil(LEAVING) {
+        for round in 0..entries.div_ceil(LEAVING) {
             if self.memory_bytes() < least {
                 break;
             }
             if self.has_room(self.eviction.wanted) || !self.free_some(None, &mut search, now) {
+                if search == 0 && round > 0 {
+                    // The tables are sparse, not empty: the next slice goes on.
+                    return true;
+                }
                 (self.eviction.is_owing, self.eviction.wanted) = (false, 0);
                 return false;
             }
@@ -240,11 +258,9 @@ impl Store {
     /// needed, also during a transaction.
     fn move_values_for(&mut self, takes: u64, written: Option<KeyHash>, now: Millis) -> bool {
         let fits = |store: &Store| store.memory_bytes() as u64 + takes <= store.limit_and_headroom();
-        let (mut search, mut samples, mut fruitless) = if fits(self) {
-            (SEARCH_OF_WRITE, VICTIMS_OF_WRITE / LEAVING, 0)
-        } else {
-            (SEARCH_FOR_VALUES, usize::MAX, 0)
-        };
+        let must = !fits(self);
+        let (mut search, mut samples, mut fruitless) =
+            if must { (SEARCH_FOR_VALUES, usize::MAX, 0) } else { (SEARCH_OF_WRITE, VICTIMS_OF_WRITE / LEAVING, 0) };
         self.eviction.is_stuck &= takes == 0;
         while !self.has_room(takes) && fruitless < FRUITLESS && samples > 0 {
             let (before, was_stuck) = (self.used_bytes(), self.eviction.is_stuck);
@@ -255,8 +271,14 @@ impl Store {
                 {
                     break;
                 }
+            } else if must {
+                // Idle memory is freed slab by slab, after many moves. They come to an end.
+                continue;
             }
             fruitless = if self.used_bytes() < before { 0 } else { fruitless + 1 };
+            if must && fruitless == 0 {
+                search = SEARCH_FOR_VALUES;
+            }
         }
         let has_room = self.has_room(takes);
         self.eviction.is_owing |= !has_room;
@@ -293,7 +315,10 @@ impl Store {
     fn evict_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
         let random = self.eviction.draw();
         let (policy, kind) = match (self.is_tiered(), self.disk_full || self.eviction.is_stuck) {
-            (false, _) => (self.config.eviction, Leaving::Entries),
+            (false, _) => {
+                let spared = self.eviction.restored.filter(|_| self.eviction.spares_restored);
+                (self.config.eviction, spared.map_or(Leaving::Entries, Leaving::EntriesAfter))
+            }
             (true, false) => (EvictionPolicy::AllkeysLfu, Leaving::Values),
             (true, true) => (EvictionPolicy::AllkeysLfu, Leaving::CleanValues),
         };
@@ -408,7 +433,9 @@ impl Store {
 mod tests {
     use super::*;
     use crate::backend::{FILE_BACKEND, Registry};
+    use crate::hlc::Version;
     use crate::journal::{Changes, JournalChange};
+    use crate::record::Meta;
     use crate::store::testing::*;
     use crate::store::{StoreConfig, StoreError};
     use std::cell::RefCell;
@@ -579,6 +606,55 @@ mod tests {
         let before = store.stats().evicted;
         let refused = (0..30_000).any(|n| write(&mut store, &format!("more{n}"), 100, 0).is_err());
         assert!(refused && store.stats().evicted == before, "where all is shared nobody goes");
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn entries_from_disk_can_be_spared_while_newer_ones_go() {
+        for restored in [2000, 20_000] {
+            let mut store = cache(EvictionPolicy::AllkeysLru);
+            for n in 0..restored {
+                let meta = Meta { version: Version { hlc: Hlc(n + 1), node: 0 }, ..Meta::default() };
+                store
+                    .restore(JournalChange::Put { key: format!("old{n}").as_bytes(), value: &[0; 100], meta })
+                    .unwrap();
+            }
+            store.restored(Hlc::ZERO);
+            store.spare_restored(true);
+            let is_over = store.memory_bytes() as u64 > LIMIT;
+            let writes = if is_over { 100 } else { 20_000 };
+            let refused = (0..writes).filter(|n| write(&mut store, &format!("new{n}"), 100, 0).is_err()).count();
+            while store.evict(1, 100) {}
+            assert_eq!(refused, if is_over { writes } else { 0 });
+            assert!((0..restored).all(|n| has(&mut store, &format!("old{n}"))));
+            store.spare_restored(false);
+            while store.evict(1, 100) {}
+            assert!(store.memory_bytes() as u64 <= MOST, "{} with {} of {restored}", store.memory_bytes(), store.len());
+            store.invariants();
+        }
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_lowered_limit_leaves_the_store_about_as_full_as_it_allows() {
+        for (backend, policy) in [("memory-sharded", "allkeys-lru"), ("memory", "allkeys-random")] {
+            let config = StoreConfig { eviction: policy.parse().unwrap(), ..StoreConfig::default() };
+            let filled = |max_memory: u64, keys: u64| {
+                let backend = Registry::default().make(backend, &config.backend()).unwrap();
+                let mut store = Store::new(StoreConfig { max_memory, ..config.clone() }, backend);
+                (0..keys).for_each(|n| write(&mut store, &format!("key:{n}"), 10, 0).unwrap());
+                store
+            };
+            let mut store = filled(0, 300_000);
+            for limit in [4 * LIMIT, LIMIT] {
+                store.set_max_memory(limit);
+                while store.evict(1, 512) {}
+                let (left, fresh) = (store.len(), filled(limit, limit / 40).len());
+                assert!(store.memory_bytes() as u64 <= limit, "{backend}: {}", store.memory_bytes());
+                assert!(left * 10 > fresh * 6, "{backend}, {limit}: {left} are left, and {fresh} fit a new store");
+            }
+            store.invariants();
+        }
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! A local write is refused at the limit. An entry from another replica, and a rename to a longer key, may exceed
 //! it by the headroom: replicas fill unevenly, and one that refused entries that the others have would diverge.
-//! Deletes are always accepted, even when the disk is full.
+//! Deletes are always accepted, even when the disk is full. No write ends above the headroom because its value is
+//! large, and a value that is larger than the whole limit is refused before anything is evicted for it.
 //!
 //! Before a write is refused, memory that is waiting to be freed is freed. With an eviction policy, entries are
 //! evicted before that (`eviction.rs`), and all writes may use the headroom.
@@ -13,7 +14,7 @@ use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::Backend;
 use crate::hash::KeyHash;
-use crate::record::Entry;
+use crate::record::{Entry, MAX_KEY_LEN};
 
 /// Entries freed before a write that found memory full checks again.
 pub(super) const RECLAIMED_AT_ONCE: usize = 512;
@@ -22,7 +23,14 @@ pub(super) const RECLAIMED_AT_ONCE: usize = 512;
 const BESIDES_VALUE: usize = 48;
 
 /// Size of the headroom, as a divisor of the memory limit.
-const HEADROOM: u64 = 16;
+pub const HEADROOM: u64 = 16;
+/// A write that begins below the limit may end so far above it, however small the headroom is.
+const LEAST_HEADROOM: u64 = 64 << 10;
+
+/// Most bytes of a key and its value under this memory limit.
+pub(super) fn largest_entry(max_memory: u64) -> usize {
+    if max_memory == 0 { usize::MAX } else { usize::try_from(max_memory).unwrap_or(usize::MAX) }
+}
 
 impl Store {
     /// Bytes in use.
@@ -49,6 +57,7 @@ impl Store {
     /// Changes the memory limit; 0 = none.
     pub fn set_max_memory(&mut self, bytes: u64) {
         (self.config.max_memory, self.limit) = (bytes, bytes);
+        self.largest_entry = largest_entry(bytes);
         self.look_for_room();
     }
 
@@ -98,6 +107,47 @@ impl Store {
         self.backend.tidy(entries)
     }
 
+    /// Sets the longest value that a local write may make, if that is below [`super::StoreConfig::max_value`]. Entries
+    /// from disk and from other replicas may be longer.
+    pub fn set_longest_write(&mut self, bytes: usize) {
+        self.longest_write = bytes.min(self.config.max_value);
+    }
+
+    /// Makes this store refuse the values that `other` can never hold, without a memory limit of its own.
+    pub fn refuse_as(&mut self, other: &Store) {
+        (self.longest_write, self.largest_entry) = (other.longest_write, other.largest_entry);
+    }
+
+    /// The length above which no value can be written, however empty the store is.
+    pub(crate) fn longest_value(&self) -> usize {
+        self.longest_write.min(self.largest_entry)
+    }
+
+    /// Checks whether a local write of that key and value could succeed in an empty store.
+    #[inline]
+    pub(crate) fn check_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
+        if key.len() > MAX_KEY_LEN || value_len > self.longest_write || key.len() + value_len > self.largest_entry {
+            return self.refuse_write(key, value_len);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn refuse_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
+        self.check(key, value_len)?;
+        if value_len > self.longest_write {
+            return Err(StoreError::ValueTooLong);
+        }
+        self.refuse_unless(false)
+    }
+
+    /// For a command that must build a value before it writes it: refuses now what would be refused then. Evicts
+    /// nothing, so the values that the command reads stay.
+    pub(crate) fn foresee(&mut self, hash: KeyHash, key: &[u8], len: usize, now: Millis) -> Result<(), StoreError> {
+        self.check_write(key, len)?;
+        if self.eviction.is_on { Ok(()) } else { self.admit(hash, key, len, now) }
+    }
+
     /// Checks whether a value of that length may be written now.
     ///
     /// # Errors
@@ -114,12 +164,19 @@ impl Store {
     #[cold]
     #[inline(never)]
     fn admit_when_full(&mut self, hash: KeyHash, key: &[u8], most: usize, now: Millis) -> Result<(), StoreError> {
-        if self.disk_full || !self.eviction.is_on {
+        if self.disk_full {
             return self.admit_within(self.limit);
         }
+        self.refuse_unless(most - BESIDES_VALUE <= self.largest_entry)?;
         let shard = self.shard_of(hash);
         let gives = self.backend.describe(shard, hash, key).map_or(0, |replaced| replaced.footprint);
-        let may = self.evict_for(most.saturating_sub(gives) as u64, Some(hash), now);
+        let takes = most.saturating_sub(gives) as u64;
+        if !self.eviction.is_on {
+            let end = self.limit.saturating_add((self.limit / HEADROOM).max(LEAST_HEADROOM));
+            // Zero would mean no limit.
+            return self.admit_within(self.limit.min(end.saturating_sub(takes)).max(1));
+        }
+        let may = self.evict_for(takes, Some(hash), now);
         self.refuse_unless(may)
     }
 
@@ -144,6 +201,7 @@ impl Store {
         if self.eviction.is_on || !self.config.keep_tombstones {
             return self.admit(hash, entry.key, entry.value.len(), now);
         }
+        self.refuse_unless(entry.key.len() + entry.value.len() <= self.largest_entry)?;
         self.admit_within(self.limit_and_headroom())
     }
 
@@ -194,6 +252,33 @@ mod tests {
         store.put("k", "v", 0, 1);
         assert_eq!(store.stats().refused, 1);
         store.invariants();
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn no_value_passes_the_limit_and_nothing_is_evicted_for_one_that_cannot_fit() {
+        const LIMIT: usize = 4 << 20;
+        for (policy, name) in crate::evict::EvictionPolicy::NAMES {
+            let mut store = store(StoreConfig { max_memory: LIMIT as u64, eviction: policy, ..StoreConfig::default() });
+            (0..100).for_each(|n| _ = store.put(&format!("k{n}"), "v", 1 << 40, 1));
+            let (hash, long) = (store.locate(b"k0"), vec![0; LIMIT + 1]);
+            assert_eq!(store.set(hash, b"k0", &long, 0, 1), Err(StoreError::OutOfMemory), "{name}");
+            assert_eq!(store.edit(hash, b"k0", LIMIT..LIMIT + 1, 1, &mut |_| {}), Err(StoreError::OutOfMemory));
+            let version = Version { hlc: Hlc::new(9, 0), node: 9 };
+            for keeps in [true, false] {
+                store.keep_tombstones(keeps);
+                let entry = Entry { key: b"k0", value: &long, version, expires_at: 0, tombstone: false };
+                assert_eq!(store.merge(entry, 9), Err(StoreError::OutOfMemory), "{name}");
+            }
+            while store.evict(1, 100) {}
+            assert_eq!((store.len(), store.stats().refused), (100, 4), "{name}");
+            for key in [b"a", b"a", b"b", b"c"] {
+                let written = store.set(store.locate(key), key, &long[..LIMIT / 4 * 3], 0, 9);
+                assert!(written.is_ok() || key != b"a", "{name}: the first fits, and may be replaced");
+                assert!(store.memory_bytes() <= LIMIT + LIMIT / 16, "{name}: {}", store.memory_bytes());
+            }
+            store.invariants();
+        }
     }
 
     #[test]

@@ -61,6 +61,7 @@ pub use books::StoreStats;
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
+pub use limit::HEADROOM;
 pub use merge::Merged;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;
@@ -206,6 +207,10 @@ pub struct Store {
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
     /// above their share. 0 = no limit.
     limit: u64,
+    /// Longest value of a local write; `config.max_value` at most.
+    longest_write: usize,
+    /// Most bytes of a key and its value: more would not fit an empty store.
+    largest_entry: usize,
     eviction: Eviction,
     reads: ReadCounts,
     /// Writes that need room on disk are refused.
@@ -246,6 +251,8 @@ impl Store {
         let (keyspace, owned) = (config.keyspace, &config.owned);
         let mut store = Store {
             hashes: (keyspace.first_hash(ShardId(owned.start)), keyspace.last_hash(ShardId(owned.end - 1))),
+            longest_write: config.max_value,
+            largest_entry: limit::largest_entry(limit),
             config,
             backend: Chosen::new(backend),
             clock,
@@ -485,7 +492,7 @@ impl Store {
         expires_at: Millis,
         now: Millis,
     ) -> Result<Version, StoreError> {
-        self.check(key, value.len())?;
+        self.check_write(key, value.len())?;
         self.settle(now);
         self.admit(hash, key, value.len(), now)?;
         let version = self.clock.tick(now);
@@ -544,7 +551,7 @@ impl Store {
         let known = self.describe(hash, key, now);
         let (len, expires_at) = known.map_or((None, 0), |known| (Some(known.value_len), known.meta.expires_at));
         let whole = part.end.max(len.unwrap_or(0));
-        self.check(key, whole)?;
+        self.check_write(key, whole)?;
         self.admit(hash, key, whole, now)?;
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
         if len.is_some() {

@@ -92,5 +92,6 @@ impl Store {
             state.graves = graves;
         }
         self.clock.resume(last);
+        self.eviction.restored = (self.backend.len() > 0).then_some(last);
     }
 }

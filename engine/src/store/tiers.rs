@@ -303,6 +303,25 @@ mod tests {
         assert!(store.memory_bytes() <= MOST + MOST / 16, "{}", store.memory_bytes());
     }
 
+    /// Small values leave idle memory behind, and moving records to free it is no reason to give up.
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_value_of_any_size_that_can_fit_gets_its_room() {
+        const LIMIT: usize = 16 << 20;
+        for small in [300, 1000] {
+            let mut store = store(HeldValues::default());
+            store.set_max_memory(LIMIT as u64);
+            let mut next = 0..;
+            for large in [LIMIT / 4, LIMIT / 2] {
+                next.by_ref().take(LIMIT / small / 2 * 3 / 2).for_each(|n| write(&mut store, n, small).unwrap());
+                assert_eq!(write(&mut store, next.next().unwrap(), large), Ok(()), "{large} among {small}");
+                assert!(store.memory_bytes() <= LIMIT + LIMIT / 16);
+            }
+            let on_disk = store.cold_bytes();
+            assert_eq!((write(&mut store, 0, LIMIT), store.cold_bytes()), (Err(StoreError::OutOfMemory), on_disk));
+        }
+    }
+
     #[test]
     #[cfg_attr(miri, ignore)]
     fn what_is_read_often_stays_in_memory() {

@@ -1,0 +1,171 @@
+//! How the memory of a control group is divided, so that the process is never killed for exceeding it.
+//!
+//! ```text
+//!   | maxmemory ............................ | headroom | clients | copies | process | cores |
+//!     what is left                             1/16 of it  1/8       1/16     16 MiB    8 MiB each, 20 with a disk
+//! ```
+//!
+//! "Copies" are those of a value on its way from a request to its record, a log or a link. So the longest value is a
+//! part of the group, too. A setting that the user gave is never changed.
+//!
+//! Not here: how the limit of the group is found (`system.rs`), and who enforces each part.
+
+use gridkv_engine::store::HEADROOM;
+
+use super::{Config, CoreSet, MIN_MEMORY, SystemMemory, format_size, is_on_disk, parse_ranges};
+
+const MIB: u64 = 1 << 20;
+/// The program, its threads' stacks, and what the kernel holds for it.
+const PROCESS: u64 = 16 * MIB;
+/// Buffers of a core's sockets, lanes and links, and idle memory between its records.
+const CORE: u64 = 8 * MIB;
+/// Changes that wait for a core's log, a slice of its snapshot, and pages that the kernel has not written yet.
+const CORE_ON_DISK: u64 = 12 * MIB;
+/// By default a node takes no more cores than one for so much memory.
+const GROUP_PER_CORE: u64 = 128 * MIB;
+/// Parts of the group, as divisors.
+const CLIENTS: u64 = 8;
+const COPIES: u64 = 16;
+const LONGEST_VALUE: u64 = 32;
+const LEAST_DATA: u64 = 8;
+
+impl Config {
+    /// Fits a process that only runs this node into a control group of `group` bytes ([`SystemMemory::group`]).
+    /// Returns the names of the settings that it has changed. Call it before [`Config::complete`].
+    ///
+    /// `is_given` tells by the name of a setting whether the user has chosen its value. Without `maxmemory` the node
+    /// gets the largest one that fits, and `cores`, `maxmemory_clients` and `max_value` are lowered to match. With a
+    /// `maxmemory` only `maxmemory_clients` is lowered. With a `maxmemory` of 0 nothing changes.
+    pub fn fit_into_group(&mut self, group: u64, is_given: impl Fn(&str) -> bool) -> Vec<&'static str> {
+        let cores = self.expected_cores();
+        self.fit_with_cores(group, cores, &is_given)
+    }
+
+    /// How many cores the node will take on this machine.
+    fn expected_cores(&self) -> usize {
+        let granted = std::thread::available_parallelism().map_or(1, |count| count.get());
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let allowed = status.lines().find_map(|line| parse_ranges(line.strip_prefix("Cpus_allowed_list:")?).ok());
+        let allowed = allowed.unwrap_or_else(|| (0..granted).collect());
+        // The start refuses cores that cannot be had.
+        self.cores.choose(&allowed, &allowed, granted).map_or(1, |cores| cores.len())
+    }
+
+    fn fit_with_cores(&mut self, group: u64, mut cores: usize, is_given: &dyn Fn(&str) -> bool) -> Vec<&'static str> {
+        let is_automatic = !is_given("maxmemory");
+        let mut changed = Vec::new();
+        if !is_automatic && self.max_memory == 0 {
+            return changed;
+        }
+        let most_cores = (group / GROUP_PER_CORE).max(1) as usize;
+        if is_automatic && !is_given("cores") && cores > most_cores {
+            (cores, self.cores) = (most_cores, CoreSet::Count(most_cores));
+            changed.push("cores");
+        }
+        let per_core = CORE + if is_on_disk(&self.backend) { CORE_ON_DISK } else { 0 };
+        let shared = group.saturating_sub(PROCESS + per_core * cores as u64 + group / COPIES);
+        let mut lower = |name: &'static str, setting: &mut usize, to: u64| {
+            if !is_given(name) && whole_mib(to) < *setting as u64 {
+                *setting = whole_mib(to) as usize;
+                changed.push(name);
+            }
+        };
+        let limits = &mut self.limits;
+        if !is_automatic {
+            let left = shared.saturating_sub(self.max_memory.saturating_add(self.max_memory / HEADROOM));
+            lower("maxmemory_clients", &mut limits.maxmemory_clients, left.max(group / CLIENTS));
+            return changed;
+        }
+        lower("max_value", &mut limits.max_value, group / LONGEST_VALUE);
+        // A request with the longest value must fit.
+        let clients = (group / CLIENTS).max(2 * limits.max_value as u64);
+        lower("maxmemory_clients", &mut limits.maxmemory_clients, clients);
+        let data = shared.saturating_sub(limits.maxmemory_clients as u64) / (HEADROOM + 1) * HEADROOM;
+        (self.max_memory, self.is_memory_automatic) = (whole_mib(data.max(group / LEAST_DATA)), true);
+        changed.push("maxmemory");
+        changed
+    }
+
+    /// A warning for the log if the system may end the process before the node reaches its memory limit.
+    pub fn memory_warning(&self, system: SystemMemory) -> Option<String> {
+        let total = system.total()?;
+        let whose = if system.group.is_some() { "control group" } else { "machine" };
+        let has = format!("the {} of this {whose}", format_size(whole_mib(total)));
+        let risk = "the system kills the process when that is full";
+        match self.max_memory {
+            0 if system.group.is_some() => Some(format!("no maxmemory keeps the data within {has}: {risk}; set one")),
+            limit if limit > total => {
+                Some(format!("maxmemory {} is more than {has}: {risk}; lower maxmemory", format_size(limit)))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Rounds down, but not below the least that the settings take.
+fn whole_mib(bytes: u64) -> u64 {
+    (bytes / MIB * MIB).max(MIN_MEMORY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fitted(mut config: Config, mib: u64, cores: usize, given: &[&str]) -> (Config, Vec<&'static str>) {
+        let changed = config.fit_with_cores(mib * MIB, cores, &|name| given.contains(&name));
+        config.complete();
+        config.validate().unwrap();
+        (config, changed)
+    }
+
+    #[test]
+    fn data_and_clients_fit_the_group_and_a_larger_group_is_used_better() {
+        for (mib, cores, least_percent) in [(64, 1, 35), (256, 1, 65), (256, 2, 60), (1024, 4, 70), (65_536, 16, 85)] {
+            let (config, _) = fitted(Config::default(), mib, cores, &[]);
+            let (data, clients) = (config.max_memory, config.limits.maxmemory_clients as u64);
+            assert!(config.is_memory_automatic && data * 100 >= mib * MIB * least_percent, "{mib}: {}", data / MIB);
+            assert!(data + data / HEADROOM + clients + PROCESS + CORE * cores as u64 <= mib * MIB, "{mib}");
+            assert!(config.limits.max_value as u64 <= clients, "{mib}");
+        }
+        assert_eq!(fitted(Config::default(), 65_536, 16, &[]).1, ["maxmemory"], "no default is raised");
+        assert_eq!(fitted(Config::default(), 4, 1, &[]).0.max_memory, MIN_MEMORY);
+    }
+
+    #[test]
+    fn what_the_user_gave_stays() {
+        assert_eq!(fitted(Config::default(), 256, 1, &["maxmemory"]).1, [""; 0], "0 is no limit");
+        let (config, changed) = fitted(Config { max_memory: 64 * MIB, ..Config::default() }, 256, 1, &["maxmemory"]);
+        assert_eq!((config.max_memory, config.is_memory_automatic), (64 * MIB, false));
+        assert_eq!((changed, config.limits.maxmemory_clients >> 20), (vec!["maxmemory_clients"], 148));
+        let mut generous = Config::default();
+        generous.limits.maxmemory_clients = 100 << 20;
+        let (config, changed) = fitted(generous, 256, 1, &["maxmemory_clients"]);
+        assert_eq!((config.max_memory / MIB, changed), (109, vec!["max_value", "maxmemory"]));
+    }
+
+    #[test]
+    fn a_small_group_on_a_large_machine_takes_few_cores() {
+        assert_eq!(fitted(Config::default(), 256, 32, &[]).0.cores, CoreSet::Count(2));
+        assert_eq!(fitted(Config::default(), 256, 32, &["cores"]).0.cores, CoreSet::Half);
+    }
+
+    #[test]
+    fn the_backend_cache_takes_the_automatic_limit() {
+        let (config, _) = fitted(Config { backend: "cache".into(), ..Config::default() }, 256, 1, &[]);
+        assert_eq!(config.eviction.to_string(), "allkeys-lfu");
+    }
+
+    #[test]
+    fn a_limit_that_the_system_cannot_give_gets_a_warning() {
+        let warning = |mib: u64, machine: Option<u64>, group: Option<u64>| {
+            let system = SystemMemory { machine: machine.map(|mib| mib * MIB), group: group.map(|mib| mib * MIB) };
+            Config { max_memory: mib * MIB, ..Config::default() }.memory_warning(system).unwrap_or_default()
+        };
+        assert!(warning(300, Some(1024), Some(256)).contains("300mb is more than the 256mb of this control group"));
+        assert!(warning(2048, Some(1024), None).contains("2gb is more than the 1gb of this machine"));
+        assert!(warning(0, None, Some(256)).contains("no maxmemory"));
+        for fits in [warning(200, Some(1024), Some(256)), warning(0, Some(1024), None), warning(9999, None, None)] {
+            assert_eq!(fits, "");
+        }
+    }
+}
