@@ -391,6 +391,7 @@ impl ClusterPart {
         let backend = self.config.new_backend(&config)?;
         let mut old = std::mem::replace(&mut state.store, Store::new(config, backend));
         state.store.take_files_of(&mut old);
+        state.settings.limit(&mut state.store);
         Ok(())
     }
 

@@ -285,7 +285,8 @@ pub static SETTINGS: &[Setting] = &[
         at: Running("maxmemory", |c| Size(&mut c.max_memory)),
         help: "Memory for data, such as `4gb`; at this limit, `maxmemory_policy` applies; 0 means no limit",
         more: "Divided evenly among the cores; the least is `1mb`. At the limit, a write that needs memory fails with \
-               `-OOM`, or evicts other keys; reads and deletes still work.",
+               `-OOM`, or evicts other keys; reads and deletes still work. If it is not given, a node in a \
+               [container with a memory limit](OPERATIONS.md#memory-in-a-container) takes the largest that fits.",
     },
     Setting {
         name: "maxmemory_policy",
