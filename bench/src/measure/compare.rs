@@ -17,16 +17,16 @@
 use serde::Serialize;
 
 use crate::figures::failure::RunFailure;
-use crate::figures::latency::{Latencies, median, spread};
+use crate::figures::latency::{median, spread};
 use crate::figures::progress::ProgressDisplay;
 use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
 use crate::load::fleet::{LoadFleet, LoadTarget};
 use crate::load::options::{DataArgs, PlaceArgs, count};
 use crate::load::workload::{OperationKind, OperationMix};
-use crate::measure::idle::{self, Ask, BlockingClient};
-use crate::measure::rounds::{RoundArgs, each_us, in_turn};
-use crate::servers::child::{ChildServer, ServerRecipe, split_list};
+use crate::measure::idle::{self, RestingRow};
+use crate::measure::rounds::{RoundArgs, in_turn};
+use crate::servers::child::{ChildServer, ServerRecipe, names};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
 
@@ -36,9 +36,13 @@ const MOST_INSERTS: u64 = 10_000_000_000;
 /// Compare our node with other servers under the same load, one after the other
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CompareArgs {
-    /// Other servers: redis, memcached, echo, or a quoted command line with {port} in it
+    /// Other servers: redis, valkey, gridkv, memcached, echo, or a quoted command line with {port} in it. The first
+    /// three take a program and flags: valkey=/opt/bin/valkey-server, 'gridkv --io poll'
     #[arg(long, default_value = "redis", value_name = "LIST")]
     against: String,
+    /// More flags for our node, such as '--io io_uring'
+    #[arg(long, default_value = "", allow_hyphen_values = true, value_name = "FLAGS")]
+    node_flags: String,
     #[command(flatten)]
     place: PlaceArgs,
     #[command(flatten)]
@@ -49,7 +53,7 @@ pub(crate) struct CompareArgs {
     /// Operations; each gets its own rounds; write a mix as get=95+set=5
     #[arg(long, default_value = "get,set", value_delimiter = ',', value_parser = operation, value_name = "LIST")]
     ops: Vec<OperationMix>,
-    /// Memory limit of our node and of redis, both with allkeys-lfu; each `insert` then evicts
+    /// Memory limit of our nodes, redis and valkey, all with allkeys-lfu; each `insert` then evicts
     #[arg(long, value_name = "SIZE")]
     maxmemory: Option<String>,
     /// Keep the servers' cores busy with an endless loop
@@ -97,17 +101,6 @@ struct LoadRow {
     ours_to_theirs: f64,
     /// Our CPU time divided by theirs of the same round; the median.
     cpu_ours_to_theirs: f64,
-}
-
-/// The results of a server for one client that pauses between its requests.
-#[derive(Debug, Serialize)]
-struct RestingRow {
-    server: String,
-    requests: u64,
-    p50_us: f64,
-    p99_us: f64,
-    /// CPU time of the server's process per request, including its work in between.
-    cpu_us: f64,
 }
 
 /// The whole output.
@@ -180,29 +173,6 @@ fn text(rows: &[LoadRow]) -> String {
     table.to_string()
 }
 
-fn resting_text(rows: &[RestingRow]) -> String {
-    let mut table = TextTable::new(["one connection, 200 requests per second", "p50", "p99", "CPU each"]);
-    for row in rows {
-        table.row([
-            row.server.clone(),
-            units::latency(row.p50_us),
-            units::latency(row.p99_us),
-            units::latency(row.cpu_us),
-        ]);
-    }
-    table.to_string()
-}
-
-/// Distinct names for the servers.
-fn names(recipes: &[ServerRecipe]) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for recipe in recipes {
-        let same = names.iter().filter(|name| name.split('#').next() == Some(&recipe.name)).count();
-        names.push(if same == 0 { recipe.name.clone() } else { format!("{}#{}", recipe.name, same + 1) });
-    }
-    names
-}
-
 /// A server and the connections to it. The fleet is dropped first.
 struct LoadedServer {
     fleet: LoadFleet,
@@ -260,48 +230,23 @@ impl CompareArgs {
         Ok(all)
     }
 
-    /// Measures one connection to each server and to a plain echo, with pauses between requests. It takes as long
-    /// as all rounds of one operation for one server.
+    /// Measures one connection to each server, for as long as all rounds of one operation for one server take.
     fn measure_resting(&self, names: &[String], rivals: &[LoadedServer]) -> Result<Vec<RestingRow>, RunFailure> {
-        let echo = ChildServer::start(&ServerRecipe::blocking_echo()?, &self.place.server_core.0)?;
-        let mut servers: Vec<_> = rivals.iter().map(|rival| (&rival.server, rival.protocol)).collect();
-        servers.push((&echo, ServerProtocol::Resp));
-        let mut asks: Vec<Ask<'_>> = Vec::new();
-        for &(server, protocol) in &servers {
-            let mut client = BlockingClient::connect(server.addr, protocol)?;
-            asks.push(Box::new(move || client.ask()));
-        }
-        let cpu_times = || servers.iter().map(|(server, _)| server.cpu_time()).collect::<Result<Vec<_>, _>>();
-        let requests =
-            (self.rounds.seconds * self.rounds.rounds as u32).as_secs_f64() * f64::from(idle::REQUESTS_PER_SECOND);
-        let before = cpu_times()?;
-        let latencies =
-            pin::while_on(&self.place.client_core.0, || idle::ask_in_turn(&mut asks, (requests as usize).max(1)))??;
-        let after = cpu_times()?;
-        let row = |at: usize, latencies: &Latencies| RestingRow {
-            server: names.get(at).cloned().unwrap_or_else(|| "blocking echo".into()),
-            requests: latencies.count(),
-            p50_us: latencies.at_us(0.5),
-            p99_us: latencies.at_us(0.99),
-            cpu_us: each_us(after[at] - before[at], latencies.count()),
-        };
-        Ok(latencies.iter().enumerate().map(|(at, latencies)| row(at, latencies)).collect())
+        let servers = names.iter().zip(rivals).map(|(name, rival)| (name.as_str(), &rival.server, rival.protocol));
+        let seconds = (self.rounds.seconds * self.rounds.rounds as u32).as_secs_f64();
+        let requests = (seconds * f64::from(idle::REQUESTS_PER_SECOND)) as usize;
+        idle::measure_resting(&self.place, servers.collect(), requests.max(1))
     }
 }
 
 pub(crate) fn run(args: CompareArgs) -> Result<(), RunFailure> {
-    let mut recipes = vec![ServerRecipe::ours(args.place.node.as_deref())?];
-    for word in split_list(&args.against) {
-        let command = match word.as_bytes() {
-            [b'\'', inner @ .., b'\''] | [b'"', inner @ .., b'"'] => String::from_utf8_lossy(inner).into_owned(),
-            _ => word,
-        };
-        recipes.push(ServerRecipe::other(&command, args.place.server_core.0.len())?);
-    }
+    let (node, flags) = (args.place.node.as_deref(), args.node_flags.split_whitespace().map(str::to_owned));
+    let mut recipes = vec![ServerRecipe::ours(node)?.with_flags(flags.collect())];
+    recipes.extend(ServerRecipe::list(&args.against, node, args.place.server_core.0.len())?);
     if let Some(limit) = &args.maxmemory {
         let flags = ["--maxmemory", limit, "--maxmemory-policy", "allkeys-lfu"].map(str::to_owned);
-        let both = recipes.iter_mut().filter(|recipe| ["gridkv", "redis"].contains(&recipe.name.as_str()));
-        both.for_each(|recipe| recipe.args.extend(flags.clone()));
+        let limited = recipes.iter_mut().filter(|recipe| recipe.has_redis_flags());
+        limited.for_each(|recipe| recipe.args.extend(flags.clone()));
     }
     let names = names(&recipes);
     let progress = args.rounds.progress();
@@ -332,7 +277,7 @@ pub(crate) fn run(args: CompareArgs) -> Result<(), RunFailure> {
     }
     print!("{}", text(&comparison.load));
     if !comparison.one_connection_200_per_second.is_empty() {
-        print!("\n{}", resting_text(&comparison.one_connection_200_per_second));
+        print!("\n{}", idle::resting_text(&comparison.one_connection_200_per_second));
     }
     Ok(())
 }

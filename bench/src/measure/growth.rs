@@ -23,7 +23,7 @@ use crate::load::pace::Arrivals;
 use crate::load::report::{LoadReport, ReportFigures};
 use crate::load::worker::RunLimit;
 use crate::load::workload::{OperationKind, OperationMix};
-use crate::servers::child::{ChildServer, ServerRecipe, split_list};
+use crate::servers::child::{ChildServer, ServerRecipe};
 
 /// Measure pauses while a table grows, at a fixed request rate
 #[derive(Clone, Debug, clap::Args)]
@@ -162,9 +162,7 @@ pub(crate) fn run(args: GrowthArgs) -> Result<(), RunFailure> {
     }
     let progress = ProgressDisplay::unless(args.quiet);
     let mut recipes = vec![ServerRecipe::ours(args.place.node.as_deref())?];
-    for word in split_list(&args.against) {
-        recipes.push(ServerRecipe::other(word.trim_matches(['\'', '"']), args.place.server_core.0.len())?);
-    }
+    recipes.extend(ServerRecipe::list(&args.against, args.place.node.as_deref(), args.place.server_core.0.len())?);
     let mut peaks = Vec::new();
     if args.rate.is_none() {
         for recipe in &recipes {

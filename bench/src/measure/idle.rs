@@ -10,7 +10,8 @@
 //! - Client and echo use plain blocking sockets. They share no code with the node's ring, and so none of its
 //!   faults.
 //!
-//! `compare` asks its servers in the same way ([`ask_in_turn`]).
+//! With `--against`, and in `compare`, other servers are asked in the same way, and their CPU time is shown too
+//! ([`measure_resting`]).
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -24,7 +25,8 @@ use crate::figures::latency::Latencies;
 use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
 use crate::load::options::{PlaceArgs, count};
-use crate::servers::child::{ChildServer, ServerRecipe};
+use crate::measure::rounds::each_us;
+use crate::servers::child::{ChildServer, ServerRecipe, names};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
 
@@ -47,6 +49,9 @@ const MOST_FOR_THREAD: f64 = 5.0;
 pub(crate) struct IdleArgs {
     #[command(flatten)]
     place: PlaceArgs,
+    /// Compare latency and CPU time with these servers instead, such as valkey; written as for `compare`
+    #[arg(long, value_name = "LIST")]
+    against: Option<String>,
     /// Number of requests to each server, at 200 per second
     #[arg(long, short = 'n', default_value = "400", value_parser = count, value_name = "COUNT")]
     requests: usize,
@@ -191,6 +196,97 @@ fn text(rows: &[IdleRow]) -> String {
     table.to_string()
 }
 
+/// The results of a server for one client that pauses between its requests.
+#[derive(Debug, Serialize)]
+pub(crate) struct RestingRow {
+    server: String,
+    requests: u64,
+    p50_us: f64,
+    p99_us: f64,
+    /// CPU time of the server's process per request, including its work in between.
+    cpu_us: f64,
+    /// Our median and our CPU time, each divided by theirs.
+    p50_ours_to_theirs: f64,
+    cpu_ours_to_theirs: f64,
+}
+
+/// The rows of servers with their latencies and their CPU time. GridKV is the first.
+fn resting_rows<'a>(servers: impl IntoIterator<Item = (&'a str, &'a Latencies, Duration)>) -> Vec<RestingRow> {
+    let mut rows: Vec<RestingRow> = Vec::new();
+    for (server, latencies, cpu) in servers {
+        let (p50_us, cpu_us) = (latencies.at_us(0.5), each_us(cpu, latencies.count()));
+        let (our_p50_us, our_cpu_us) = rows.first().map_or((p50_us, cpu_us), |ours| (ours.p50_us, ours.cpu_us));
+        rows.push(RestingRow {
+            server: server.to_owned(),
+            requests: latencies.count(),
+            p50_us,
+            p99_us: latencies.at_us(0.99),
+            cpu_us,
+            p50_ours_to_theirs: our_p50_us / p50_us,
+            cpu_ours_to_theirs: our_cpu_us / cpu_us,
+        });
+    }
+    rows
+}
+
+pub(crate) fn resting_text(rows: &[RestingRow]) -> String {
+    let mut table = TextTable::new([
+        "one connection, 200 requests per second",
+        "p50",
+        "p99",
+        "CPU each",
+        "ours/theirs: p50",
+        "in CPU",
+    ]);
+    for row in rows {
+        table.row([
+            row.server.clone(),
+            units::latency(row.p50_us),
+            units::latency(row.p99_us),
+            units::latency(row.cpu_us),
+            units::ratio(row.p50_ours_to_theirs),
+            units::ratio(row.cpu_ours_to_theirs),
+        ]);
+    }
+    table.to_string()
+}
+
+/// Asks each server and a plain echo over one connection, with pauses between requests. GridKV is the first.
+pub(crate) fn measure_resting(
+    place: &PlaceArgs,
+    servers: Vec<(&str, &ChildServer, ServerProtocol)>,
+    requests: usize,
+) -> Result<Vec<RestingRow>, RunFailure> {
+    let echo = ChildServer::start(&ServerRecipe::blocking_echo()?, &place.server_core.0)?;
+    let servers: Vec<_> = servers.into_iter().chain([("blocking echo", &echo, ServerProtocol::Resp)]).collect();
+    let mut asks: Vec<Ask<'_>> = Vec::new();
+    for &(_, server, protocol) in &servers {
+        let mut client = BlockingClient::connect(server.addr, protocol)?;
+        asks.push(Box::new(move || client.ask()));
+    }
+    let cpu_times = || servers.iter().map(|(_, server, _)| server.cpu_time()).collect::<Result<Vec<_>, _>>();
+    let before = cpu_times()?;
+    let latencies = pin::while_on(&place.client_core.0, || ask_in_turn(&mut asks, requests))??;
+    let after = cpu_times()?;
+    Ok(resting_rows((0..servers.len()).map(|at| (servers[at].0, &latencies[at], after[at] - before[at]))))
+}
+
+/// Compares our node with the servers of a list. No figure fails.
+fn compare(args: &IdleArgs, against: &str) -> Result<(), RunFailure> {
+    let (node, cores) = (args.place.node.as_deref(), &args.place.server_core.0);
+    let mut recipes = vec![ServerRecipe::ours(node)?];
+    recipes.extend(ServerRecipe::list(against, node, cores.len())?);
+    let started = recipes.iter().map(|recipe| ChildServer::start(recipe, cores)).collect::<Result<Vec<_>, _>>()?;
+    let names = names(&recipes);
+    let servers = (0..recipes.len()).map(|at| (names[at].as_str(), &started[at], recipes[at].protocol));
+    let rows = measure_resting(&args.place, servers.collect(), args.requests)?;
+    match args.json {
+        true => println!("{}", serde_json::to_string_pretty(&rows).expect("figures are plain data")),
+        false => print!("{}", resting_text(&rows)),
+    }
+    Ok(())
+}
+
 /// Opens a connection to each of a node's two cores.
 fn one_connection_per_core(addr: SocketAddr) -> Result<[BlockingClient; 2], RunFailure> {
     let mut first = BlockingClient::connect(addr, ServerProtocol::Resp)?;
@@ -208,6 +304,9 @@ fn one_connection_per_core(addr: SocketAddr) -> Result<[BlockingClient; 2], RunF
 }
 
 pub(crate) fn run(args: IdleArgs) -> Result<(), RunFailure> {
+    if let Some(against) = &args.against {
+        return compare(&args, against);
+    }
     let (server, client) = (&args.place.server_core.0, &args.place.client_core.0);
     let ours = ServerRecipe::ours(args.place.node.as_deref())?;
     let echo = ChildServer::start(&ServerRecipe::blocking_echo()?, server)?;
@@ -277,6 +376,14 @@ mod tests {
     fn the_slowest_case_of_a_name_counts() {
         let rows = rows([("echo", None, &always(100)), ("key", None, &always(500)), ("key", None, &always(200))]);
         assert_eq!((rows.len(), rows[1].times_echo.round()), (2, 5.0));
+    }
+
+    #[test]
+    fn our_median_and_cpu_time_are_divided_by_theirs() {
+        let ms = Duration::from_millis;
+        let rows = resting_rows([("gridkv", &always(300), ms(2)), ("valkey", &always(100), ms(4))]);
+        assert_eq!((rows[0].cpu_us, rows[0].p50_ours_to_theirs, rows[0].cpu_ours_to_theirs), (20.0, 1.0, 1.0));
+        assert_eq!((rows[1].p50_ours_to_theirs.round(), rows[1].cpu_ours_to_theirs), (3.0, 0.5));
     }
 
     #[test]

@@ -54,19 +54,58 @@ impl ServerRecipe {
         Ok(ServerRecipe { name: "gridkv".into(), protocol: ServerProtocol::Resp, program, args: words(args) })
     }
 
-    /// Another server, by its name or its command line, which must contain `{port}`.
-    pub(crate) fn other(word: &str, threads: usize) -> Result<ServerRecipe, RunFailure> {
-        match word {
-            "redis" => {
+    /// The servers of a list such as `--against` takes. `gridkv` in it is the program `node`, unless it names another.
+    pub(crate) fn list(list: &str, node: Option<&Path>, threads: usize) -> Result<Vec<ServerRecipe>, RunFailure> {
+        let unquoted = |word: String| match word.as_bytes() {
+            [b'\'', .., b'\''] | [b'"', .., b'"'] => word[1..word.len() - 1].to_owned(),
+            _ => word,
+        };
+        let recipe = |word: String| match ServerRecipe::known(&word, node)? {
+            Some(recipe) => Ok(recipe),
+            None => ServerRecipe::other(&word, threads),
+        };
+        split_list(list).into_iter().map(unquoted).map(recipe).collect()
+    }
+
+    /// A server written as `NAME[=PROGRAM] [FLAGS]`, if that name is `gridkv`, `redis` or `valkey`.
+    fn known(text: &str, node: Option<&Path>) -> Result<Option<ServerRecipe>, RunFailure> {
+        if text.contains("{port}") {
+            return Ok(None);
+        }
+        let mut flags = shell_words(text).map_err(RunFailure::Usage)?;
+        let first = flags.remove(0);
+        let (name, program) = first.split_once('=').map_or((&*first, None), |(name, program)| (name, Some(program)));
+        let recipe = match name {
+            "gridkv" => ServerRecipe::ours(program.map(Path::new).or(node))?,
+            "redis" | "valkey" => {
                 let mut args = words("--port {port} --bind 127.0.0.1 --appendonly no --protected-mode no --save");
                 args.push(String::new());
-                Ok(ServerRecipe {
-                    name: word.into(),
-                    protocol: ServerProtocol::Resp,
-                    program: find("redis-server")?,
-                    args,
-                })
+                let program = find(program.unwrap_or(&format!("{name}-server")))?;
+                ServerRecipe { name: name.into(), protocol: ServerProtocol::Resp, program, args }
             }
+            _ => return Ok(None),
+        };
+        Ok(Some(recipe.with_flags(flags)))
+    }
+
+    /// The same server with more flags, which its name shows.
+    pub(crate) fn with_flags(mut self, flags: Vec<String>) -> ServerRecipe {
+        flags.iter().for_each(|flag| self.name.extend([" ", flag]));
+        self.args.extend(flags);
+        self
+    }
+
+    /// Whether it is GridKV, Redis or Valkey, which share the flags for a memory limit.
+    pub(crate) fn has_redis_flags(&self) -> bool {
+        matches!(self.name.split(' ').next(), Some("gridkv" | "redis" | "valkey"))
+    }
+
+    /// Another server, by its name or its command line, which must contain `{port}`.
+    pub(crate) fn other(word: &str, threads: usize) -> Result<ServerRecipe, RunFailure> {
+        if let Some(recipe) = ServerRecipe::known(word, None)? {
+            return Ok(recipe);
+        }
+        match word {
             "memcached" => {
                 let mut args = words("-l 127.0.0.1 -p {port} -U 0 -m 8192 -c 4096 -t");
                 args.push(threads.to_string());
@@ -86,7 +125,7 @@ impl ServerRecipe {
                 let mut args = shell_words(command).map_err(RunFailure::Usage)?;
                 if !command.contains("{port}") {
                     return Err(RunFailure::Usage(format!(
-                        "'{command}' is not redis, memcached or echo; a command line of your own must contain {{port}}"
+                        "'{command}' is not redis, valkey, gridkv, memcached or echo; a command line of your own must contain {{port}}"
                     )));
                 }
                 let program = find(&args.remove(0))?;
@@ -116,8 +155,18 @@ impl ServerRecipe {
     }
 }
 
+/// Distinct names for the servers.
+pub(crate) fn names(recipes: &[ServerRecipe]) -> Vec<String> {
+    let mut names: Vec<String> = Vec::new();
+    for recipe in recipes {
+        let same = names.iter().filter(|name| name.split('#').next() == Some(&recipe.name)).count();
+        names.push(if same == 0 { recipe.name.clone() } else { format!("{}#{}", recipe.name, same + 1) });
+    }
+    names
+}
+
 /// Splits a list at commas outside of quotes.
-pub(crate) fn split_list(text: &str) -> Vec<String> {
+fn split_list(text: &str) -> Vec<String> {
     let mut parts = vec![String::new()];
     let mut quote = None;
     for c in text.chars() {
@@ -366,6 +415,19 @@ mod tests {
     }
 
     #[test]
+    fn a_known_server_may_have_another_program_and_more_flags() {
+        let list = "valkey=/bin/sh,'gridkv --io poll',gridkv=/bin/true,'redis=/bin/sh --io-threads 2',echo";
+        let recipes = ServerRecipe::list(list, Some(Path::new("/bin/false")), 1).unwrap();
+        let seen: Vec<_> = recipes.iter().map(|recipe| (recipe.name.as_str(), recipe.has_redis_flags())).collect();
+        let names = ["valkey", "gridkv --io poll", "gridkv", "redis --io-threads 2", "echo"];
+        assert_eq!(seen, names.map(|name| (name, name != "echo")));
+        let programs: Vec<_> = recipes[..3].iter().map(|recipe| recipe.program.to_str().unwrap()).collect();
+        assert_eq!(programs, ["/bin/sh", "/bin/false", "/bin/true"]);
+        assert_eq!(recipes[0].filled(7, 8, &[0])[..2], ["--port", "7"]);
+        assert!(recipes[1].args.ends_with(&words("--log-level warn --io poll")));
+    }
+
+    #[test]
     fn what_is_missing_is_named() {
         let text = |result: Result<ServerRecipe, RunFailure>| result.unwrap_err().to_string();
         assert!(
@@ -373,7 +435,7 @@ mod tests {
                 .contains("/nowhere/node: there is no such program")
         );
         assert!(text(ServerRecipe::other("no-such-server {port}", 1)).starts_with("no-such-server: not found in PATH"));
-        assert!(text(ServerRecipe::other("reids", 1)).contains("not redis, memcached or echo"));
+        assert!(text(ServerRecipe::other("reids", 1)).contains("not redis, valkey, gridkv"));
     }
 
     #[test]
