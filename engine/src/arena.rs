@@ -15,8 +15,8 @@
 //!
 //! - A record of up to 8 KiB gets a **block**. All blocks of a slab have the same **class**: 64 classes in steps
 //!   of 8 bytes, then 16 for each doubling. A larger record gets a **run** of slabs.
-//! - The system gives a page when it is first written to. These pages are **held**. Empty slabs and runs go back
-//!   to the system at once, except for a few runs.
+//! - Pages have the size that the system names. The system gives a page when it is first written to. These pages are
+//!   **held**. Empty slabs and runs go back to the system at once, except for a few runs.
 //! - Each class may keep idle a ninth of what it holds, plus [`CLASS_SLACK`]. Above that, [`Arena::next_to_move`]
 //!   names the records of the sparsest slabs, one by one. Their owner moves them, and the slab is freed.
 //!
@@ -28,19 +28,19 @@
 use std::mem::offset_of;
 use std::ptr::{NonNull, null_mut};
 
+use crate::system::{self, advise_huge};
+
 /// Bytes of a slab.
 const SLAB: usize = 64 << 10;
 /// Slabs of a region, its head included.
 const SLABS: usize = if cfg!(miri) { 64 } else { 512 };
 /// Bytes of a region.
 const REGION: usize = SLAB * SLABS;
-/// Bytes of a page of the system.
-const PAGE: usize = 4096;
-/// Bytes of a huge page.
-const HUGE_PAGE: usize = 2 << 20;
+/// The largest huge page that is used. A larger one would hold too much memory that no record has touched.
+const MOST_HUGE: usize = 2 << 20;
 /// The first region changes to huge pages when it reaches this slab, if the system has them. So a small store stays
 /// small.
-const HUGE_FROM: usize = HUGE_PAGE / SLAB * 3 / 4;
+const HUGE_FROM: usize = MOST_HUGE / SLAB * 3 / 4;
 /// The largest block.
 const BLOCK: usize = SLAB / 8;
 /// Classes of blocks; the first two would be smaller than a record's header.
@@ -54,8 +54,8 @@ const NONE: u32 = u32::MAX;
 const FREE: u32 = u32::MAX;
 const LENGTH: usize = 8;
 
-/// Bytes of each class that may lie idle, besides a ninth.
-const CLASS_SLACK: usize = 4 * PAGE;
+/// Bytes of each class that may lie idle, besides a ninth; see [`class_slack`].
+const CLASS_SLACK: usize = 16 << 10;
 /// Number of slabs searched for the sparsest one, and the limit of the search if these are all dense.
 const FEW_LOOKED: usize = 16;
 const MOST_LOOKED: usize = 1024;
@@ -68,13 +68,28 @@ const _: () = assert!(CLASSES * CLASS_SLACK + SPARE + size_of::<Region>() < UNCO
 const UNCOUNTED_BUCKETS: usize = 256 << 10;
 const _: () = assert!(5 * CLASS_SLACK + size_of::<Region>() < UNCOUNTED_BUCKETS);
 
+/// Bytes of a page of the system, and of a slab at most.
+#[inline]
+fn page() -> usize {
+    system::page_size().min(SLAB)
+}
+
+/// Bytes of a class that may lie idle. The end of its last page always does: moving records would never free it.
+fn class_slack() -> usize {
+    CLASS_SLACK.max(page())
+}
+
+fn has_huge_pages() -> bool {
+    system::huge_page_size().is_some_and(|huge| huge <= MOST_HUGE)
+}
+
 /// Bytes that a record of `size` bytes takes.
 #[inline]
 pub(crate) fn block_size(size: usize) -> usize {
     match size {
         0..=512 => size.next_multiple_of(8),
         513..=BLOCK => size.next_multiple_of(1 << ((size - 1).ilog2() - 4)),
-        _ => size.next_multiple_of(PAGE),
+        _ => size.next_multiple_of(page()),
     }
 }
 
@@ -177,6 +192,9 @@ struct ArenaState {
     counted: usize,
     /// Bytes that do not count.
     uncounted: usize,
+    /// Bytes of a page: a power of two.
+    page: usize,
+    has_huge_pages: bool,
     /// The slab that is being emptied, how far it has been scanned, and the class where the next search begins.
     leaving: *mut Slab,
     looked: u32,
@@ -186,12 +204,12 @@ struct ArenaState {
 impl Arena {
     /// An empty arena for records.
     pub(crate) fn new() -> Arena {
-        Arena::with(UNCOUNTED)
+        Arena::with(UNCOUNTED + CLASSES * (class_slack() - CLASS_SLACK))
     }
 
     /// An empty arena for the buckets of tables.
     pub(crate) fn for_buckets() -> Arena {
-        Arena::with(UNCOUNTED_BUCKETS)
+        Arena::with(UNCOUNTED_BUCKETS + 5 * (class_slack() - CLASS_SLACK))
     }
 
     fn with(uncounted: usize) -> Arena {
@@ -209,6 +227,8 @@ impl Arena {
             held: 0,
             counted: 0,
             uncounted,
+            page: page(),
+            has_huge_pages: has_huge_pages(),
             leaving: null_mut(),
             looked: 0,
             class: 0,
@@ -360,11 +380,11 @@ impl ArenaState {
         unsafe {
             let at = memory_of(slab).add((*slab).made as usize);
             (*slab).made += size as u32;
-            let pages = (*slab).made.div_ceil(PAGE as u32);
+            let pages = ((*slab).made + self.page as u32 - 1) >> self.page.trailing_zeros();
             let more = (pages - (*slab).pages) as usize;
             (*slab).pages = pages;
             self.pages[usize::from((*slab).class)] += more;
-            self.hold(self.held + more * PAGE);
+            self.hold(self.held + more * self.page);
             at
         }
     }
@@ -389,7 +409,7 @@ impl ArenaState {
             let class = usize::from((*slab).class);
             if (*slab).used == 0 {
                 let only = self.open[class].is_null() || (self.open[class] == slab && (*slab).next == slab);
-                if only && (*slab).pages as usize * PAGE <= CLASS_SLACK && slab != self.leaving {
+                if only && (*slab).pages as usize * self.page <= class_slack() && slab != self.leaving {
                     // Kept, so that one entry that comes and goes does not call the system each time.
                     if (*slab).next.is_null() {
                         self.list(slab, class);
@@ -442,7 +462,7 @@ impl ArenaState {
     /// Allocates a run for a record that is too large for a block.
     #[cold]
     fn run(&mut self, size: usize, arena: NonNull<ArenaState>) -> NonNull<u8> {
-        let (slabs, pages) = (size.div_ceil(SLAB), size.div_ceil(PAGE));
+        let (slabs, pages) = (size.div_ceil(SLAB), size.div_ceil(self.page));
         // SAFETY: spare runs are mapped; `vacant` gives as many slabs as asked for.
         unsafe {
             let same = self.spare.iter().rposition(|&spare| (*spare).made as usize == slabs * SLAB);
@@ -458,7 +478,7 @@ impl ArenaState {
             };
             let more = pages.saturating_sub((*slab).pages as usize);
             (*slab).pages += more as u32;
-            self.hold(self.held + more * PAGE);
+            self.hold(self.held + more * self.page);
             NonNull::new_unchecked(memory_of(slab))
         }
     }
@@ -470,9 +490,9 @@ impl ArenaState {
         // SAFETY: spare runs are mapped.
         unsafe {
             self.spare_pages += (*slab).pages as usize;
-            while self.spare_pages * PAGE > SPARE {
+            while self.spare_pages * self.page > SPARE {
                 // If this run would push out all others, it is freed instead.
-                let is_large = (*slab).pages as usize * PAGE > SPARE / 4;
+                let is_large = (*slab).pages as usize * self.page > SPARE / 4;
                 let at = if is_large && self.spare.last() == Some(&slab) { self.spare.len() - 1 } else { 0 };
                 let old = self.spare.remove(at);
                 self.spare_pages -= (*old).pages as usize;
@@ -493,11 +513,11 @@ impl ArenaState {
             unsafe {
                 if let Some(at) = row(&(*region).vacant, slabs) {
                     (at..at + slabs).for_each(|at| (*region).vacant[at / 64] &= !(1 << (at % 64)));
-                    if !is_run && at >= HUGE_FROM && !(*region).is_huge {
+                    if self.has_huge_pages && !is_run && at >= HUGE_FROM && !(*region).is_huge {
                         // All slabs before this one are in use, whatever was given back earlier.
                         ((*region).is_huge, (*region).shrunk) = (true, false);
                         advise_huge(region.cast(), REGION, true);
-                        collapse(region.cast());
+                        system::collapse(region.cast(), MOST_HUGE);
                     }
                     return &raw mut (*region).slabs[at];
                 }
@@ -507,12 +527,12 @@ impl ArenaState {
         // A record that is larger than a region gets its own region.
         let len = REGION.max((slabs + 1) * SLAB);
         let region = map(len);
-        if is_run {
+        if is_run || !self.has_huge_pages {
             // This matters on systems that use huge pages by default.
             advise_huge(region.as_ptr().cast(), len, false);
         }
         // A store that has filled a region with blocks is not small.
-        let is_huge = !is_run && self.regions.iter().any(|place| !place.has_runs);
+        let is_huge = self.has_huge_pages && !is_run && self.regions.iter().any(|place| !place.has_runs);
         if is_huge {
             advise_huge(region.as_ptr().cast(), len, true);
         }
@@ -534,7 +554,7 @@ impl ArenaState {
         let region = region_of(slab);
         // SAFETY: the slabs are mapped, follow each other in one region, and nobody uses their memory any more.
         unsafe {
-            let held = (*slab).pages as usize * PAGE;
+            let held = (*slab).pages as usize * self.page;
             self.hold(self.held - held);
             let (at, place) = ((slab.addr() - region.addr()) / size_of::<Slab>(), (*region).place);
             if (*region).len == REGION {
@@ -598,7 +618,7 @@ impl ArenaState {
             self.class = (self.class + 1) % CLASSES;
             let (class, size) = (self.class, size_of_class(self.class));
             let live = self.used[class] * size;
-            if self.pages[class] * PAGE <= live + live / 8 + CLASS_SLACK {
+            if self.pages[class] * self.page <= live + live / 8 + class_slack() {
                 continue;
             }
             // Search from the end of the ring, where slabs are added that were full. Take the sparsest of a few,
@@ -611,7 +631,7 @@ impl ArenaState {
                 // SAFETY: slabs in a ring are mapped.
                 unsafe {
                     slab = (*slab).before;
-                    let held = (*slab).pages as usize * PAGE;
+                    let held = (*slab).pages as usize * self.page;
                     let idle = held - usize::from((*slab).used) * size;
                     if idle > held / 12 && idle > most {
                         (sparsest, most) = (slab, idle);
@@ -692,31 +712,15 @@ unsafe fn unmap(region: NonNull<Region>, len: usize) {
 ///
 /// # Safety
 /// They lie in one region, and nobody uses their bytes any more.
-#[cfg(not(miri))]
 unsafe fn give_back(at: *mut u8, len: usize) {
-    use rustix::mm::{Advice, madvise};
-    // SAFETY: as the caller says.
-    if let Err(error) = unsafe { madvise(at.cast(), len, Advice::LinuxDontNeed) } {
+    // A page that is larger than a slab has other slabs too.
+    if system::page_size() > SLAB {
+        return;
+    }
+    // SAFETY: as the caller says; slabs begin where pages do.
+    if let Err(error) = unsafe { system::discard_pages(at, len) } {
         debug_assert!(false, "the system takes its pages back: {error}");
     }
-}
-
-/// Allows or forbids huge pages for this memory. Not every system has them.
-#[cfg(not(miri))]
-fn advise_huge(at: *mut u8, len: usize, yes: bool) {
-    use rustix::mm::{Advice, madvise};
-    let advice = if yes { Advice::LinuxHugepage } else { Advice::LinuxNoHugepage };
-    // SAFETY: this changes no byte, wherever it is.
-    let _ = unsafe { madvise(at.cast(), len, advice) };
-}
-
-/// Has the system replace the small pages from `at` on by one huge page now, if it can. That takes about a millisecond.
-#[cfg(not(miri))]
-fn collapse(at: *mut u8) {
-    /// Since Linux 6.1; not all C libraries name it.
-    const MADV_COLLAPSE: libc::c_int = 25;
-    // SAFETY: this changes no byte, wherever it is.
-    unsafe { libc::madvise(at.cast(), HUGE_PAGE, MADV_COLLAPSE) };
 }
 
 // Miri does not support these system calls.
@@ -734,15 +738,6 @@ unsafe fn unmap(region: NonNull<Region>, len: usize) {
     unsafe { std::alloc::dealloc(region.as_ptr().cast(), layout(len)) };
 }
 
-#[cfg(miri)]
-unsafe fn give_back(_: *mut u8, _: usize) {}
-
-#[cfg(miri)]
-fn advise_huge(_: *mut u8, _: usize, _: bool) {}
-
-#[cfg(miri)]
-fn collapse(_: *mut u8) {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -758,7 +753,10 @@ mod tests {
             assert!(block >= size && block - size < 8.max(size / 16) && block.is_multiple_of(8), "{block} for {size}");
             assert!(size_of_class(class - 1) < size);
         }
-        assert_eq!((block_size(96), block_size(BLOCK + 1), class_of(BLOCK)), (96, BLOCK + PAGE, CLASSES - 1));
+        assert_eq!(
+            (block_size(96), block_size(BLOCK + 1), class_of(BLOCK)),
+            (96, (BLOCK + 1).next_multiple_of(page()), CLASSES - 1)
+        );
     }
 
     /// A record for these tests: some bytes, of which the word at [`LENGTH`] is never [`FREE`].
@@ -809,11 +807,13 @@ mod tests {
         /// and in the end it holds nothing.
         #[test]
         fn records_keep_their_bytes(
+            page in proptest::sample::select(page_sizes()),
             steps in proptest::collection::vec(
                 (sizes(), any::<u8>(), any::<prop::sample::Index>()),
                 1..if cfg!(miri) { 60 } else { 400 },
             ),
         ) {
+            system::PRETENDED_PAGE.set(Some(page));
             let arena = Arena::new();
             let mut records: Vec<Owned> = Vec::new();
             for (size, byte, at) in steps {
@@ -830,7 +830,29 @@ mod tests {
             let live: usize = records.iter().map(|record| block_size(record.1)).sum();
             prop_assert!(arena.memory_bytes() >= live && arena.held_bytes() >= live);
             drop(records);
-            prop_assert!(arena.memory_bytes() == 0 && arena.held_bytes() < UNCOUNTED, "{} held", arena.held_bytes());
+            let most = UNCOUNTED + CLASSES * (class_slack() - CLASS_SLACK);
+            prop_assert!(arena.memory_bytes() == 0 && arena.held_bytes() < most, "{} held", arena.held_bytes());
+        }
+    }
+
+    /// The sizes of pages that Linux has on Arm, as far as this machine can pretend them.
+    fn page_sizes() -> Vec<usize> {
+        [4 << 10, 16 << 10, 64 << 10].into_iter().filter(|size| *size >= system::page_size()).collect()
+    }
+
+    /// The memory limit counts pages as the system gives them, and the rest of a page is no reason to move records.
+    #[test]
+    fn memory_is_held_in_pages_of_the_system() {
+        for page in page_sizes() {
+            system::PRETENDED_PAGE.set(Some(page));
+            let arena = Arena::new();
+            let small: Vec<Owned> = (2..CLASSES).map(|class| Owned::new(&arena, size_of_class(class), 1)).collect();
+            let pages: usize = small.iter().map(|record| record.1.next_multiple_of(page)).sum();
+            assert_eq!(arena.held_bytes(), size_of::<Region>() + pages, "pages of {page}");
+            assert_eq!((arena.next_to_move(), arena.idle_bytes()), (None, 0), "pages of {page}");
+            let before = arena.memory_bytes();
+            let _large = Owned::new(&arena, BLOCK + 1, 2);
+            assert_eq!(arena.memory_bytes() - before, (BLOCK + 1).next_multiple_of(page), "pages of {page}");
         }
     }
 
@@ -850,7 +872,7 @@ mod tests {
         let moved = tidy(&arena, &mut records);
         assert!(moved < records.len() * 3 / 2, "{moved} moves of {} records", records.len());
         let live = records.len() * 96;
-        assert!(arena.held_bytes() <= live + live / 8 + CLASS_SLACK + 2 * SLAB, "{} for {live}", arena.held_bytes());
+        assert!(arena.held_bytes() <= live + live / 8 + class_slack() + 2 * SLAB, "{} for {live}", arena.held_bytes());
         assert!(records.iter().all(Owned::is_whole));
     }
 

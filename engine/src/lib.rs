@@ -39,6 +39,8 @@ pub mod rdb;
 pub mod record;
 pub mod reply;
 pub mod store;
+#[doc(hidden)]
+pub mod system;
 mod table;
 
 /// Unix time in milliseconds.

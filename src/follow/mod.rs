@@ -215,9 +215,7 @@ impl LinkStart {
         let (here, there) = UnixStream::pair().map_err(|error| Error::os("making a pair of sockets", error))?;
         let run = move || {
             // A thread inherits the CPU of the core that starts it. It must not compete with that core alone.
-            if let Ok(cpus) = rustix::thread::sched_getaffinity(Some(rustix::process::getpid())) {
-                let _ = rustix::thread::sched_setaffinity(None, &cpus);
-            }
+            gridkv_engine::system::unpin_thread();
             link::run(self, here);
         };
         let thread = thread::Builder::new().name("gridkv-follow".to_owned()).spawn(run);

@@ -6,36 +6,30 @@
 use std::io;
 use std::thread::{self, JoinHandle};
 
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use crate::system::Cpus;
 
 /// The CPUs of a core, and the other ones of its process.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WriterCpus {
-    core: CpuSet,
-    others: CpuSet,
+    core: Cpus,
+    others: Cpus,
 }
 
 impl WriterCpus {
-    /// The CPUs of the calling thread; none if the system does not tell.
-    pub(super) fn allowed() -> CpuSet {
-        sched_getaffinity(None).unwrap_or_default()
-    }
-
     /// For the calling core, in a process that may use `all`.
-    pub(super) fn of_this_core(all: CpuSet) -> WriterCpus {
-        let (core, mut others) = (WriterCpus::allowed(), all);
-        (0..CpuSet::MAX_CPU).filter(|cpu| core.is_set(*cpu)).for_each(|cpu| others.unset(cpu));
-        WriterCpus { core, others }
+    pub(super) fn of_this_core(all: Cpus) -> WriterCpus {
+        let core = Cpus::of_thread();
+        WriterCpus { core, others: all.without(&core) }
     }
 
     /// Moves the calling thread to the other CPUs. Without any, it stays where it is.
     pub(super) fn leave_core(&self) {
-        let _ = sched_setaffinity(None, &self.others);
+        self.others.move_here();
     }
 
     /// Moves it back.
     pub(super) fn join_core(&self) {
-        let _ = sched_setaffinity(None, &self.core);
+        self.core.move_here();
     }
 
     /// Starts a thread on the other CPUs.

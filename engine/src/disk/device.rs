@@ -5,12 +5,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, Write};
-use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{Advice, fadvise};
+use crate::system;
 
 /// Appends both parts, usually with one system call.
 pub(super) fn append(mut file: &File, head: &[u8], body: &[u8]) -> io::Result<()> {
@@ -51,7 +50,7 @@ pub(super) fn due_for_write_back(appended: Range<u64>) -> Option<u64> {
 /// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages it has written. Left to
 /// itself, it collects pages until it stops all writers. It is a hint: the next sync reports errors.
 pub(super) fn write_back(file: &File, bytes: u64) {
-    let _ = fadvise(file, 0, NonZeroU64::new(bytes), Advice::DontNeed);
+    system::uncache(file, bytes);
 }
 
 /// Gives a file another name.

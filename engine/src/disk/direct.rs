@@ -15,7 +15,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, OFlags, StatxFlags, fcntl_getfl, fcntl_setfl, statx};
+use crate::system;
 
 /// A file of which parts are read.
 #[derive(Clone, Debug)]
@@ -32,17 +32,15 @@ impl BlockFile {
     /// The file cannot be opened.
     pub fn open(path: &Path) -> io::Result<BlockFile> {
         let BlockFile { file, .. } = BlockFile::cached(path)?;
-        let about = statx(&file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
-        let block = about.map_or(0, |about| about.stx_dio_offset_align.max(about.stx_dio_mem_align)) as usize;
-        let is_direct = block > 0 && add_flag(&file, OFlags::DIRECT);
-        Ok(BlockFile { file, block: if is_direct { block } else { 1 } })
+        let block = system::read_directly(&file).unwrap_or(1);
+        Ok(BlockFile { file, block })
     }
 
     /// Opens a file that is read through the page cache.
     pub(super) fn cached(path: &Path) -> io::Result<BlockFile> {
         let file = File::open(path)?;
-        // A read that notes its time waits for the journal of the file system. Only the file's owner may prevent that.
-        add_flag(&file, OFlags::NOATIME);
+        // A read that notes its time waits for the journal of the file system.
+        system::read_without_time(&file);
         Ok(BlockFile { file: Arc::new(file), block: 1 })
     }
 
@@ -56,11 +54,6 @@ impl BlockFile {
         let wanted = start + before..start + before + len;
         FileRead { file: self.clone(), offset: offset - before as u64, buffer, filled: start, wanted }
     }
-}
-
-/// Returns whether the file has that flag now.
-fn add_flag(file: &File, flag: OFlags) -> bool {
-    fcntl_getfl(file).and_then(|flags| fcntl_setfl(file, flags | flag)).is_ok()
 }
 
 /// A read of a part of a file, with the memory for it. That memory stays in its place when the read is moved.

@@ -52,7 +52,6 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use rustix::thread::CpuSet;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
@@ -71,6 +70,7 @@ use self::names::{FileKind, Name, Newest};
 use crate::Millis;
 use crate::hash::{Keyspace, ShardCount};
 use crate::journal::FRAME_HEAD;
+use crate::system::Cpus;
 
 /// Number of the format of all files.
 const FORMAT: u32 = 1;
@@ -179,7 +179,7 @@ pub struct DataDirectory {
     /// Whether its files are removed at the end.
     is_scratch: bool,
     /// The CPUs of the thread that opened it.
-    cpus: CpuSet,
+    cpus: Cpus,
     /// Keeps the directory locked. The kernel releases the lock however the process ends.
     _lock: File,
 }
@@ -242,7 +242,7 @@ impl DataDirectory {
             listed,
             cold,
             is_scratch: false,
-            cpus: WriterCpus::allowed(),
+            cpus: Cpus::of_thread(),
             _lock: lock,
         };
         place.start = place.names()?.iter().map(|name| name.start).max().unwrap_or(0) + 1;
