@@ -238,3 +238,18 @@ fn a_cluster_with_one_copy_of_each_shard_is_a_cache() {
     let kept = found(&mut clients[0], hot());
     assert!(kept > 190, "{kept} of 200 keys that are read are left");
 }
+
+#[test]
+fn a_pattern_beyond_the_limits_is_refused_by_every_command_that_takes_one() {
+    let node = Node::with_cores(2);
+    let mut client = node.connect();
+    assert_eq!(client.call(&["SET", "k", "v"]), Reply::ok());
+    let pattern = format!("*{}*", "a?".repeat(600));
+    let commands = ["KEYS", "SCAN 0 MATCH", "CONFIG GET", "COMMAND LIST FILTERBY PATTERN"];
+    for command in commands.map(|command| command.split(' ').chain([&*pattern]).collect::<Vec<_>>()) {
+        let refusal = client.call(&command);
+        assert!(refusal.bytes().starts_with(b"ERR the pattern is too complex"), "{}: {refusal:?}", command[0]);
+    }
+    assert!(client.call(&["ACL", "SETUSER", "somebody", &format!("~{pattern}")]).is_error());
+    assert_eq!(client.call(&["KEYS", "*?*"]).elements(), [Reply::bulk("k")]);
+}

@@ -181,3 +181,19 @@ fn settings_that_make_no_sense_are_refused_with_advice() {
         assert!(refusal.output.contains(problem) && refusal.output.contains(advice), "{}", refusal.output);
     }
 }
+
+#[test]
+fn one_command_brings_a_limited_amount_from_disk() {
+    let dir = Directory::new();
+    let node = dir.start("tiered");
+    let mut client = node.connect();
+    fill(&mut client);
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory-clients", "4mb"]), Reply::ok());
+    let mget = |keys: usize, different: usize| -> Vec<String> {
+        std::iter::once("MGET".to_owned()).chain((0..keys).map(|n| format!("key:{}", n % different))).collect()
+    };
+    let refusal = client.call(&mget(KEYS, KEYS));
+    assert!(refusal.is_error() && String::from_utf8_lossy(refusal.bytes()).contains("maxmemory_clients"));
+    assert_eq!(client.call(&mget(600, 300)).elements()[599], Reply::bulk(value(299)));
+    check_all(&mut client);
+}

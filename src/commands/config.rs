@@ -16,6 +16,7 @@ use crate::cores::gather::each_core;
 /// `CONFIG GET pattern …`.
 pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let state = core.state.borrow();
+    args[2..].iter().try_for_each(|pattern| glob::check(pattern))?;
     let found = matching(&args[2..]);
     out.map(found.len());
     for parameter in found {
@@ -27,9 +28,11 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
 
 /// The parameters that match one of the patterns, each once, in alphabetical order.
 fn matching(patterns: &[&[u8]]) -> Vec<Parameter> {
-    let patterns: Vec<Vec<u8>> = patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let matches = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
-    let mut found: Vec<Parameter> = Parameter::all().filter(|parameter| matches(parameter.name())).collect();
+    let (mut found, mut others) = (Vec::new(), Parameter::all().collect::<Vec<_>>());
+    for pattern in patterns {
+        let pattern = glob::GlobPattern::new(&pattern.to_ascii_lowercase());
+        found.extend(others.extract_if(.., |parameter| pattern.matches(parameter.name().as_bytes())));
+    }
     found.sort_unstable_by_key(|parameter| parameter.name());
     found
 }

@@ -182,6 +182,8 @@ impl Settings {
         store.set_max_memory(self.max_memory_of_core());
         store.set_eviction(config.eviction);
         store.spare_restored(config.is_memory_automatic);
+        // Each is in memory twice, and once more in its reply.
+        store.set_most_brought(config.limits.maxmemory_clients / 4);
         // The group has no room for the copies of a longer value, whichever command makes it.
         store.set_longest_write(if config.is_memory_automatic { config.limits.max_value } else { usize::MAX });
     }

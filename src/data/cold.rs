@@ -14,11 +14,15 @@
 //! **If the disk is behind** with the values that leave memory, writes are kept here, too, until it has caught up.
 //! Reads go on.
 //!
+//! **Values that are asked for take memory**, so a command with several of them is refused above
+//! [`Store::most_brought`]. A transaction or a batch asks for that much ahead; its further commands wait for the disk.
+//!
 //! Not here: files ([`gridkv_engine::disk`]), and how requests run ([`crate::data::run`]).
 
 use std::collections::VecDeque;
 
 use gridkv_cluster::cold::CLUSTER_TICKET;
+use gridkv_engine::backend::BackendError;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
@@ -73,6 +77,8 @@ pub(crate) struct ColdRequests {
     /// Whether values were asked for that the kernel does not know yet.
     is_fresh: bool,
     bytes: usize,
+    /// Whether `bytes` is so high that further requests should wait.
+    holds_much: bool,
     last: u64,
 }
 
@@ -101,7 +107,13 @@ impl ColdRequests {
     /// Whether further requests should wait where they are.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.len() >= MOST_WAITING || self.bytes >= MOST_BYTES
+        self.waiting.len() >= MOST_WAITING || self.holds_much
+    }
+
+    fn set_bytes(&mut self, bytes: usize, store: &Store) {
+        // The other cores hold as much.
+        let cores = usize::from(store.keyspace().shards.get()).div_ceil(store.owned().len());
+        (self.bytes, self.holds_much) = (bytes, bytes >= MOST_BYTES.min(store.most_brought() / cores).max(1));
     }
 
     /// Whether a request has to wait: for a value on disk, or for an earlier request with the same key.
@@ -166,7 +178,7 @@ impl ColdRequests {
         for key in &keys {
             self.queues.entry(*key).or_default().push_back(id);
         }
-        self.bytes += bytes;
+        self.set_bytes(self.bytes + bytes, store);
         self.waiting.insert(id, WaitingRequest { requests, way, keys, missing, writes, bytes });
         match missing {
             0 => self.candidates.push_back(id),
@@ -210,7 +222,7 @@ impl ColdRequests {
                     continue;
                 }
                 let request = self.waiting.remove(&id)?;
-                self.bytes -= request.bytes;
+                self.set_bytes(self.bytes - request.bytes, store);
                 return Some((id, request));
             }
         }
@@ -231,6 +243,27 @@ impl ColdRequests {
     }
 }
 
+/// The values on disk that a request needs, each once.
+#[derive(Default)]
+struct NeededValues {
+    keys: NumberMap<KeyHash, ()>,
+    bytes: usize,
+}
+
+impl NeededValues {
+    /// Returns whether the value of that key is on disk, and was not added before.
+    fn add(&mut self, store: &mut Store, hash: KeyHash, key: &[u8]) -> bool {
+        let new = store.cold_len(hash, key).filter(|_| self.keys.insert(hash, ()).is_none());
+        self.bytes += new.unwrap_or(0);
+        new.is_some()
+    }
+
+    /// Whether they may be in memory together. A single value always may.
+    fn fit(&self, store: &Store) -> bool {
+        self.keys.len() <= 1 || self.bytes <= store.most_brought()
+    }
+}
+
 /// Has the disk read the values that `requests` need, and calls `touches` with each of their keys. Returns what must
 /// be waited for, and whether one of them may need more memory.
 fn ask_for_values(
@@ -240,9 +273,11 @@ fn ask_for_values(
     mut touches: impl FnMut(KeyHash),
 ) -> (AwaitedValues, bool) {
     let (keyspace, mut awaited, mut writes, mut args) = (store.keyspace(), AwaitedValues::default(), false, Vec::new());
+    let mut needed = NeededValues::default();
     let mut add = |hash: KeyHash, key: &[u8], needs_value: bool| {
         touches(hash);
-        if let Some(len) = needs_value.then(|| store.ask(hash, key, ticket)).flatten() {
+        let asks = needs_value && needed.add(store, hash, key) && needed.fit(store);
+        if let Some(len) = asks.then(|| store.ask(hash, key, ticket)).flatten() {
             awaited.add(len);
         }
     };
@@ -302,9 +337,16 @@ fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut
 /// Brings the values that a command needs into memory. Waits for the disk if nobody has asked for them before.
 ///
 /// # Errors
-/// [`StoreError::Backend`]: one of them cannot be read.
+/// [`StoreError::Backend`]: one of them cannot be read, or they are too large together.
 pub(crate) fn bring_values(store: &mut Store, spec: &Spec, args: &[&[u8]]) -> Result<(), StoreError> {
     if spec.needs_values(args) {
+        let mut needed = NeededValues::default();
+        spec.keys(args).for_each(|at| _ = needed.add(store, store.locate(args[at]), args[at]));
+        if !needed.fit(store) {
+            let why =
+                "the values that this command needs from disk exceed a quarter of maxmemory_clients: name fewer keys";
+            return Err(BackendError(why.into()).into());
+        }
         for at in spec.keys(args) {
             store.bring(store.locate(args[at]), args[at])?;
         }

@@ -122,7 +122,7 @@ impl InMemory {
     }
 
     /// The place, length and metadata of a value that is only on disk.
-    fn cold_value(&mut self, hash: KeyHash, key: &[u8]) -> Option<(ColdPlace, usize, Meta)> {
+    pub(crate) fn cold_value(&mut self, hash: KeyHash, key: &[u8]) -> Option<(ColdPlace, usize, Meta)> {
         self.tier.as_ref()?;
         let record = self.table(hash).get(hash, key).filter(|record| record.is_cold())?;
         Some((record.place()?, record.value_len(), record.meta()))

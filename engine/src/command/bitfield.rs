@@ -11,6 +11,9 @@ use super::bits::bit_offset;
 use super::failure::{CommandFailure, or_error};
 use super::number::parse_i64;
 
+/// Most operations of one command. Each takes several times its size in memory until the command has run.
+const MAX_OPERATIONS: usize = 1 << 16;
+
 /// An integer type: `i8`, `u63`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FieldType {
@@ -127,6 +130,9 @@ fn parse(args: &[&[u8]]) -> Result<Vec<FieldOperation>, CommandFailure> {
             change = if is("set") { FieldChange::Set(value, overflow) } else { FieldChange::Add(value, overflow) };
             rest = behind;
         }
+        if operations.len() == MAX_OPERATIONS {
+            return Err(CommandFailure::Text("ERR BITFIELD takes at most 65536 operations: send them in parts"));
+        }
         operations.push(FieldOperation { kind, at, change });
     }
     Ok(operations)
@@ -144,14 +150,22 @@ impl EditedValue<'_> {
     }
 
     fn bits(&self, at: usize, len: u32) -> u64 {
-        (at..at + len as usize).fold(0, |bits, at| bits << 1 | u64::from(self.byte(at / 8) >> (7 - at % 8) & 1))
+        let (bytes, behind) = self.around(at, len);
+        (bytes >> behind) as u64 & u64::MAX >> (64 - len)
+    }
+
+    /// The bytes that a field touches, as one number, and how many of their bits lie behind the field.
+    fn around(&self, at: usize, len: u32) -> (u128, usize) {
+        let end = at + len as usize;
+        let bytes = (at / 8..end.div_ceil(8)).fold(0, |bytes, at| bytes << 8 | u128::from(self.byte(at)));
+        (bytes, end.next_multiple_of(8) - end)
     }
 
     fn set_bits(&mut self, at: usize, len: u32, bits: u64) {
-        for (place, at) in (0..len).rev().zip(at..) {
-            let (byte, mask) = (self.byte(at / 8), 0x80 >> (at % 8));
-            self.edits.insert(at / 8, if bits >> place & 1 == 1 { byte | mask } else { byte & !mask });
-        }
+        let (old, behind) = self.around(at, len);
+        let mask = u128::from(u64::MAX >> (64 - len)) << behind;
+        let new = old & !mask | u128::from(bits) << behind & mask;
+        self.edits.extend((at / 8..(at + len as usize).div_ceil(8)).rev().zip(new.to_le_bytes()));
     }
 }
 
@@ -200,6 +214,15 @@ fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> Result<()
 #[cfg(test)]
 mod tests {
     use crate::command::testing::Console;
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn too_many_operations_are_refused() {
+        let mut console = Console::new();
+        let line = format!("BITFIELD k{}", " INCRBY u32 3 1".repeat(super::MAX_OPERATIONS));
+        assert!(console.run(&format!("{line} GET u8 0")).starts_with("ERR BITFIELD takes at most 65536"));
+        assert!(console.run(&line).ends_with("(integer) 65536]"));
+    }
 
     // The replies in these scripts are those of Redis 7.0.
 

@@ -128,53 +128,80 @@ impl BitOperation {
 }
 
 /// `BITOP operation destination key...`
+///
+/// Each source is read once, however often it is named, and costs no more than its own length.
 pub(super) fn bitop(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (target, sources) = (ctx.args[2], &ctx.args[3..]);
         let operation = BitOperation::named(ctx.args[1], sources.len())?;
-        let (mut first, mut rest, mut repeated) = (Vec::new(), Vec::new(), Vec::new());
-        for (at, key) in sources.iter().enumerate() {
-            let hash = ctx.store.locate(key);
-            let value = ctx.store.get(hash, key, ctx.now).map_or(&[][..], |entry| entry.value);
-            match operation {
-                _ if at == 0 => first = value.to_vec(),
-                BitOperation::And => combine(&mut first, value, |a, b| a & b),
-                BitOperation::Or => combine(&mut first, value, |a, b| a | b),
-                BitOperation::Xor => combine(&mut first, value, |a, b| a ^ b),
-                BitOperation::One => {
-                    let mut both = first.clone();
-                    combine(&mut both, value, |a, b| a & b);
-                    combine(&mut repeated, &both, |a, b| a | b);
-                    combine(&mut first, value, |a, b| a | b);
-                }
-                _ => combine(&mut rest, value, |a, b| a | b),
-            }
-        }
-        match operation {
-            BitOperation::Not => first.iter_mut().for_each(|byte| *byte = !*byte),
-            BitOperation::Diff => combine(&mut first, &rest, |a, b| a & !b),
-            BitOperation::Diff1 => combine(&mut first, &rest, |a, b| !a & b),
-            BitOperation::AndOr => combine(&mut first, &rest, |a, b| a & b),
-            BitOperation::One => combine(&mut first, &repeated, |a, b| a & !b),
-            BitOperation::And | BitOperation::Or | BitOperation::Xor => {}
+        let mut len = 0;
+        for key in sources {
+            len = len.max(ctx.store.find(ctx.store.locate(key), key, ctx.now).map_or(0, |entry| entry.value_len));
         }
         let hash = ctx.store.locate(target);
-        if first.is_empty() {
+        if len == 0 {
             ctx.store.delete(hash, target, ctx.now)?;
         } else {
-            ctx.store.set(hash, target, &first, 0, ctx.now)?;
+            ctx.store.foresee(hash, target, len, ctx.now)?;
+            let result = combined(ctx, operation, sources, len);
+            ctx.store.set(hash, target, &result, 0, ctx.now)?;
         }
-        ctx.out.integer(first.len() as i64);
+        ctx.out.integer(len as i64);
         Ok(())
     });
 }
 
-/// Combines two values byte by byte. The shorter one is extended with zeros.
-fn combine(into: &mut Vec<u8>, other: &[u8], with: impl Fn(u8, u8) -> u8) {
-    into.resize(into.len().max(other.len()), 0);
-    let (both, longer) = into.split_at_mut(other.len());
-    both.iter_mut().zip(other).for_each(|(byte, other)| *byte = with(*byte, *other));
-    longer.iter_mut().for_each(|byte| *byte = with(*byte, 0));
+/// The result of BITOP. The longest source has `len` bytes; the others count as extended with zeros.
+fn combined(ctx: &mut CommandContext<'_>, operation: BitOperation, sources: &[&[u8]], len: usize) -> Vec<u8> {
+    use BitOperation::{And, AndOr, Diff, Diff1, Not, One, Or, Xor};
+    let is_first_apart = matches!(operation, Not | Diff | Diff1 | AndOr);
+    let mut others = sources[usize::from(is_first_apart)..].to_vec();
+    others.sort_unstable();
+    let mut result = vec![if operation == And { 0xff } else { 0 }; len];
+    // For ONE: the bits that more than one source has.
+    let mut repeated = vec![0; if operation == One { len } else { 0 }];
+    for same in others.chunk_by(|a, b| a == b) {
+        let value = source(ctx, same[0]);
+        match operation {
+            And => {
+                result.truncate(value.len());
+                combine(&mut result, value, |a, b| a & b);
+            }
+            Xor if same.len() % 2 == 0 => {}
+            Xor => combine(&mut result, value, |a, b| a ^ b),
+            One => {
+                let again = if same.len() > 1 { 0xff } else { 0 };
+                for ((seen, repeated), byte) in result.iter_mut().zip(&mut repeated).zip(value) {
+                    *repeated |= (*seen | again) & byte;
+                    *seen |= byte;
+                }
+            }
+            Or | Not | Diff | Diff1 | AndOr => combine(&mut result, value, |a, b| a | b),
+        }
+    }
+    let first = source(ctx, sources[0]);
+    if matches!(operation, Diff | AndOr) {
+        result.truncate(first.len());
+    }
+    match operation {
+        Not => combine(&mut result, first, |_, first| !first),
+        Diff => combine(&mut result, first, |others, first| first & !others),
+        Diff1 => combine(&mut result, first, |others, first| !first & others),
+        AndOr => combine(&mut result, first, |others, first| first & others),
+        One => combine(&mut result, &repeated, |seen, repeated| seen & !repeated),
+        And | Or | Xor => {}
+    }
+    result.resize(len, 0);
+    result
+}
+
+fn source<'c>(ctx: &'c mut CommandContext<'_>, key: &[u8]) -> &'c [u8] {
+    ctx.store.peek(ctx.store.locate(key), key, ctx.now).map_or(&[], |entry| entry.value)
+}
+
+/// Combines two values byte by byte, as far as both reach.
+fn combine(into: &mut [u8], other: &[u8], with: impl Fn(u8, u8) -> u8) {
+    into.iter_mut().zip(other).for_each(|(byte, other)| *byte = with(*byte, *other));
 }
 
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`
@@ -285,6 +312,48 @@ mod tests {
 
     use super::*;
     use crate::command::testing::Console;
+
+    #[test]
+    fn bitop_is_what_each_bit_says_whichever_sources_are_named_again() {
+        let values: [&[u8]; 4] = [b"", b"\x35", b"\x0f\xf1\x77", b"\x5c\x93"];
+        let mut console = Console::new();
+        (1..4u8).for_each(|n| _ = console.run_args(&[b"SET", &[n], values[usize::from(n)]]));
+        type BitRule = fn(bool, usize) -> bool;
+        let rules: [(&str, BitRule); 7] = [
+            ("AND", |first, others| first && others == 2),
+            ("OR", |first, others| first || others > 0),
+            ("XOR", |first, others| first != (others == 1)),
+            ("ONE", |first, others| usize::from(first) + others == 1),
+            ("DIFF", |first, others| first && others == 0),
+            ("DIFF1", |first, others| !first && others > 0),
+            ("ANDOR", |first, others| first && others > 0),
+        ];
+        for ((name, rule), choice) in rules.iter().flat_map(|rule| (1..64u8).map(move |choice| (rule, choice))) {
+            let keys = [choice & 3, choice >> 2 & 3, choice >> 4];
+            console.run_args(&[b"BITOP", name.as_bytes(), b"to", &keys[..1], &keys[1..2], &keys[2..]]);
+            let [a, b, c] = keys.map(|key| values[usize::from(key)]);
+            let result = console.store.peek(console.store.locate(b"to"), b"to", 1).unwrap().value;
+            assert_eq!(result.len(), a.len().max(b.len()).max(c.len()));
+            for at in 0..result.len() * 8 {
+                let others = usize::from(bit_at(b, at)) + usize::from(bit_at(c, at));
+                assert_eq!(bit_at(result, at), rule(bit_at(a, at), others), "{name} {keys:?}: bit {at}");
+            }
+        }
+    }
+
+    /// Going over the long value for each source would take hours.
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn bitop_costs_the_sum_of_its_different_sources() {
+        let mut console = Console::new();
+        console.script("SETRANGE long 999999 x => (integer) 1000000");
+        let absent: Vec<String> = (0..30_000).map(|n| n.to_string()).collect();
+        for operation in ["AND", "OR", "XOR", "ONE", "DIFF", "DIFF1", "ANDOR"] {
+            let mut args: Vec<&[u8]> = vec![b"BITOP", operation.as_bytes(), b"to"];
+            args.extend(absent.iter().flat_map(|key| [b"long", key.as_bytes()]));
+            assert_eq!(console.run_args(&args), "(integer) 1000000");
+        }
+    }
 
     // The replies in these scripts are those of Redis 7.0.
 

@@ -99,7 +99,11 @@ fn list(filter: &[&[u8]], out: &mut dyn Reply) {
                 let has = |spec: &&Spec| spec.categories.names().any(|name| name.as_bytes() == value);
                 rows.filter(has).map(|spec| spec.name).collect()
             } else if kind.eq_ignore_ascii_case(b"pattern") {
-                rows.map(|spec| spec.name).filter(|name| glob::matches(&value, name.as_bytes())).collect()
+                if let Err(text) = glob::check(&value) {
+                    return out.error(text);
+                }
+                let pattern = glob::GlobPattern::new(&value);
+                rows.map(|spec| spec.name).filter(|name| pattern.matches(name.as_bytes())).collect()
             } else {
                 return out.error(SYNTAX);
             }

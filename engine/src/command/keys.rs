@@ -165,8 +165,10 @@ fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash
 /// `KEYS pattern`: writes only the elements, and counts them; see [`super::Merge::Concat`].
 pub(super) fn keys(ctx: &mut CommandContext<'_>) {
     let (pattern, database) = (ctx.args[1], ctx.database(2));
-    let prefix = glob::literal_prefix(pattern);
-    if prefix == pattern {
+    if let Err(text) = glob::check(pattern) {
+        return ctx.out.error(text);
+    }
+    if glob::literal_prefix(pattern) == pattern {
         // At most one key matches. It is found without a walk, unless another core owns it.
         let inner = database.inner(pattern);
         let hash = ctx.store.locate(&inner);
@@ -180,10 +182,10 @@ pub(super) fn keys(ctx: &mut CommandContext<'_>) {
     if ctx.store.count(database).keys == 0 {
         return;
     }
-    let (out, found) = (&mut *ctx.out, &mut ctx.aux);
+    let (pattern, out, found) = (glob::GlobPattern::new(pattern), &mut *ctx.out, &mut ctx.aux);
     let rest = ctx.store.scan(KeyHash::MIN, usize::MAX, ctx.now, &mut |entry| {
         let (of, key) = Database::of(entry.key);
-        if of == database && key.starts_with(prefix) && glob::matches(pattern, key) {
+        if of == database && pattern.matches(key) {
             out.bulk(key);
             *found += 1;
         }

@@ -43,7 +43,7 @@ pub enum RuleError {
     /// Neither GridKV nor Redis has that command or category.
     #[error("Unknown command or category name in ACL")]
     Unknown,
-    /// It is no rule.
+    /// It is no rule, or its pattern is beyond the limits of [`glob::check`].
     #[error("Syntax error")]
     Syntax,
     /// `+config|get|x`: a subcommand cannot be limited to an argument.
@@ -74,6 +74,7 @@ const WRITES: KeyAccess = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyPattern {
     text: Box<[u8]>,
+    glob: Box<glob::GlobPattern>,
     access: KeyAccess,
     /// The first bytes that each key must have, as a word and the mask for them. Most keys fail here, without a call.
     word: u64,
@@ -88,7 +89,8 @@ impl KeyPattern {
         let begin = literal.len();
         let mask = u64::MAX.checked_shr(64 - 8 * begin.min(8) as u32).unwrap_or(0);
         let word = first_word(literal) & mask;
-        KeyPattern { text: text.into(), access, word, mask, begin: (text[begin..] == *b"*").then_some(begin) }
+        let glob = Box::new(glob::GlobPattern::new(text));
+        KeyPattern { text: text.into(), glob, access, word, mask, begin: (text[begin..] == *b"*").then_some(begin) }
     }
 
     /// Whether it admits a key that begins with `word`.
@@ -98,7 +100,7 @@ impl KeyPattern {
             && self.access & access == access
             && match self.begin {
                 Some(begin) => key.starts_with(&self.text[..begin]),
-                None => glob::matches(&self.text, key),
+                None => self.glob.matches(key),
             }
     }
 
@@ -247,7 +249,7 @@ impl RightsSelector {
     fn add_keys(&mut self, pattern: &[u8], access: KeyAccess) -> Result<(), RuleError> {
         if self.all_keys {
             return Err(RuleError::AfterAllKeys);
-        } else if has_spaces(pattern) {
+        } else if has_spaces(pattern) || glob::check(pattern).is_err() {
             return Err(RuleError::Syntax);
         }
         match self.keys.iter().position(|known| *known.text == *pattern) {

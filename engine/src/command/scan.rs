@@ -55,6 +55,7 @@ impl<'a> ScanOptions<'a> {
         while let Some(name) = args.next() {
             let Some(&value) = args.next() else { return Err(SYNTAX) };
             if name.eq_ignore_ascii_case(b"match") {
+                glob::check(value)?;
                 options.pattern = (value != b"*").then_some(value);
             } else if name.eq_ignore_ascii_case(b"count") {
                 let count = number::parse_i64(value).ok_or("ERR value is not an integer or out of range")?;
@@ -103,6 +104,7 @@ pub fn scan_part(
     if only == Some(Only::Others) || store.count(database).keys == 0 {
         return None;
     }
+    let pattern = pattern.map(glob::GlobPattern::new);
     let (mut found, mut looked, mut next) = (0, 0, Some(from));
     while found < limit && looked < MAX_COUNT.max(limit) {
         // Twice as many each time, while the keys found belong to other databases.
@@ -111,7 +113,7 @@ pub fn scan_part(
         next = store.scan(next?, slice, now, &mut |entry| {
             let (of, key) = Database::of(entry.key);
             found += usize::from(of == database);
-            if of == database && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
+            if of == database && pattern.as_ref().is_none_or(|pattern| pattern.matches(key)) {
                 keys.push(key.to_vec());
             }
         });

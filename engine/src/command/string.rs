@@ -13,7 +13,7 @@ use super::number::{Float, parse_i64};
 use super::{CommandContext, CommandRefusal, Spec, lookup};
 use crate::Millis;
 
-/// Most cells in the table of LCS: the product of the lengths of the values. It limits memory (four bytes a cell)
+/// Most cells in the table of LCS: the product of the lengths of the values. It limits memory (one bit a cell)
 /// and how long the command blocks its core.
 const MAX_LCS_CELLS: usize = 16 << 20;
 
@@ -442,16 +442,19 @@ pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
             return Err(CommandFailure::Text("ERR If you want both the length and indexes, please just use IDX."));
         }
         let (left, right) = (ctx.args[1], ctx.args[2]);
-        let hash = ctx.store.locate(left);
-        let a = ctx.store.get(hash, left, ctx.now).map_or(Vec::new(), |entry| entry.value.to_vec());
-        let hash = ctx.store.locate(right);
-        let b = ctx.store.get(hash, right, ctx.now).map_or(&[][..], |entry| entry.value);
-        if a.len().saturating_mul(b.len()) > MAX_LCS_CELLS {
+        let [left_len, right_len] =
+            [left, right].map(|key| ctx.store.find(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.value_len));
+        if left_len.saturating_mul(right_len) > MAX_LCS_CELLS {
             return Err(CommandFailure::Text(
                 "ERR String too long for LCS: the lengths' product is limited to 16777216",
             ));
         }
-        let common = Common::of(&a, b);
+        // Only the shorter one is copied.
+        let (short, long) = if left_len <= right_len { (left, right) } else { (right, left) };
+        let short = ctx.store.peek(ctx.store.locate(short), short, ctx.now).map_or(Vec::new(), |it| it.value.to_vec());
+        let long = ctx.store.peek(ctx.store.locate(long), long, ctx.now).map_or(&[][..], |entry| entry.value);
+        let (a, b) = if left_len <= right_len { (&short[..], long) } else { (long, &short[..]) };
+        let common = Common::of(a, b);
         if len {
             ctx.out.integer(common.len as i64);
             return Ok(());
@@ -497,22 +500,31 @@ struct Common {
 }
 
 impl Common {
-    /// Builds the table of lengths for all pairs of prefixes, and reads it backwards. If there are several longest
-    /// ones, it finds the same one as Redis.
+    /// Notes for all pairs of prefixes which of the two is better shortened, and follows that backwards. If there are
+    /// several longest ones, it finds the same one as Redis.
     fn of(a: &[u8], b: &[u8]) -> Common {
-        let width = b.len() + 1;
-        let mut lens = vec![0u32; (a.len() + 1) * width];
-        for (i, x) in a.iter().enumerate() {
-            let (above, row) = lens[i * width..(i + 2) * width].split_at_mut(width);
-            for (j, y) in b.iter().enumerate() {
-                row[j + 1] = if x == y { above[j] + 1 } else { above[j + 1].max(row[j]) };
+        // Of the lengths only one row is kept, which runs along the shorter value.
+        let is_a_short = a.len() <= b.len();
+        let (short, long) = if is_a_short { (a, b) } else { (b, a) };
+        let cell = |i: usize, j: usize| if is_a_short { j * short.len() + i } else { i * short.len() + j };
+        let mut shortens_a = vec![0u64; (a.len() * b.len()).div_ceil(64)];
+        let (mut row, mut at) = (vec![0u32; short.len()], 0);
+        for x in if short.is_empty() { short } else { long } {
+            let (mut diagonal, mut before) = (0, 0);
+            for (y, len) in short.iter().zip(&mut row) {
+                let above = *len;
+                let is_better = if is_a_short { before > above } else { above > before };
+                shortens_a[at / 64] |= u64::from(is_better) << (at % 64);
+                *len = if x == y { diagonal + 1 } else { above.max(before) };
+                (diagonal, before, at) = (above, *len, at + 1);
             }
         }
         let (mut i, mut j) = (a.len(), b.len());
         let mut runs: Vec<CommonPart> = Vec::new();
         while i > 0 && j > 0 {
             if a[i - 1] != b[j - 1] {
-                if lens[(i - 1) * width + j] > lens[i * width + j - 1] {
+                let at = cell(i - 1, j - 1);
+                if shortens_a[at / 64] >> (at % 64) & 1 == 1 {
                     i -= 1
                 } else {
                     j -= 1
@@ -525,7 +537,7 @@ impl Common {
             }
             (i, j) = (i - 1, j - 1);
         }
-        Common { len: lens[lens.len() - 1] as usize, runs }
+        Common { len: row.last().map_or(0, |len| *len as usize), runs }
     }
 }
 
@@ -1021,6 +1033,36 @@ mod tests {
             setrange k 7 9 => (integer) 8
             get k => \"12345679\"",
         );
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn no_command_makes_a_value_above_the_memory_limit_or_evicts_for_one() {
+        const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+        for eviction in ["noeviction", "allkeys-lru"].map(|name| name.parse().unwrap()) {
+            let mut console = Console::with(StoreConfig { eviction, ..StoreConfig::default() });
+            console.script("SET small v => OK");
+            let long = "x".repeat(70_000);
+            console.run(&format!("SET long {long}"));
+            let dump = console.run("DUMP long");
+            console.store.set_max_memory(60_000);
+            for line in [
+                format!("SET k {long}"),
+                format!("MSET a 1 k {long}"),
+                format!("MSETNX a 1 k {long}"),
+                format!("MSETEX 2 a 1 k {long} EX 9"),
+                format!("APPEND small {long}"),
+                format!("RESTORE k 0 {dump}"),
+                "SETRANGE k 500000000 x".to_owned(),
+                "SETBIT k 4000000000 1".to_owned(),
+                "BITFIELD k SET u8 4000000000 1".to_owned(),
+                "COPY long k".to_owned(),
+                "BITOP OR k long small".to_owned(),
+            ] {
+                assert_eq!(console.run(&line), OOM, "{eviction}: {line:.30}");
+            }
+            assert_eq!(console.store.len(), 2);
+        }
     }
 
     #[test]

@@ -81,7 +81,7 @@ impl Console {
         self.store.invariants();
         assert!(transcript.open.is_empty(), "{}: a reply that does not end: {}", spec.name, transcript.text);
         match spec.route {
-            Route::Split(Merge::Concat) | Route::Every(Merge::Concat) => {
+            Route::Split(Merge::Concat) | Route::Every(Merge::Concat) if !transcript.text.starts_with("ERR ") => {
                 assert_eq!(transcript.replies as i64, aux, "{}: elements not counted", spec.name);
                 return format!("[{}]", transcript.text);
             }

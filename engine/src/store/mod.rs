@@ -211,6 +211,7 @@ pub struct Store {
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
     largest_entry: usize,
+    most_brought: usize,
     eviction: Eviction,
     reads: ReadCounts,
     /// Writes that need room on disk are refused.
@@ -259,6 +260,7 @@ impl Store {
             keeps_expired: false,
             shards,
             limit,
+            most_brought: usize::MAX,
             eviction: Eviction::default(),
             reads: ReadCounts::default(),
             disk_full: false,

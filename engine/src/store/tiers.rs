@@ -59,6 +59,21 @@ impl Store {
         matches!(&self.backend, Chosen::InMemory(tables) if tables.is_cold(tables.candidate(hash), hash, key))
     }
 
+    /// The length of a key's value, if that is only on disk.
+    pub fn cold_len(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
+        self.tiered()?.cold_value(hash, key).map(|(_, len, _)| len)
+    }
+
+    /// Most bytes of values that requests should have brought from disk at once.
+    pub fn most_brought(&self) -> usize {
+        self.most_brought
+    }
+
+    /// Sets [`Store::most_brought`].
+    pub fn set_most_brought(&mut self, bytes: usize) {
+        self.most_brought = bytes;
+    }
+
     /// Brings the value of a key into memory, if it is only on disk. Waits for the disk if it must.
     ///
     /// # Errors
