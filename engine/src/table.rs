@@ -551,10 +551,12 @@ impl RecordTable {
         true
     }
 
-    /// As [`RecordTable::tidy_records`], for the buckets of one segment.
+    /// As [`RecordTable::tidy_records`], for the buckets of one segment. An empty one is searched in the table of hash 0
+    /// if `is_one_table`: there the shards of other cores leave segments that stay empty.
     pub(crate) fn tidy_buckets<'a>(
         arena: &Arena,
         keyspace: Keyspace,
+        is_one_table: bool,
         table_of: impl FnOnce(KeyHash) -> &'a mut RecordTable,
     ) -> bool {
         let Some((block, size)) = arena.next_to_move() else { return false };
@@ -562,6 +564,11 @@ impl RecordTable {
         if let Some(record) = unsafe { TableBucket::any_record(block, size) } {
             let hash = keyspace.locate(record.key());
             table_of(hash).move_buckets(hash, block);
+        } else if is_one_table {
+            let table = table_of(KeyHash::MIN);
+            if let Some(entry) = table.directory.iter().position(|pointer| pointer.buckets.cast() == block) {
+                table.move_buckets(KeyHash((entry as u64) << table.shift), block);
+            }
         }
         true
     }

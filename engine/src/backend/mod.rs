@@ -1038,8 +1038,11 @@ impl Backend for InMemory {
         let InMemory { keyspace, tables, arena, buckets, bits, first, .. } = self;
         (0..entries)
             .all(|_| RecordTable::tidy_records(arena, *keyspace, |hash| &mut tables[place(hash, *bits, *first)]))
-            || (0..entries.div_ceil(64))
-                .all(|_| RecordTable::tidy_buckets(buckets, *keyspace, |hash| &mut tables[place(hash, *bits, *first)]))
+            || (0..entries.div_ceil(64)).all(|_| {
+                RecordTable::tidy_buckets(buckets, *keyspace, *bits == 0, |hash| {
+                    &mut tables[place(hash, *bits, *first)]
+                })
+            })
     }
 
     fn journal(&mut self) -> Option<&mut Journal> {

@@ -638,15 +638,20 @@ mod tests {
     #[cfg_attr(miri, ignore)]
     fn a_lowered_limit_leaves_the_store_about_as_full_as_it_allows() {
         for (backend, policy) in [("memory-sharded", "allkeys-lru"), ("memory", "allkeys-random")] {
-            let config = StoreConfig { eviction: policy.parse().unwrap(), ..StoreConfig::default() };
+            // One core of two: its only table has an empty segment for the shards of the other.
+            let config = StoreConfig { eviction: policy.parse().unwrap(), owned: 0..128, ..StoreConfig::default() };
             let filled = |max_memory: u64, keys: u64| {
                 let backend = Registry::default().make(backend, &config.backend()).unwrap();
                 let mut store = Store::new(StoreConfig { max_memory, ..config.clone() }, backend);
-                (0..keys).for_each(|n| write(&mut store, &format!("key:{n}"), 10, 0).unwrap());
+                for key in (0..2 * keys).map(|n| format!("key:{n}")) {
+                    if store.owns(store.locate(key.as_bytes())) {
+                        write(&mut store, &key, 10, 0).unwrap();
+                    }
+                }
                 store
             };
-            let mut store = filled(0, 300_000);
-            for limit in [4 * LIMIT, LIMIT] {
+            let mut store = filled(0, 200_000);
+            for limit in [4 * LIMIT, LIMIT / 2] {
                 store.set_max_memory(limit);
                 while store.evict(1, 512) {}
                 let (left, fresh) = (store.len(), filled(limit, limit / 40).len());
