@@ -3,6 +3,7 @@
 //! Each core returns descriptions of its connections ([`ClientView`]); lines and filters use these copies. Only
 //! [`kill`] touches connections: it asks each core to close some of its own.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
@@ -59,7 +60,7 @@ impl ClientView {
 /// Selects connections; all conditions must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Filter {
-    ids: Option<Vec<u64>>,
+    ids: Option<BTreeSet<u64>>,
     addr: Option<String>,
     laddr: Option<String>,
     user: Option<String>,
@@ -115,7 +116,7 @@ impl Filter {
             let text = || Some(String::from_utf8_lossy(value).into_owned());
             if word(option, "id") {
                 let id = client_id(value).ok_or("ERR client-id should be greater than 0")?;
-                filter.ids = Some(vec![id]);
+                filter.ids = Some(BTreeSet::from([id]));
             } else if word(option, "type") {
                 filter.of_type(value)?;
             } else if word(option, "addr") {
@@ -210,7 +211,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
 
 /// Closes the selected connections of this core.
 fn close(core: &CoreRc, filter: &Filter, now: Millis) -> i64 {
-    let meant: Vec<u64> = views(core).iter().filter(|view| filter.means(view, now)).map(|view| view.id).collect();
+    let meant: BTreeSet<u64> = views(core).iter().filter(|view| filter.means(view, now)).map(|view| view.id).collect();
     let mut connections = core.connections.borrow_mut();
     let Some(connections) = &mut *connections else { return 0 };
     let killed = connections.kill(|client| meant.contains(&client.id));
