@@ -212,6 +212,11 @@ impl CoreMetrics {
         self.commands.count(self.get, count)
     }
 
+    /// Uncounts a read that was begun and has to wait: it is counted again when it runs.
+    pub fn take_back_get(&mut self) {
+        self.commands.take_back(self.get);
+    }
+
     /// Counts `count` writes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
     pub fn record_sets(&mut self, count: u64) -> bool {

@@ -101,20 +101,40 @@ pub fn scan_part(
     now: Millis,
     keys: &mut Vec<Vec<u8>>,
 ) -> Option<KeyHash> {
+    scan_while(store, database, from, &ScanOptions { count: limit, pattern, only }, now, &mut |key| {
+        keys.push(key.to_vec());
+        true
+    })
+}
+
+/// Keys that a step looks at before it may end early.
+const SLICE: usize = 128;
+
+/// As [`scan_part`], but passes the keys to `take`. When that returns false, the step ends a few keys later.
+pub fn scan_while(
+    store: &mut Store,
+    database: Database,
+    from: KeyHash,
+    options: &ScanOptions<'_>,
+    now: Millis,
+    take: &mut dyn FnMut(&[u8]) -> bool,
+) -> Option<KeyHash> {
+    let ScanOptions { count: limit, pattern, only } = *options;
     if only == Some(Only::Others) || store.count(database).keys == 0 {
         return None;
     }
     let pattern = pattern.map(glob::GlobPattern::new);
-    let (mut found, mut looked, mut next) = (0, 0, Some(from));
-    while found < limit && looked < MAX_COUNT.max(limit) {
-        // Twice as many each time, while the keys found belong to other databases.
-        let slice = (limit - found).max(looked);
+    let (mut found, mut looked, mut next) = (0, 0_usize, Some(from));
+    let mut goes_on = true;
+    while goes_on && found < limit && looked < MAX_COUNT.max(limit) {
+        // More each time, while the keys found belong to other databases.
+        let slice = (limit - found).max(looked.saturating_sub(found)).min(SLICE);
         looked += slice;
         next = store.scan(next?, slice, now, &mut |entry| {
             let (of, key) = Database::of(entry.key);
             found += usize::from(of == database);
             if of == database && pattern.as_ref().is_none_or(|pattern| pattern.matches(key)) {
-                keys.push(key.to_vec());
+                goes_on &= take(key);
             }
         });
     }
