@@ -1,10 +1,135 @@
+//! The allocator of the process, and when it returns idle memory to the system.
+//!
 //! mimalloc keeps the memory that a thread has freed until that thread allocates again. A quiet core may not do so
-//! for long.
+//! for long. With large buffers that is several times what is in use, which a small control group has no room for. So
+//! there each large block is a mapping of its own, and gone when it is freed.
 
 #![allow(unsafe_code)]
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use mimalloc::MiMalloc;
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
+
+/// A block is large from this part of the control group on, but never below [`LEAST_MAPPED`].
+const PART_OF_GROUP: u64 = 512;
+/// Buffers of an ordinary turn are smaller, and are used again at once.
+const LEAST_MAPPED: usize = 512 << 10;
+/// No system has smaller pages, so a mapping is aligned to this.
+const MAPPING_ALIGN: usize = 4096;
+
+/// mimalloc, except for large blocks.
+pub(crate) struct NodeAllocator {
+    /// Blocks of this many bytes or more are mappings. It changes only while none is in use.
+    large: AtomicUsize,
+}
+
+#[global_allocator]
+static ALLOCATOR: NodeAllocator = NodeAllocator { large: AtomicUsize::new(usize::MAX) };
+
+/// Adapts the allocator to the control group of the process, if it has one. The first thing that `main` does.
+pub(crate) fn start() {
+    if let Some(group) = gridkv::config::SystemMemory::read().group {
+        let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
+        // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
+        ALLOCATOR.large.store(large.max(LEAST_MAPPED), Ordering::Relaxed);
+    }
+}
 
 /// Returns the idle memory of the calling thread to the system.
 pub(crate) fn give_back() {
     // SAFETY: it takes no pointer, may be called at any time on any thread, and frees nothing that is in use.
     unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
+impl NodeAllocator {
+    #[inline]
+    fn is_mapped(&self, size: usize, align: usize) -> bool {
+        size >= LEAST_MAPPED && size >= self.large.load(Ordering::Relaxed) && align <= MAPPING_ALIGN
+    }
+}
+
+/// New memory, all zero; null if there is none.
+#[cold]
+fn map(size: usize) -> *mut u8 {
+    // SAFETY: the system chooses the address, so nothing that exists is replaced.
+    let mapped = unsafe { mmap_anonymous(null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) };
+    mapped.map_or(null_mut(), |at| at.cast())
+}
+
+// SAFETY: the layout of a block decides who makes it, and the caller passes the same layout to free it. A mapping has
+// the size, and an alignment that `is_mapped` has checked.
+unsafe impl GlobalAlloc for NodeAllocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller's promises are passed on.
+        if self.is_mapped(layout.size(), layout.align()) {
+            map(layout.size())
+        } else {
+            unsafe { MiMalloc.alloc(layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if self.is_mapped(layout.size(), layout.align()) {
+            return map(layout.size());
+        }
+        // SAFETY: the caller's promises are passed on.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if self.is_mapped(layout.size(), layout.align()) {
+            // SAFETY: `map` made it with that size, and the caller uses it no more. After an error it only stays.
+            let _ = unsafe { munmap(block.cast(), layout.size()) };
+        } else {
+            // SAFETY: mimalloc made it.
+            unsafe { MiMalloc.dealloc(block, layout) }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if !self.is_mapped(layout.size().max(size), layout.align()) {
+            // SAFETY: mimalloc made it, and the caller's promises are passed on.
+            return unsafe { MiMalloc.realloc(block, layout, size) };
+        }
+        // SAFETY: the caller promises that the new size is valid for the alignment, and that the block has the old
+        // layout. The two blocks do not overlap, and both have the bytes that are copied.
+        unsafe {
+            let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !new.is_null() {
+                new.copy_from_nonoverlapping(block, layout.size().min(size));
+                self.dealloc(block, layout);
+            }
+            new
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_while_it_grows_into_a_mapping_and_shrinks_out_of_it() {
+        let allocator = NodeAllocator { large: AtomicUsize::new(LEAST_MAPPED) };
+        let layout = |size| Layout::from_size_align(size, 64).unwrap();
+        // SAFETY: each block is used within its size, and passed on with its layout.
+        unsafe {
+            let (mut block, mut size) = (allocator.alloc_zeroed(layout(100)), 100);
+            block.add(99).write(7);
+            for next in [LEAST_MAPPED - 1, LEAST_MAPPED, 3 * LEAST_MAPPED + 1, LEAST_MAPPED + 5, 100] {
+                (block, size) = (allocator.realloc(block, layout(size), next), next);
+                assert_eq!((block.read(), block.add(99).read(), block.addr() % 64), (0, 7, 0));
+                assert_eq!(libmimalloc_sys::mi_is_in_heap_region(block.cast()), size < LEAST_MAPPED);
+                block.add(size - 1).write(7);
+            }
+            allocator.dealloc(block, layout(size));
+        }
+    }
 }

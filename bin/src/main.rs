@@ -43,9 +43,6 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// An event that the main thread waits for.
 enum End {
     /// The node has started, or failed to start.
@@ -57,6 +54,7 @@ enum End {
 }
 
 fn main() -> ExitCode {
+    allocator::start();
     let outcome = match settings::from_process() {
         Ok(Order::Print(text)) => {
             print!("{text}");

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   | maxmemory ............................ | headroom | clients | copies | process | cores |
-//!     what is left                             1/16 of it  1/8       1/16     16 MiB    8 MiB each, 20 with a disk
+//!     what is left                             1/16 of it  1/8       1/16     16 MiB    8 MiB each, more with a disk
 //! ```
 //!
 //! "Copies" are those of a value on its way from a request to its record, a log or a link. So the longest value is a
@@ -19,9 +19,12 @@ const MIB: u64 = 1 << 20;
 const PROCESS: u64 = 16 * MIB;
 /// Buffers of a core's sockets, lanes and links, and idle memory between its records.
 const CORE: u64 = 8 * MIB;
-/// Changes that wait for a core's log, a slice of its snapshot, and pages that the kernel has not written yet.
-const CORE_ON_DISK: u64 = 12 * MIB;
-/// By default a node takes no more cores than one for so much memory.
+/// What may be queued for a core's log, and as much for its cold files. A core stops taking requests a little earlier,
+/// so it seldom has to wait for the disk itself.
+pub(crate) const DISK_QUEUE: u64 = 10 * MIB;
+/// Each such queue, with the part that is being filled, and the pages that the kernel has not written yet.
+const PER_QUEUE: u64 = 2 * DISK_QUEUE;
+/// By default a node takes no more cores than one for so much memory; with data on disk, for twice as much.
 const GROUP_PER_CORE: u64 = 128 * MIB;
 /// Parts of the group, as divisors.
 const CLIENTS: u64 = 8;
@@ -57,12 +60,13 @@ impl Config {
         if !is_automatic && self.max_memory == 0 {
             return changed;
         }
-        let most_cores = (group / GROUP_PER_CORE).max(1) as usize;
+        let queues = u64::from(is_on_disk(&self.backend)) + u64::from(self.is_tiered());
+        let most_cores = (group / GROUP_PER_CORE / (1 + queues.min(1))).max(1) as usize;
         if is_automatic && !is_given("cores") && cores > most_cores {
             (cores, self.cores) = (most_cores, CoreSet::Count(most_cores));
             changed.push("cores");
         }
-        let per_core = CORE + if is_on_disk(&self.backend) { CORE_ON_DISK } else { 0 };
+        let per_core = CORE + queues * PER_QUEUE;
         let shared = group.saturating_sub(PROCESS + per_core * cores as u64 + group / COPIES);
         let mut lower = |name: &'static str, setting: &mut usize, to: u64| {
             if !is_given(name) && whole_mib(to) < *setting as u64 {

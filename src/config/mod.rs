@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+pub(crate) use budget::DISK_QUEUE;
 use gridkv_cluster::map::{MAX_COPIES, MAX_ZONE};
 use gridkv_engine::Millis;
 use gridkv_engine::backend::{Backend, DEFAULT_BACKEND, Registry, TIERED_NAMES};

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::evict::EvictionPolicy;
 
 use crate::clock::unix_ms;
-use crate::config::{SystemMemory, format_size};
+use crate::config::{DISK_QUEUE, SystemMemory, format_size};
 use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
 use crate::executor::{self, BackgroundQueue};
@@ -68,9 +68,12 @@ pub(crate) fn start(core: &CoreRc) {
 
 /// Gives the store its limits before its first request, and warns of those that will surprise.
 fn begin_limit(core: &CoreRc) {
-    let CoreState { store, settings, .. } = &mut *core.state.borrow_mut();
+    let CoreState { store, settings, kept, .. } = &mut *core.state.borrow_mut();
     settings.limit(store);
     let config = &settings.config;
+    if let Some(kept) = kept.as_ref().filter(|_| config.is_memory_automatic) {
+        kept.log.borrow_mut().limit_queues(DISK_QUEUE.max(store.max_memory() / 64));
+    }
     if core.id.index() == 0
         && let Some(warning) = config.memory_warning(SystemMemory::read())
     {

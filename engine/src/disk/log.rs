@@ -57,6 +57,7 @@ pub struct Log {
     writers: LogWriters,
     /// How far a sync was requested.
     asked: u64,
+    most_queued: u64,
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
@@ -111,15 +112,34 @@ impl Log {
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };
-        let log = Log { place: place.clone(), file, last: Weak::new(), writers, asked: 0, cold, stats };
+        let log = Log {
+            place: place.clone(),
+            file,
+            last: Weak::new(),
+            writers,
+            asked: 0,
+            most_queued: MOST_QUEUED,
+            cold,
+            stats,
+        };
         Ok((log, restored))
+    }
+
+    /// Lowers how many bytes may be queued for the log, and how many for cold files, before the core itself waits for
+    /// the disk.
+    pub fn limit_queues(&mut self, bytes: u64) {
+        self.most_queued = bytes.min(MOST_QUEUED);
+        if let Some(cold) = &self.cold {
+            cold.borrow_mut().limit_queue(self.most_queued as usize);
+        }
     }
 
     /// Takes the records, and has them appended as one frame. [`Log::appended`] tells when that is done.
     ///
-    /// It waits only if 64 MiB are queued already. A caller that must not wait holds its writers back before.
+    /// It waits only if 64 MiB are queued already, or the amount of [`Log::limit_queues`]. A caller that must not wait
+    /// holds its writers back before.
     pub fn append(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
-        if self.written() - self.appended() >= MOST_QUEUED {
+        if self.written() - self.appended() >= self.most_queued {
             self.wait_for_appends();
         }
         if !records.is_empty() {

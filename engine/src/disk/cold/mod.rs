@@ -324,6 +324,11 @@ impl ColdFiles {
         Ok(place)
     }
 
+    /// See [`Log::limit_queues`].
+    pub(super) fn limit_queue(&mut self, bytes: usize) {
+        self.pieces.limit(bytes);
+    }
+
     /// Copies a value into the newest file.
     fn copy(&mut self, value: &StoredValue<'_>, place: ColdPlace) -> Result<ColdPlace, ColdError> {
         let eighths = place.eighths();

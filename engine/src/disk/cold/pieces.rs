@@ -73,6 +73,7 @@ pub(super) struct PieceWriter {
     /// Ordered by file and offset.
     pieces: VecDeque<ColdPiece>,
     bytes: usize,
+    most_bytes: usize,
     /// The memory of written pieces, for the next ones.
     spare: Vec<Vec<u8>>,
     state: Arc<WriterState>,
@@ -89,7 +90,21 @@ impl PieceWriter {
             .writer_cpus()
             .spawn("gridkv-cold".to_owned(), move || run(&dir, &todo, &theirs, &sync, &says, &*wake))?;
         let (jobs, thread) = (Some(jobs), Some(thread));
-        Ok(PieceWriter { jobs, written, pieces: VecDeque::new(), bytes: 0, spare: Vec::new(), state, thread })
+        Ok(PieceWriter {
+            jobs,
+            written,
+            pieces: VecDeque::new(),
+            bytes: 0,
+            most_bytes: MOST_BYTES,
+            spare: Vec::new(),
+            state,
+            thread,
+        })
+    }
+
+    /// Lowers the number of bytes at which the core itself waits.
+    pub(super) fn limit(&mut self, bytes: usize) {
+        self.most_bytes = bytes.clamp(MANY_BYTES, MOST_BYTES);
     }
 
     fn ask(&self, job: PieceJob) {
@@ -144,7 +159,7 @@ impl PieceWriter {
             if self.state.is_full.load(Ordering::Acquire) {
                 return Err(ErrorKind::StorageFull.into());
             }
-            if self.bytes < MOST_BYTES {
+            if self.bytes < self.most_bytes {
                 return Ok(());
             }
             match self.written.recv_timeout(PAUSE) {
