@@ -551,8 +551,8 @@ impl RecordTable {
         true
     }
 
-    /// As [`RecordTable::tidy_records`], for the buckets of one segment. An empty one is searched in the table of hash 0
-    /// if `is_one_table`: there the shards of other cores leave segments that stay empty.
+    /// As [`RecordTable::tidy_records`], for the buckets of one segment. An empty one is searched in the table of hash
+    /// 0 if `is_one_table`: there the shards of other cores leave segments that stay empty.
     pub(crate) fn tidy_buckets<'a>(
         arena: &Arena,
         keyspace: Keyspace,

@@ -1,8 +1,8 @@
 //! How the memory of a control group is divided, so that the process is never killed for exceeding it.
 //!
 //! ```text
-//!   | maxmemory ............................ | headroom | clients | copies | process | cores |
-//!     what is left                             1/16 of it  1/8       1/16     16 MiB    8 MiB each, more with a disk
+//!   | maxmemory ..................... | beside it | clients | copies | process | cores |
+//!     what is left                      1/5 of it   1/8       1/16     16 MiB    12 MiB each, more with a disk
 //! ```
 //!
 //! "Copies" are those of a value on its way from a request to its record, a log or a link. So the longest value is a
@@ -10,15 +10,13 @@
 //!
 //! Not here: how the limit of the group is found (`system.rs`), and who enforces each part.
 
-use gridkv_engine::store::HEADROOM;
-
 use super::{Config, CoreSet, MIN_MEMORY, SystemMemory, format_size, is_on_disk, parse_ranges};
 
 const MIB: u64 = 1 << 20;
 /// The program, its threads' stacks, and what the kernel holds for it.
 const PROCESS: u64 = 16 * MIB;
 /// Buffers of a core's sockets, lanes and links, and idle memory between its records.
-const CORE: u64 = 8 * MIB;
+const CORE: u64 = 12 * MIB;
 /// What may be queued for a core's log, and as much for its cold files. A core stops taking requests a little earlier,
 /// so it seldom has to wait for the disk itself.
 pub(crate) const DISK_QUEUE: u64 = 10 * MIB;
@@ -26,6 +24,9 @@ pub(crate) const DISK_QUEUE: u64 = 10 * MIB;
 const PER_QUEUE: u64 = 2 * DISK_QUEUE;
 /// By default a node takes no more cores than one for so much memory; with data on disk, for twice as much.
 const GROUP_PER_CORE: u64 = 128 * MIB;
+/// What data may take above `maxmemory`, as a divisor: its headroom of a sixteenth, and the ninth of its memory that
+/// may lie idle between records.
+const BESIDE_DATA: u64 = 5;
 /// Parts of the group, as divisors.
 const CLIENTS: u64 = 8;
 const COPIES: u64 = 16;
@@ -76,7 +77,7 @@ impl Config {
         };
         let limits = &mut self.limits;
         if !is_automatic {
-            let left = shared.saturating_sub(self.max_memory.saturating_add(self.max_memory / HEADROOM));
+            let left = shared.saturating_sub(self.max_memory.saturating_add(self.max_memory / BESIDE_DATA));
             lower("maxmemory_clients", &mut limits.maxmemory_clients, left.max(group / CLIENTS));
             return changed;
         }
@@ -84,7 +85,7 @@ impl Config {
         // A request with the longest value must fit.
         let clients = (group / CLIENTS).max(2 * limits.max_value as u64);
         lower("maxmemory_clients", &mut limits.maxmemory_clients, clients);
-        let data = shared.saturating_sub(limits.maxmemory_clients as u64) / (HEADROOM + 1) * HEADROOM;
+        let data = shared.saturating_sub(limits.maxmemory_clients as u64) / (BESIDE_DATA + 1) * BESIDE_DATA;
         (self.max_memory, self.is_memory_automatic) = (whole_mib(data.max(group / LEAST_DATA)), true);
         changed.push("maxmemory");
         changed
@@ -124,11 +125,11 @@ mod tests {
 
     #[test]
     fn data_and_clients_fit_the_group_and_a_larger_group_is_used_better() {
-        for (mib, cores, least_percent) in [(64, 1, 35), (256, 1, 65), (256, 2, 60), (1024, 4, 70), (65_536, 16, 85)] {
+        for (mib, cores, least_percent) in [(64, 1, 30), (256, 1, 55), (256, 2, 50), (1024, 4, 60), (65_536, 16, 75)] {
             let (config, _) = fitted(Config::default(), mib, cores, &[]);
             let (data, clients) = (config.max_memory, config.limits.maxmemory_clients as u64);
             assert!(config.is_memory_automatic && data * 100 >= mib * MIB * least_percent, "{mib}: {}", data / MIB);
-            assert!(data + data / HEADROOM + clients + PROCESS + CORE * cores as u64 <= mib * MIB, "{mib}");
+            assert!(data + data / BESIDE_DATA + clients + PROCESS + CORE * cores as u64 <= mib * MIB, "{mib}");
             assert!(config.limits.max_value as u64 <= clients, "{mib}");
         }
         assert_eq!(fitted(Config::default(), 65_536, 16, &[]).1, ["maxmemory"], "no default is raised");
@@ -140,11 +141,11 @@ mod tests {
         assert_eq!(fitted(Config::default(), 256, 1, &["maxmemory"]).1, [""; 0], "0 is no limit");
         let (config, changed) = fitted(Config { max_memory: 64 * MIB, ..Config::default() }, 256, 1, &["maxmemory"]);
         assert_eq!((config.max_memory, config.is_memory_automatic), (64 * MIB, false));
-        assert_eq!((changed, config.limits.maxmemory_clients >> 20), (vec!["maxmemory_clients"], 148));
+        assert_eq!((changed, config.limits.maxmemory_clients >> 20), (vec!["maxmemory_clients"], 135));
         let mut generous = Config::default();
         generous.limits.maxmemory_clients = 100 << 20;
         let (config, changed) = fitted(generous, 256, 1, &["maxmemory_clients"]);
-        assert_eq!((config.max_memory / MIB, changed), (109, vec!["max_value", "maxmemory"]));
+        assert_eq!((config.max_memory / MIB, changed), (93, vec!["max_value", "maxmemory"]));
     }
 
     #[test]

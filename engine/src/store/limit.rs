@@ -23,7 +23,7 @@ pub(super) const RECLAIMED_AT_ONCE: usize = 512;
 const BESIDES_VALUE: usize = 48;
 
 /// Size of the headroom, as a divisor of the memory limit.
-pub const HEADROOM: u64 = 16;
+const HEADROOM: u64 = 16;
 /// A write that begins below the limit may end so far above it, however small the headroom is.
 const LEAST_HEADROOM: u64 = 64 << 10;
 

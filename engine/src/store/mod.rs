@@ -61,7 +61,6 @@ pub use books::StoreStats;
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
-pub use limit::HEADROOM;
 pub use merge::Merged;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;

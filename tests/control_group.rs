@@ -1,0 +1,217 @@
+//! A node in a control group of 256 MiB, as in a container: it finds the limit, and is never killed for exceeding it.
+//!
+//! Each test makes a group below its own. Where it cannot, it says that it is skipped, and why.
+
+mod support;
+
+use std::fs;
+use std::io::Write;
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use support::resp::{Client, Reply, encode};
+
+const MIB: usize = 1 << 20;
+const GROUP: usize = 256 * MIB;
+
+/// A control group with a memory limit, and a directory for its node.
+struct MemoryGroup {
+    path: PathBuf,
+    dir: PathBuf,
+}
+
+impl MemoryGroup {
+    fn new(bytes: usize) -> Option<MemoryGroup> {
+        // Not `eprintln`, which the harness hides for a test that passes.
+        let skip = |why: &String| _ = writeln!(std::io::stderr(), "skipped: no control group can be made: {why}");
+        MemoryGroup::make(bytes).inspect_err(skip).ok()
+    }
+
+    fn make(bytes: usize) -> Result<MemoryGroup, String> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let name = format!("gridkv-test-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let own = fs::read_to_string("/proc/self/cgroup").map_err(|error| format!("/proc/self/cgroup: {error}"))?;
+        let below = |mark: &str| own.lines().find_map(|line| Some(line.split_once(mark)?.1));
+        let (parent, limit, swap) = match (below(":memory:"), below("0::")) {
+            (Some(own), _) => (format!("/sys/fs/cgroup/memory{own}"), "memory.limit_in_bytes", "memory.swappiness"),
+            (_, Some(own)) => (format!("/sys/fs/cgroup{own}"), "memory.max", "memory.swap.max"),
+            _ => return Err("this process is in none".to_owned()),
+        };
+        let (path, dir) = (Path::new(&parent).join(&name), Path::new(env!("CARGO_TARGET_TMPDIR")).join(&name));
+        fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let group = MemoryGroup { path, dir };
+        fs::write(group.path.join(limit), bytes.to_string()).map_err(|error| format!("{limit}: {error}"))?;
+        // Absent where there is no swap.
+        let _ = fs::write(group.path.join(swap), "0");
+        fs::create_dir_all(&group.dir).expect("a directory in target/tmp");
+        Ok(group)
+    }
+
+    /// `gridkv-node` with these flags, in this group from its first instruction on.
+    fn command(&self, flags: &str) -> Command {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(&self.path);
+        command.arg(support::node_binary()).args(flags.split_whitespace()).current_dir(&self.dir).env_clear();
+        command
+    }
+
+    /// Starts a node, with a port for peers unless the flags say otherwise.
+    fn start(&self, flags: &str) -> Contained {
+        let (resp, log) = (support::free_address(), self.dir.join(format!("{}.log", support::free_address().port())));
+        let peer = format!("--peer-listen {}", support::free_peer_address());
+        let peer = if flags.contains("--peer-listen") { "" } else { &peer };
+        let mut command = self.command(&format!("--listen {resp} --http none {peer} {flags}"));
+        let child = command.stderr(fs::File::create(&log).expect("a log")).spawn().expect("a shell starts");
+        let mut node = Contained { child, resp, log };
+        support::until("the node is ready", || {
+            node.assert_alive();
+            (node.output().contains("ready:") && TcpStream::connect(resp).is_ok()).then_some(())
+        });
+        node
+    }
+}
+
+impl Drop for MemoryGroup {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.path);
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+/// A node in such a group.
+struct Contained {
+    child: Child,
+    resp: SocketAddr,
+    log: PathBuf,
+}
+
+impl Contained {
+    fn output(&self) -> String {
+        fs::read_to_string(&self.log).expect("the log")
+    }
+
+    fn assert_alive(&mut self) {
+        assert_eq!(self.child.try_wait().expect("our own child"), None, "the node has ended");
+    }
+
+    fn call(&self, line: &str) -> Reply {
+        Client::connect(self.resp).call(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn number(&self, name: &str) -> usize {
+        let info = String::from_utf8_lossy(self.call("INFO everything").bytes()).into_owned();
+        let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        value.unwrap_or_else(|| panic!("no {name} in {info}")).parse().expect("a number")
+    }
+
+    /// Has `clients` connections write new keys with values of `len` bytes, `total` bytes in all. A connection may be
+    /// closed for the memory that it takes; it comes back.
+    fn flood(&mut self, clients: usize, len: usize, total: usize) {
+        let (resp, value) = (self.resp, &vec![b'v'; len]);
+        let depth = (MIB / 4 / len).clamp(1, 500);
+        std::thread::scope(|scope| {
+            for own in 0..clients {
+                scope.spawn(move || {
+                    let mut client = Client::connect(resp);
+                    for round in 0..total.div_ceil(clients * depth * len) {
+                        let set = |n| encode(&[b"SET", format!("{len}:{own}:{round}:{n}").as_bytes(), value]);
+                        let is_sent = client.socket().write_all(&(0..depth).map(set).collect::<Vec<_>>().concat());
+                        if is_sent.is_err() || !(0..depth).all(|_| client.try_receive().is_some()) {
+                            client = Client::connect(resp);
+                        }
+                    }
+                });
+            }
+        });
+        self.assert_alive();
+    }
+}
+
+impl Drop for Contained {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let status = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("--- output of the node ({status:?}) ---\n{}", self.output());
+        }
+    }
+}
+
+#[test]
+fn the_program_takes_the_limit_that_fits_and_tells_it_everywhere() {
+    let Some(group) = MemoryGroup::new(GROUP) else { return };
+    let node = group.start("--cores 1");
+    let limit = node.number("maxmemory");
+    assert!((GROUP / 2..GROUP / 4 * 3).contains(&limit), "{limit}");
+    assert_eq!((node.number("total_system_memory"), node.number("maxmemory_automatic")), (GROUP, 1));
+    assert_eq!(node.call("CONFIG GET maxmemory").elements()[1], Reply::bulk(limit.to_string()));
+    let (mib, log) = (limit / MIB, node.output());
+    assert!(log.contains("limits memory to 256mb") && log.contains(&format!("maxmemory {mib}mb")), "{log}");
+    let printed = group.command("--cores 1 --print-config").output().expect("it runs").stdout;
+    let printed = String::from_utf8(printed).expect("text");
+    let line = printed.lines().find(|line| line.starts_with("maxmemory =")).expect("the setting");
+    assert!(line.contains(&format!("\"{mib}mb\"")) && line.ends_with("# control group"), "{line}");
+    assert!(node.call("SETRANGE k 60000000 v").is_error(), "no command makes a value that SET would refuse");
+
+    let warning = "maxmemory 1gb is more than the 256mb of this control group";
+    assert_eq!(node.call("CONFIG SET maxmemory 1gb"), Reply::ok());
+    support::until("the log warns", || node.output().contains(warning).then_some(()));
+    assert_eq!(node.number("maxmemory_automatic"), 0);
+    assert!(group.start("--cores 1 --maxmemory 1gb").output().contains(warning));
+    assert_eq!(group.start("--cores 1 --maxmemory 0").number("maxmemory"), 0);
+}
+
+/// Writes values of every size, each time more than the group holds, until the node has refused or evicted some.
+fn is_written_to_without_end(cores: usize, flags: &str) {
+    let Some(group) = MemoryGroup::new(GROUP) else { return };
+    let mut node = group.start(&format!("--cores {} {flags}", cores.min(support::cpus())));
+    node.flood(2, 500, GROUP);
+    assert!(node.number("used_memory") > node.number("maxmemory") / 10 * 8, "the limit is used");
+    assert!(node.number("refused_writes") + node.number("evicted_keys") > 0 || flags.contains("tiered"));
+    node.flood(200, 100_000, GROUP);
+    node.flood(2, 7 * MIB, GROUP);
+    let sparse: Vec<u8> = (0..40).flat_map(|n| encode(&["SETRANGE", &n.to_string(), "7000000", "v"])).collect();
+    let mut client = Client::connect(node.resp);
+    client.send_raw(&sparse);
+    assert!((0..40).all(|_| client.try_receive().is_some()), "small requests that make large values");
+    assert_eq!(node.call("PING"), Reply::Simple("PONG".into()));
+}
+
+#[test]
+fn a_full_node_refuses() {
+    is_written_to_without_end(1, "");
+}
+
+#[test]
+fn a_full_cache_evicts() {
+    is_written_to_without_end(2, "--backend cache");
+}
+
+#[test]
+fn a_full_node_on_disk_evicts() {
+    is_written_to_without_end(2, "--backend file --dir . --peer-listen none --maxmemory-policy allkeys-lru");
+}
+
+#[test]
+fn a_full_tiered_node_moves_values_to_disk() {
+    is_written_to_without_end(1, "--backend tiered --dir . --peer-listen none");
+}
+
+#[test]
+fn the_automatic_limit_evicts_nothing_that_was_read_from_disk() {
+    let Some(group) = MemoryGroup::new(GROUP) else { return };
+    let flags = "--cores 1 --backend file --dir . --peer-listen none --maxmemory-policy allkeys-lru";
+    let mut node = group.start(&format!("{flags} --maxmemory 0"));
+    node.flood(1, 60_000, 180 * MIB);
+    let keys = node.call("DBSIZE");
+    drop(node);
+    let mut node = group.start(flags);
+    assert!(node.number("used_memory") > node.number("maxmemory"));
+    assert!(node.output().contains("all keys stay"));
+    node.flood(1, 50_000, 10 * MIB);
+    assert_eq!((node.call("DBSIZE"), node.number("evicted_keys")), (keys, 0));
+    assert_eq!(node.call("CONFIG SET maxmemory 100mb"), Reply::ok());
+    support::until("a limit that was chosen evicts", || (node.number("used_memory") <= 100 * MIB).then_some(()));
+}
