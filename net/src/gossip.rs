@@ -180,7 +180,9 @@ mod tests {
 
     #[test]
     fn datagrams_arrive_through_the_ring_and_oversized_ones_do_not() {
-        let mut ring = Ring::new(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }).unwrap();
+        let mut ring =
+            Ring::with_io(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }, crate::ring::Io::Auto)
+                .unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
         let mut here = Gossip::open(&mut ring, any, None, LinkProtection::Secure).unwrap();
         let mut there = Gossip::open(&mut ring, any, None, LinkProtection::Secure).unwrap();
@@ -219,7 +221,9 @@ mod tests {
     #[test]
     fn nodes_with_and_without_a_secret_hear_each_other_while_they_may() {
         use LinkProtection::{Either, Secure};
-        let mut ring = Ring::new(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }).unwrap();
+        let mut ring =
+            Ring::with_io(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }, crate::ring::Io::Auto)
+                .unwrap();
         let any = "127.0.0.1:0".parse().unwrap();
         let secret = ClusterSecret::random().unwrap();
         let mut open = |seal: bool, protection| {

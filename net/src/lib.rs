@@ -13,11 +13,12 @@
 //! | [`peer`] | links between cores of different nodes: who may connect, frames, when a silent peer is given up |
 //! | [`request`] | what one core asks of another |
 //! | [`resp`] | the bytes of Redis's protocol: where a command ends, how a reply looks |
-//! | [`ring`] | the sockets of one core: accept, receive, send, close, in one system call per turn |
+//! | [`ring`] | the sockets of one core: accept, receive, send, close, on io_uring or epoll |
 //! | [`seal`] | datagrams that only nodes of the same cluster can read, each of them once |
 //! | [`session`] | a client's connection: commands in, replies in order, transactions |
 //! | [`signal`] | when a sleeping core is woken |
 //! | [`sleeper`] | how a core waits, and what ends the wait |
+//! | [`system`] | what takes the place of Linux's own calls on other systems |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
 mod copy;
@@ -33,4 +34,5 @@ pub mod seal;
 pub mod session;
 pub mod signal;
 pub mod sleeper;
+pub mod system;
 pub mod trust;

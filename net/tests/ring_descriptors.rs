@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use gridkv_net::ring::{Ring, RingConfig, RingEvent};
+use gridkv_net::ring::{Io, Ring, RingConfig, RingEvent};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Greets whom it accepts, and drops who leaves.
@@ -26,7 +26,7 @@ fn open_descriptors() -> u64 {
 
 #[test]
 fn without_descriptors_accepting_rests_and_then_goes_on() {
-    let mut ring = Ring::new(RingConfig::default()).unwrap();
+    let mut ring = Ring::with_io(RingConfig::default(), Io::Auto).unwrap();
     let (_, addr): (_, SocketAddr) = ring.listen("127.0.0.1:0".parse().unwrap(), 64).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     let mut accepted = 0;

@@ -58,7 +58,11 @@ impl Core {
 
     fn with(config: LinkConfig, node: u128, core: u16) -> Core {
         let ring = RingConfig { entries: 64, buffers: 16, buffer_len: 4096, max_connections: 1 };
-        Core { ring: Ring::new(ring).unwrap(), links: Links::new(config, me(node), core), owner: Owner::default() }
+        Core {
+            ring: Ring::with_io(ring, crate::ring::Io::Auto).unwrap(),
+            links: Links::new(config, me(node), core),
+            owner: Owner::default(),
+        }
     }
 
     fn listening(node: u128) -> (Core, SocketAddr) {

@@ -150,7 +150,7 @@ impl RingState {
     }
 
     pub(super) fn unwatch(&mut self, index: u32) {
-        if self.watches[index as usize].polling {
+        if self.watches[index as usize].polling && self.watches[index as usize].fd.is_some() {
             self.cancel(KernelOperation::Watch(index));
         }
         self.watches[index as usize].fd = None;

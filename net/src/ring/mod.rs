@@ -1,25 +1,24 @@
-//! The sockets of one core: an io_uring that receives, sends, accepts and connects, driven turn by turn.
+//! The sockets of one core: a ring that receives, sends, accepts and connects, driven turn by turn.
 //!
 //! ```text
 //!        owner (a core's loop, a bench, an example)
 //!          │ listen connect adopt send pause resume        ▲ Accepted Connected Data Sent Eof Detached Closed
 //!          │ detach close watch                            │ Readable
 //!          ▼                                               │
-//!        Ring ── turn(): one io_uring_enter at most ── submit what was queued, reap what is there
+//!        Ring ── turn(): submit what was queued, reap what is there
 //!          │                                               ▲
-//!          ▼  accept (multishot)  recv (multishot, lent buffers)  send (one per connection)  read (files)
-//!        kernel
+//!          ▼  operations and completions, as values (`kernel`)
+//!        io_uring (`uring`), or epoll or kqueue (`poll`)
 //! ```
 //!
 //! A turn submits everything queued since the last one and passes each completion to the owner's handler. The
-//! handler may queue more, which leaves with the next turn. So one system call serves all connections of a turn.
-//! If nothing waits there is no call: the kernel announces work in shared memory, which [`Ring::has_work`] reads.
+//! handler may queue more, which leaves with the next turn. The owner cannot tell the two drivers ([`Io`]) apart.
 //!
 //! # Contract
 //!
 //! - [`Ring::turn`] never blocks. [`Ring::wait`] blocks, for owners with their own thread. On a shared thread,
-//!   sleep on [`Ring::wake_fd`] instead, after [`Ring::set_wakeups`]`(true)` and a last check of
-//!   [`Ring::has_work`].
+//!   sleep on [`Ring::wake_fd`] instead, until [`Ring::deadline`] at most, after [`Ring::set_wakeups`]`(true)` and a
+//!   last check of [`Ring::has_work`].
 //! - **Data** is borrowed during the handler's call. After [`Ring::pause_reads`], data that the kernel has already
 //!   received still arrives; keep it.
 //! - **One send at a time** per connection: pass a buffer, get it back empty with [`RingEvent::Sent`], pass the
@@ -49,15 +48,18 @@
 //! (`trust`).
 
 mod conn;
+mod driver;
 mod encrypted;
 mod error;
 mod kernel;
 mod listen;
+mod poll;
 mod records;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod tls;
+#[cfg(target_os = "linux")]
 mod uring;
 
 use std::collections::VecDeque;
@@ -66,12 +68,13 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gridkv_engine::disk::FileRead;
 use socket2::{SockAddr, SockRef};
 
 pub use conn::ConnId;
+pub use driver::Io;
 pub use error::RingError;
 pub use socket::{PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
@@ -85,7 +88,7 @@ use crate::trust::TlsKeys;
 
 /// Size of a ring.
 ///
-/// Locked memory (`ulimit -l`, counted over all processes of a user without `CAP_IPC_LOCK`): about 128 bytes per
+/// Locked memory with io_uring (`ulimit -l`, counted over all processes of a user without `CAP_IPC_LOCK`): about 128 bytes per
 /// entry and 16 per buffer, 140 KiB by default. The kernel frees it a moment after the ring has ended.
 #[derive(Clone, Debug)]
 pub struct RingConfig {
@@ -239,7 +242,7 @@ impl From<OwnedFd> for DetachedSocket {
 /// Counters of a ring.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RingCounters {
-    /// System calls to submit and reap.
+    /// System calls to submit and reap; with [`Io::Poll`], those that look for events.
     pub enters: u64,
     /// Completions reaped.
     pub completions: u64,
@@ -290,8 +293,13 @@ pub struct RingPort<'a> {
 }
 
 impl Ring {
-    /// A ring for the calling thread.
+    /// A ring on io_uring for the calling thread.
     pub fn new(config: RingConfig) -> Result<Ring, RingError> {
+        Ring::with_io(config, Io::IoUring)
+    }
+
+    /// A ring with that driver for the calling thread.
+    pub fn with_io(config: RingConfig, io: Io) -> Result<Ring, RingError> {
         if config.entries == 0 || config.entries > 1 << 15 {
             return Err(RingError::Config("entries must lie in 1..=32768"));
         }
@@ -304,7 +312,7 @@ impl Ring {
         if config.max_connections == 0 || config.max_connections > MAX_PLACES / 2 {
             return Err(RingError::Config("max_connections must lie in 1..=2^23"));
         }
-        let (kernel, buffers) = Kernel::new(&config)?;
+        let (kernel, buffers) = Kernel::new(&config, io)?;
         Ok(Ring {
             inner: RingState {
                 kernel,
@@ -321,6 +329,11 @@ impl Ring {
             },
             buffers: ManuallyDrop::new(buffers),
         })
+    }
+
+    /// The driver in use; never [`Io::Auto`].
+    pub fn io(&self) -> Io {
+        self.inner.kernel.io()
     }
 
     /// The operations, as a handler gets them.
@@ -377,8 +390,8 @@ impl Ring {
         self.watch_as(fd, false)
     }
 
-    /// Ends a [`Ring::wait`], or wakes who sleeps on [`Ring::wake_fd`], each time that somebody writes this eventfd.
-    /// Nobody needs to read it.
+    /// Ends a [`Ring::wait`], or wakes who sleeps on [`Ring::wake_fd`], each time that somebody rings this
+    /// [alarm](crate::system::alarm). The owner does not read it.
     pub fn watch_alarm(&mut self, eventfd: OwnedFd) {
         self.watch_as(eventfd, true);
     }
@@ -445,38 +458,47 @@ impl Ring {
     /// Submits queued operations before the next turn. Errors are those of [`Ring::turn`].
     #[inline]
     pub fn submit(&mut self) -> io::Result<()> {
-        if !self.inner.kernel.queues.wants_enter() {
+        if !self.inner.kernel.wants_enter() {
             return Ok(());
         }
         self.inner.counters.enters += 1;
-        self.inner.kernel.queues.enter()
+        let (kernel, operands) = self.inner.driver();
+        kernel.enter(operands)
     }
 
     /// Submits queued operations and blocks until there is work for a turn, or `timeout` is over (`None`: for
     /// ever). For owners with their own thread.
     pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        if !self.inner.has_rest() && self.inner.kernel.queues.reapable() == 0 {
+        if !self.inner.has_rest() && self.inner.kernel.reapable() == 0 {
             self.inner.counters.enters += 1;
-            self.inner.kernel.queues.enter_and_wait(timeout)?;
+            let (kernel, operands) = self.inner.driver();
+            kernel.enter_and_wait(timeout, operands)?;
         }
         Ok(())
     }
 
-    /// Whether a turn has something to submit or to take. Only reads memory.
+    /// Whether a turn has something to submit or to take. Only reads memory, so with [`Io::Poll`] it does not know
+    /// of events since the last turn or wait.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.inner.kernel.queues.has_news() || self.inner.has_rest()
+        self.inner.kernel.has_news() || self.inner.has_rest()
     }
 
-    /// While wake-ups are on, the kernel writes this eventfd when a turn is due. It is in blocking mode.
+    /// While wake-ups are on, this becomes readable when a turn is due. With io_uring it is an eventfd in blocking
+    /// mode, which the sleeper reads. With [`Io::Poll`] nobody reads it: a turn takes its events.
     pub fn wake_fd(&self) -> BorrowedFd<'_> {
-        self.inner.kernel.queues.wake_fd()
+        self.inner.kernel.wake_fd()
+    }
+
+    /// When a turn is due although [`Ring::wake_fd`] does not say so.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.inner.kernel.deadline()
     }
 
     /// Turns writing of the eventfd on (before sleeping) or off (when awake; the initial state). After turning it
     /// on, check [`Ring::has_work`] once more, then sleep: later events write the eventfd.
     pub fn set_wakeups(&mut self, on: bool) {
-        self.inner.kernel.queues.set_wakeups(on);
+        self.inner.kernel.set_wakeups(on);
     }
 
     /// Connections that have a place, including those being opened or closed and those over the limit.
@@ -491,13 +513,14 @@ impl Ring {
 
     fn reap(&mut self, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) -> usize {
         let Ring { inner, buffers } = self;
-        let ready = inner.kernel.queues.reapable();
+        let ready = inner.kernel.reapable();
         if inner.greetings > 0 || !inner.greeting.is_empty() {
             inner.greet(on);
         }
         let (mut handled, enough) = (0, inner.counters.received + MAX_RECEIVED);
         while handled < ready && inner.counters.received < enough {
-            let Some(completion) = inner.kernel.reap(buffers) else { break };
+            let (kernel, operands) = inner.driver();
+            let Some(completion) = kernel.reap(buffers, operands) else { break };
             handled += 1;
             inner.counters.completions += 1;
             match completion {
@@ -550,10 +573,11 @@ impl Ring {
             if places.live() == 0 && !listening && !watches.iter().any(|w| w.polling) && !kernel.is_reading() {
                 return true;
             }
-            if patience == 0 || self.inner.kernel.queues.enter_and_wait(Some(DRAIN_WAIT)).is_err() {
+            let (kernel, operands) = self.inner.driver();
+            if patience == 0 || kernel.enter_and_wait(Some(DRAIN_WAIT), operands).is_err() {
                 return false;
             }
-            if self.inner.kernel.queues.reapable() == 0 {
+            if self.inner.kernel.reapable() == 0 {
                 patience -= 1;
             }
         }
@@ -622,7 +646,7 @@ impl RingPort<'_> {
         Ok(conn)
     }
 
-    /// Takes over the socket of an established connection, in blocking mode, from another ring or elsewhere.
+    /// Takes over the socket of an established connection, from a ring with the same driver, or in blocking mode.
     /// Receiving starts at once. It counts against [`MAX_PEERS`].
     pub fn adopt(&mut self, socket: impl Into<DetachedSocket>) -> Result<ConnId, RingError> {
         self.inner.room_for(ConnectionClass::Peer)?;
@@ -715,7 +739,7 @@ impl RingPort<'_> {
     /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are
     /// under way: the kernel stops this thread when the queue of the device is full.
     pub fn read_file(&mut self, read: FileRead, tag: u64) {
-        self.inner.kernel.read(Box::new(read), tag);
+        self.inner.kernel.read(read, tag);
     }
 
     /// Stops receiving. Data that the kernel has already received still arrives as [`RingEvent::Data`].
@@ -780,7 +804,7 @@ impl RingState {
                 self.counters.received += result as u64;
                 if open && !place.finishing {
                     if place.tls.is_some() {
-                        self.on_wire(conn, lease.bytes_mut(), on);
+                        self.on_wire(conn, lease.bytes(), on);
                     } else {
                         on(&mut RingPort { inner: self }, RingEvent::Data { conn, bytes: lease.bytes() });
                     }
@@ -899,6 +923,9 @@ impl RingState {
             && !place.busy()
             && !place.tls.as_ref().is_some_and(|tls| tls.has_output())
         {
+            let (kernel, operands) = self.driver();
+            kernel.forget(conn, operands);
+            let place = self.places.get_mut(conn).expect("just found");
             place.phase = ConnectionPhase::Closing;
             place.detached = place.fd.take();
             self.closed.push_back(conn);
@@ -936,16 +963,22 @@ impl RingState {
     }
 
     #[inline]
+    fn driver(&mut self) -> (&mut Kernel, Operands<'_>) {
+        (&mut self.kernel, Operands { places: &self.places, listeners: &self.listeners, watches: &self.watches })
+    }
+
+    #[inline]
     fn start(&mut self, operation: KernelOperation) {
-        let operands = Operands { places: &self.places, listeners: &self.listeners, watches: &self.watches };
+        let (kernel, operands) = self.driver();
         // SAFETY: the bytes of a send are the heap memory of `place.buf`, which is neither changed, moved out nor
         // dropped while `sending` is set: `send` refuses, `on_send` clears the flag first, and `Places::release`
         // asserts it. The target of a connect is boxed in the place, and only its completion takes the box out.
-        unsafe { self.kernel.start(operation, operands) };
+        unsafe { kernel.start(operation, operands) };
     }
 
     fn cancel(&mut self, operation: KernelOperation) {
-        self.kernel.cancel(operation);
+        let (kernel, operands) = self.driver();
+        kernel.cancel(operation, operands);
     }
 
     #[inline]

@@ -1,17 +1,16 @@
 //! Opening sockets for the ring.
 //!
-//! Sockets stay in blocking mode: the kernel then waits for readiness inside the operation. With a non-blocking
-//! socket, the ring would get "try again" instead.
+//! Sockets are made in blocking mode: io_uring then waits for readiness inside the operation. The other driver changes
+//! the mode itself.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 
 use super::error::RingError;
+use crate::system::{TakenName, take_name};
 
 /// Keep-alive: the silence before the first probe, the time between probes, and how many unanswered probes end the
 /// connection. A vanished peer frees its place within ten minutes.
@@ -40,7 +39,7 @@ pub fn probe_port(addr: SocketAddr) -> Result<SocketAddr, RingError> {
 /// two moments the node may wait for its cluster, and nobody listens on the port yet.
 #[derive(Debug)]
 pub struct PortClaim {
-    _name: UnixDatagram,
+    _name: TakenName,
 }
 
 impl PortClaim {
@@ -49,10 +48,9 @@ impl PortClaim {
     /// # Errors
     /// [`RingError::AddressInUse`]: another node has it.
     pub fn new(addr: SocketAddr) -> Result<PortClaim, RingError> {
-        // Abstract names belong to a network namespace, as ports do, and vanish with their process.
-        let name = UnixAddr::from_abstract_name(format!("gridkv {addr}"));
-        let claimed = name.and_then(|name| UnixDatagram::bind_addr(&name));
-        claimed.map(|_name| PortClaim { _name }).map_err(|source| listen_error(addr, source))
+        take_name(&format!("gridkv {addr}"))
+            .map(|_name| PortClaim { _name })
+            .map_err(|source| listen_error(addr, source))
     }
 }
 

@@ -44,7 +44,7 @@ struct World {
 
 impl World {
     fn new(config: RingConfig) -> (World, SocketAddr) {
-        let mut ring = Ring::new(config).unwrap();
+        let mut ring = Ring::with_io(config, Io::Auto).unwrap();
         let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 1024).unwrap();
         (World::over(ring), addr)
     }
@@ -372,7 +372,11 @@ fn two_small_buffers_serve_twenty_connections() {
     for thread in clients.collect::<Vec<_>>() {
         world.join(thread);
     }
-    assert!(world.ring.counters().no_buffers > 0);
+    assert_eq!(
+        world.ring.counters().no_buffers > 0,
+        world.ring.io() == Io::IoUring,
+        "only the kernel runs out of them"
+    );
 }
 
 #[test]
@@ -414,7 +418,7 @@ fn beyond_the_limit_a_client_is_told_and_a_freed_place_serves_again() {
 #[test]
 fn one_ring_talks_to_itself_both_ways() {
     for addr in ["127.0.0.1:0", "[::1]:0"] {
-        let mut ring = Ring::new(small()).unwrap();
+        let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
         let Ok((_, addr)) = ring.listen(addr.parse().unwrap(), 16) else {
             assert_eq!(addr, "[::1]:0", "a machine may lack IPv6");
             continue;
@@ -434,7 +438,7 @@ fn one_ring_talks_to_itself_both_ways() {
 
 #[test]
 fn a_refused_connection_says_so() {
-    let mut ring = Ring::new(small()).unwrap();
+    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
     let (listener, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     let mut world = World::over(ring);
     let open = client(addr);
@@ -492,32 +496,42 @@ fn a_sleeper_is_woken_and_an_awake_one_left_alone() {
     };
     let deadline = Instant::now() + DEADLINE;
     let mut stream = client(addr);
-    while !world.ring.has_work() {
-        assert!(Instant::now() < deadline);
-        std::thread::yield_now();
+    let shares_memory = world.ring.io() == Io::IoUring;
+    if shares_memory {
+        while !world.ring.has_work() {
+            assert!(Instant::now() < deadline);
+            std::thread::yield_now();
+        }
+        assert!(!readable(&world, 0), "wake-ups are off, and shared memory tells");
     }
-    assert!(!readable(&world, 0), "wake-ups are off, and shared memory tells");
     world.until(|world| world.peers.len() == 1 && !world.ring.has_work());
 
     world.ring.set_wakeups(true);
     assert!(!world.ring.has_work() && !readable(&world, 0));
     stream.write_all(b"wake up").unwrap();
     assert!(readable(&world, 20_000), "the eventfd is written");
-    assert!(world.ring.has_work());
+    assert_eq!(world.ring.has_work(), shares_memory);
     world.ring.set_wakeups(false);
     world.until(|world| world.peers.values().all(|peer| peer.received == 7));
 }
 
 #[test]
-fn an_idle_turn_makes_no_system_call() {
+fn an_idle_turn_makes_no_system_call_but_a_look_now_and_then() {
     let (mut world, addr) = World::new(small());
     let _stream = client(addr);
     world.until(|world| world.peers.len() == 1 && !world.ring.has_work());
-    let before = world.ring.counters();
+    let (before, began) = (world.ring.counters(), Instant::now());
     for _ in 0..1000 {
         world.turn();
     }
-    assert_eq!(world.ring.counters(), before);
+    let looks = world.ring.counters().enters - before.enters;
+    let most = if world.ring.io() == Io::Poll {
+        1 + began.elapsed().div_duration_f64(super::poll::BETWEEN_LOOKS) as u64
+    } else {
+        0
+    };
+    assert!(looks <= most, "{looks}");
+    assert_eq!(RingCounters { enters: before.enters, ..world.ring.counters() }, before);
 }
 
 #[test]
@@ -556,9 +570,10 @@ fn a_dropped_ring_ends_what_is_under_way() {
             world.ring.send(conn, vec![1; 8 << 20]).unwrap();
         }
     }
-    // This address is usually unroutable. Whether connecting or refused, both must end.
-    if let Ok(conn) = world.ring.connect("192.0.2.1:9".parse().unwrap()) {
-        world.peers.insert(conn, Peer::default());
+    // A listener with a full backlog leaves further connections waiting. They must end, too.
+    let (_full, full) = socket::listener("127.0.0.1:0".parse().unwrap(), 0).unwrap();
+    for _ in 0..3 {
+        world.connect(full);
     }
     world.turn();
     assert!(world.ring.drain(), "the kernel lets go of everything");
@@ -628,7 +643,7 @@ fn nonsense_is_refused_before_the_kernel_sees_it() {
         RingConfig { max_connections: 0, ..small() },
         RingConfig { buffers: 1 << 15, buffer_len: 1 << 20, ..small() },
     ] {
-        assert!(matches!(Ring::new(config), Err(RingError::Config(_))));
+        assert!(matches!(Ring::with_io(config, Io::Auto), Err(RingError::Config(_))));
     }
 }
 
@@ -645,7 +660,8 @@ fn turn_until(ring: &mut Ring, mut done: impl FnMut(&mut RingPort<'_>, RingEvent
 
 #[test]
 fn a_connection_moves_to_another_ring_and_goes_on() {
-    let (mut first, mut second) = (Ring::new(small()).unwrap(), Ring::new(small()).unwrap());
+    let (mut first, mut second) =
+        (Ring::with_io(small(), Io::Auto).unwrap(), Ring::with_io(small(), Io::Auto).unwrap());
     let (_, addr) = first.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     let mut client = TcpStream::connect(addr).unwrap();
     client.write_all(b"hello").unwrap();
@@ -686,7 +702,7 @@ fn a_connection_moves_to_another_ring_and_goes_on() {
 
 #[test]
 fn a_connection_that_breaks_while_it_is_detached_is_closed() {
-    let mut ring = Ring::new(small()).unwrap();
+    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
     let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     let _client = TcpStream::connect(addr).unwrap();
     turn_until(&mut ring, |port, event| match event {
@@ -705,7 +721,7 @@ fn a_connection_that_breaks_while_it_is_detached_is_closed() {
 
 #[test]
 fn a_watched_socket_is_reported_until_it_is_read_empty() {
-    let mut ring = Ring::new(small()).unwrap();
+    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_nonblocking(true).unwrap();
     let watch = ring.watch(socket.try_clone().unwrap().into());
@@ -730,7 +746,7 @@ fn a_watched_socket_is_reported_until_it_is_read_empty() {
 
 #[test]
 fn clients_do_not_take_the_places_of_peers() {
-    let mut ring = Ring::new(RingConfig { max_connections: 1, ..small() }).unwrap();
+    let mut ring = Ring::with_io(RingConfig { max_connections: 1, ..small() }, Io::Auto).unwrap();
     let (clients, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     let (peers, peer_addr) = ring.listen_for_peers("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     let _streams = [TcpStream::connect(addr).unwrap(), TcpStream::connect(addr).unwrap()];
@@ -755,7 +771,7 @@ fn clients_do_not_take_the_places_of_peers() {
 #[test]
 fn a_crowd_of_handshakes_is_spread_over_turns() {
     let keys = Arc::new(TlsKeys::new(ClusterSecret::random().unwrap().link_keys().unwrap()));
-    let mut ring = Ring::new(small()).unwrap();
+    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
     let (listener, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
     ring.guard(listener, Encryption::Tls { keys: keys.clone(), refusal: None });
     let greet = |_| {
@@ -786,7 +802,7 @@ fn files_are_read_between_the_sockets() {
     std::fs::write(&path, &written).unwrap();
     let file = gridkv_engine::disk::BlockFile::open(&path).unwrap();
     std::fs::remove_file(&path).unwrap();
-    let mut ring = Ring::new(RingConfig { entries: 8, ..RingConfig::default() }).unwrap();
+    let mut ring = Ring::with_io(RingConfig { entries: 8, ..RingConfig::default() }, Io::Auto).unwrap();
     let parts: Vec<(usize, usize)> = (0..100).map(|n| (n * 7001, n * n * 200)).chain([(2_999_999, 2)]).collect();
     for (tag, (from, len)) in parts.iter().enumerate() {
         ring.port().read_file(file.read(*from as u64, *len), tag as u64);
@@ -807,4 +823,69 @@ fn files_are_read_between_the_sockets() {
     }
     // A ring that is dropped waits for its reads.
     ring.port().read_file(file.read(0, written.len()), 0);
+}
+
+/// The end of a connection may come in the same event as its last bytes, and no further event follows.
+#[test]
+fn bytes_and_the_end_that_wait_together_both_arrive() {
+    for io in [Io::Auto, Io::Poll] {
+        for len in [1, 4096, 3 * 4096 + 1] {
+            let mut ring = Ring::with_io(small(), io).unwrap();
+            let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+            client(addr).write_all(&vec![7; len]).unwrap();
+            let mut received = 0;
+            turn_until(&mut ring, |_, event| {
+                if let RingEvent::Data { bytes, .. } = event {
+                    received += bytes.len();
+                }
+                matches!(event, RingEvent::Eof { .. })
+            });
+            assert_eq!(received, len);
+        }
+    }
+}
+
+/// Readiness is reported once. Bytes that are left when the owner pauses must come without another report.
+#[test]
+fn what_is_left_at_a_pause_arrives_though_the_peer_sends_no_more() {
+    for io in [Io::Auto, Io::Poll] {
+        let mut ring = Ring::with_io(RingConfig { buffers: 2, buffer_len: 64, ..small() }, io).unwrap();
+        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let mut stream = client(addr);
+        stream.write_all(&[7; 10_000]).unwrap();
+        let mut received = 0;
+        while received < 10_000 {
+            let mut paused = None;
+            turn_until(&mut ring, |port, event| {
+                if let RingEvent::Data { conn, bytes } = event {
+                    received += bytes.len();
+                    port.pause_reads(conn);
+                    paused = Some(conn);
+                }
+                paused.is_some()
+            });
+            ring.resume_reads(paused.unwrap());
+        }
+    }
+}
+
+/// A peer that has ended its side is readable for ever. That must not look like room to write.
+#[test]
+fn a_send_to_a_peer_that_has_ended_and_does_not_read_waits_quietly() {
+    for io in [Io::Auto, Io::Poll] {
+        let mut ring = Ring::with_io(small(), io).unwrap();
+        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let stream = client(addr);
+        stream.shutdown(Shutdown::Write).unwrap();
+        turn_until(&mut ring, |port, event| match event {
+            RingEvent::Eof { conn } => port.send(conn, vec![0; 64 << 20]).is_ok(),
+            _ => false,
+        });
+        let (deadline, mut quiet_turns) = (Instant::now() + DEADLINE, 0);
+        while quiet_turns < 10 {
+            assert!(Instant::now() < deadline, "{io} keeps trying: {ring:?}");
+            ring.wait(Some(Duration::from_millis(1))).unwrap();
+            quiet_turns = if ring.turn(&mut |_, _| {}).unwrap() == 0 { quiet_turns + 1 } else { 0 };
+        }
+    }
 }

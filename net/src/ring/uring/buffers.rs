@@ -18,9 +18,7 @@ use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::types::BufRingEntry;
-
-/// The kernel requires that the entries start on a page.
-const PAGE: usize = 4096;
+use rustix::param::page_size;
 
 /// Provided buffers of one ring.
 pub(in crate::ring) struct Buffers {
@@ -117,15 +115,10 @@ pub(in crate::ring) struct Lease<'a> {
 }
 
 impl Lease<'_> {
-    pub(in crate::ring) fn bytes(&self) -> &[u8] {
+    pub(in crate::ring) fn bytes(&mut self) -> &mut [u8] {
         // SAFETY: the buffer is initialised memory (zeroed at the start), `len` is within it, and until this lease is
-        // dropped neither the kernel (it is not in the ring) nor anybody else (the lease borrows `Buffers`) writes it.
-        unsafe { std::slice::from_raw_parts(self.buffers.start(self.bid), self.len) }
-    }
-
-    /// The same bytes, to be decrypted where they are.
-    pub(in crate::ring) fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `bytes`; the lease is borrowed exclusively, so no other slice of the buffer exists.
+        // dropped neither the kernel (it is not in the ring) nor anybody else (the lease borrows `Buffers`, and is
+        // borrowed exclusively) uses it.
         unsafe { std::slice::from_raw_parts_mut(self.buffers.start(self.bid), self.len) }
     }
 }
@@ -136,12 +129,15 @@ impl Drop for Lease<'_> {
     }
 }
 
+/// The kernel requires that the entries start on a page.
 fn entries_layout(count: u16) -> Layout {
-    Layout::from_size_align(count as usize * size_of::<BufRingEntry>(), PAGE).expect("at most 2^15 entries of 16 bytes")
+    Layout::from_size_align(count as usize * size_of::<BufRingEntry>(), page_size())
+        .expect("at most 2^15 entries of 16 bytes")
 }
 
 fn memory_layout(count: u16, len: u32) -> Layout {
-    Layout::from_size_align(count as usize * len as usize, PAGE).expect("the configuration bounds the buffers' bytes")
+    Layout::from_size_align(count as usize * len as usize, page_size())
+        .expect("the configuration bounds the buffers' bytes")
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 
 mod buffers;
 mod queues;
+mod setup;
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -24,11 +25,12 @@ use slab::Slab;
 
 pub(super) use buffers::{Buffers, Lease};
 use queues::UringQueues;
+use setup::memlock;
 
 use super::RingConfig;
 use super::conn::ConnId;
-use super::error::{RingError, memlock};
-use super::kernel::{ACCEPT_REST, Completion, KernelOperation, Operands};
+use super::error::RingError;
+use super::kernel::{ACCEPT_REST, Completion, KernelOperation, Operands, ReceivedBytes};
 
 /// Most bytes of a file in one operation; the rest follows.
 const MAX_READ: usize = 1 << 30;
@@ -61,7 +63,7 @@ fn user_data(operation: KernelOperation) -> u64 {
 pub(super) struct Uring {
     pub(super) queues: UringQueues,
     /// Reads with their tags, from the submission to the last completion.
-    reads: Slab<(Box<FileRead>, u64)>,
+    reads: Slab<(FileRead, u64)>,
 }
 
 impl Uring {
@@ -123,7 +125,7 @@ impl Uring {
     }
 
     /// Begins to read a part of a file.
-    pub(super) fn read(&mut self, read: Box<FileRead>, tag: u64) {
+    pub(super) fn read(&mut self, read: FileRead, tag: u64) {
         let index = self.reads.insert((read, tag));
         self.read_on(index);
     }
@@ -154,7 +156,7 @@ impl Uring {
         Some(match entry.user_data() as u8 {
             RECV => {
                 let bytes = cqueue::buffer_select(flags).map(|bid| buffers.lease(bid, result.max(0) as usize));
-                Completion::Recv { conn, result, bytes, more }
+                Completion::Recv { conn, result, bytes: bytes.map(ReceivedBytes::Lent), more }
             }
             SEND => Completion::Send { conn, result },
             CONNECT => Completion::Connect { conn, result },

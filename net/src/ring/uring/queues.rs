@@ -20,7 +20,8 @@ use std::time::Duration;
 use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 
-use crate::ring::error::{RingError, memlock, setup_error};
+use super::setup::{memlock, setup_error};
+use crate::ring::error::RingError;
 
 /// `IORING_REGISTER_RING_FDS` and its inverse. We call them directly, because the crate keeps the resulting index
 /// private to a short-lived value.

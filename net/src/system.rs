@@ -1,0 +1,141 @@
+//! The calls that only Linux has, and what other systems do in their place.
+//!
+//! Everything else in this crate, except `ring/uring/`, is the same on every Unix.
+
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+
+pub(crate) use this::{TakenName, keep_alarm_working, take_name};
+pub use this::{alarm, unpin};
+
+#[cfg(target_os = "linux")]
+use linux as this;
+#[cfg(not(target_os = "linux"))]
+use portable as this;
+
+/// The two ends of a wake-up between threads.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct AlarmEnds {
+    /// Becomes readable when the other end is written: for a core's sleep, or for its ring.
+    pub heard: OwnedFd,
+    /// For a [`crate::signal::Signal`]. A write of eight bytes never blocks.
+    pub rung: OwnedFd,
+}
+
+/// Reads what an alarm holds, which must be readable. It is silent afterwards, unless it was rung very often.
+pub fn silence_alarm(heard: BorrowedFd<'_>) {
+    // After an error it is heard once more.
+    let _ = rustix::io::read(heard, &mut [0; 512]);
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+
+    use rustix::event::{EventfdFlags, eventfd};
+    use rustix::thread::{sched_getaffinity, sched_setaffinity};
+
+    use super::{AlarmEnds, BorrowedFd, io};
+
+    /// Makes an alarm.
+    ///
+    /// # Errors
+    /// The process is out of descriptors.
+    pub fn alarm() -> io::Result<AlarmEnds> {
+        let heard = eventfd(0, EventfdFlags::CLOEXEC)?;
+        Ok(AlarmEnds { rung: heard.try_clone()?, heard })
+    }
+
+    /// An eventfd reports each write and never fills up, so nobody needs to read it.
+    pub(crate) fn keep_alarm_working(_heard: BorrowedFd<'_>) {}
+
+    /// Lets the calling thread run on all CPUs of its process. A new thread inherits the pin of the core that starts
+    /// it, and would compete with that core alone.
+    pub fn unpin() {
+        if let Ok(cpus) = sched_getaffinity(Some(rustix::process::getpid())) {
+            let _ = sched_setaffinity(None, &cpus);
+        }
+    }
+
+    pub(crate) type TakenName = UnixDatagram;
+
+    /// Abstract names belong to a network namespace, as ports do, and vanish with their process.
+    pub(crate) fn take_name(name: &str) -> io::Result<TakenName> {
+        UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)
+    }
+}
+
+#[cfg(any(test, not(target_os = "linux")))]
+#[cfg_attr(test, allow(unreachable_pub))]
+mod portable {
+    use std::fs::{File, TryLockError};
+
+    use rustix::io::ioctl_fionbio;
+
+    use super::{AlarmEnds, BorrowedFd, io};
+
+    /// Makes an alarm.
+    ///
+    /// # Errors
+    /// The process is out of descriptors.
+    pub fn alarm() -> io::Result<AlarmEnds> {
+        let (heard, rung) = io::pipe()?;
+        ioctl_fionbio(&heard, true)?;
+        ioctl_fionbio(&rung, true)?;
+        Ok(AlarmEnds { heard: heard.into(), rung: rung.into() })
+    }
+
+    /// A pipe that is full takes no further write, and wakes nobody.
+    pub(crate) fn keep_alarm_working(heard: BorrowedFd<'_>) {
+        super::silence_alarm(heard);
+    }
+
+    /// Does nothing: threads are not pinned on this system.
+    pub fn unpin() {}
+
+    pub(crate) type TakenName = File;
+
+    /// A lock on a file ends with its process.
+    pub(crate) fn take_name(name: &str) -> io::Result<TakenName> {
+        let file = File::create(std::env::temp_dir().join(format!("{name}.lock")))?;
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => Err(io::ErrorKind::AddrInUse.into()),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    use super::*;
+
+    #[test]
+    fn the_alarm_of_other_systems_is_heard_more_often_than_a_pipe_holds() {
+        let AlarmEnds { heard, rung } = portable::alarm().unwrap();
+        let is_heard = || poll(&mut [PollFd::new(&heard, PollFlags::IN)], Some(&Timespec::default())).unwrap() == 1;
+        portable::unpin();
+        for _ in 0..10_000 {
+            assert_eq!(rustix::io::write(&rung, &[1; 8]), Ok(8));
+            assert!(is_heard());
+            portable::keep_alarm_working(heard.as_fd());
+            assert!(!is_heard());
+        }
+    }
+
+    #[test]
+    fn a_name_on_other_systems_has_one_holder() {
+        let name = format!("gridkv test {}", std::process::id());
+        let taken = portable::take_name(&name).unwrap();
+        assert_eq!(portable::take_name(&name).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        drop(taken);
+        portable::take_name(&name).unwrap();
+        std::fs::remove_file(std::env::temp_dir().join(format!("{name}.lock"))).unwrap();
+    }
+}
