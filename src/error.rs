@@ -196,7 +196,7 @@ impl ConfigError {
 #[non_exhaustive]
 pub enum StartError {
     /// The kernel is older than the sockets need.
-    #[error("this kernel ({release}) is too old: GridKV needs Linux 6.1 or newer")]
+    #[error("this kernel ({release}) is too old for io_uring, which needs Linux 6.1 or newer")]
     KernelTooOld {
         /// The kernel's release string.
         release: String,
@@ -364,11 +364,11 @@ impl StartError {
     /// What to do about the error, if there is advice.
     pub fn hint(&self) -> Option<Cow<'_, str>> {
         Some(match self {
-            StartError::KernelTooOld { .. } => "run it on a newer kernel; a container uses the kernel of its host".into(),
+            StartError::KernelTooOld { .. } => "set `io` to `auto`, or run it on a newer kernel; a container uses the kernel of its host".into(),
             StartError::IoUringForbidden { hint, .. } => hint.as_str().into(),
             StartError::Cluster { hint, .. } => hint.as_deref()?.into(),
             StartError::LockedMemory { needed, .. } => format!(
-                "raise it: `ulimit -l {0}` as root, `LimitMEMLOCK={0}K` in a systemd unit, `--ulimit memlock={1}` for \
+                "set `io` to `auto`, or raise it: `ulimit -l {0}` as root, `LimitMEMLOCK={0}K` in a systemd unit, `--ulimit memlock={1}` for \
                  docker, or a `memlock` line in /etc/security/limits.conf",
                 needed / 1024,
                 needed
@@ -411,9 +411,10 @@ impl StartError {
 impl From<RingError> for StartError {
     fn from(error: RingError) -> StartError {
         match error {
-            RingError::Forbidden { why, source } => {
-                StartError::IoUringForbidden { cause: source.to_string(), hint: why }
-            }
+            RingError::Forbidden { why, source } => StartError::IoUringForbidden {
+                cause: source.to_string(),
+                hint: format!("set `io` to `auto`, or allow io_uring: {why}"),
+            },
             RingError::TooOld { release, .. } => StartError::KernelTooOld { release },
             RingError::AddressInUse { addr } => StartError::AddressInUse { addr },
             RingError::Listen { addr, source } => StartError::Listen { addr, cause: source.to_string() },

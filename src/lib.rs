@@ -33,7 +33,7 @@
 //! ```
 //!
 //! It works under any async runtime. Without one, [`GridKv::blocking`] offers the same calls for threads that may
-//! block. It needs Linux 6.1 or newer with io_uring allowed. If something is missing, the error says what to do,
+//! block. It runs on Linux, with io_uring or without ([`Io`]). If something is missing, the error says what to do,
 //! also when `main` returns it.
 //!
 //! # A cluster
@@ -100,7 +100,7 @@ mod fault;
 
 pub use bytes::Bytes;
 pub use cluster::Level;
-pub use config::Config;
+pub use config::{Config, Io};
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};
 pub use handle::builder::Builder;

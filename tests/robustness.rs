@@ -107,7 +107,7 @@ fn a_core_locks_little_memory_and_a_start_is_a_few_lines() {
     let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
     assert!(kib <= 2 * 256, "{kib} KiB of locked memory");
     let output = node.output();
-    assert!(output.lines().count() <= 3 && output.lines().all(|line| line.contains("INFO")), "{output}");
+    assert!(output.lines().count() <= 4 && output.lines().all(|line| line.contains("INFO")), "{output}");
 }
 
 #[test]

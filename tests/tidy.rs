@@ -192,13 +192,13 @@ fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
 #[test]
 fn one_file_names_the_executor_and_one_how_it_sleeps() {
     // Composed here, so that the test does not find this file.
-    let name = format!("glom{}", "mio");
+    let name = format!("glom{}", "mio::");
     let named: Vec<String> = rust_files()
         .iter()
         .filter(|path| !path.starts_with("net/tests") && read(&root().join(path)).contains(&name))
         .map(|path| path.display().to_string())
         .collect();
-    assert_eq!(named, ["src/executor.rs", "net/src/sleeper.rs"], "use `crate::executor`");
+    assert_eq!(named, ["src/executor/uring.rs", "net/src/sleeper/uring.rs"], "use `crate::executor`");
 }
 
 /// Its next version changes these files, and no others.

@@ -560,6 +560,7 @@ mod tests {
             ("core_ports", "7400"),
             ("http", "none"),
             ("cores", "0-3,6"),
+            ("io", "poll"),
             ("shards", "512"),
             ("backend", "memory"),
             ("maxmemory", "4gb"),

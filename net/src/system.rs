@@ -5,8 +5,8 @@
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+pub use this::alarm;
 pub(crate) use this::{TakenName, keep_alarm_working, take_name};
-pub use this::{alarm, unpin};
 
 #[cfg(target_os = "linux")]
 use linux as this;
@@ -35,7 +35,6 @@ mod linux {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
 
     use rustix::event::{EventfdFlags, eventfd};
-    use rustix::thread::{sched_getaffinity, sched_setaffinity};
 
     use super::{AlarmEnds, BorrowedFd, io};
 
@@ -50,14 +49,6 @@ mod linux {
 
     /// An eventfd reports each write and never fills up, so nobody needs to read it.
     pub(crate) fn keep_alarm_working(_heard: BorrowedFd<'_>) {}
-
-    /// Lets the calling thread run on all CPUs of its process. A new thread inherits the pin of the core that starts
-    /// it, and would compete with that core alone.
-    pub fn unpin() {
-        if let Ok(cpus) = sched_getaffinity(Some(rustix::process::getpid())) {
-            let _ = sched_setaffinity(None, &cpus);
-        }
-    }
 
     pub(crate) type TakenName = UnixDatagram;
 
@@ -92,9 +83,6 @@ mod portable {
         super::silence_alarm(heard);
     }
 
-    /// Does nothing: threads are not pinned on this system.
-    pub fn unpin() {}
-
     pub(crate) type TakenName = File;
 
     /// A lock on a file ends with its process.
@@ -120,7 +108,6 @@ mod tests {
     fn the_alarm_of_other_systems_is_heard_more_often_than_a_pipe_holds() {
         let AlarmEnds { heard, rung } = portable::alarm().unwrap();
         let is_heard = || poll(&mut [PollFd::new(&heard, PollFlags::IN)], Some(&Timespec::default())).unwrap() == 1;
-        portable::unpin();
         for _ in 0..10_000 {
             assert_eq!(rustix::io::write(&rung, &[1; 8]), Ok(8));
             assert!(is_heard());

@@ -1,6 +1,8 @@
 //! The ring as a core drives it: a task of an executor that must never block, asleep on the ring's eventfd between
 //! requests. A lost wake-up would hang the client, whose read has a deadline.
 
+#![cfg(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng")))]
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -9,6 +11,8 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use glommio::{LocalExecutorBuilder, Placement};
+#[cfg(feature = "glommio-ng")]
+use glommio_ng as glommio;
 use gridkv_net::ring::{Ring, RingConfig, RingEvent};
 use gridkv_net::signal::Signal;
 use gridkv_net::sleeper::Sleeper;
@@ -16,6 +20,9 @@ use rustix::event::{EventfdFlags, eventfd};
 
 #[test]
 fn a_sleeping_core_is_woken_by_each_request() {
+    if Ring::new(RingConfig::default()).is_err() {
+        return eprintln!("skipped: this executor needs io_uring");
+    }
     let (tell, told) = channel::<SocketAddr>();
     let core = LocalExecutorBuilder::new(Placement::Unbound)
         .io_memory(64 << 10)
@@ -68,6 +75,9 @@ fn a_sleeping_core_is_woken_by_each_request() {
 #[test]
 fn each_signal_of_another_thread_ends_a_nap_or_a_sleep() {
     const ROUNDS: u32 = 500;
+    if Ring::new(RingConfig::default()).is_err() {
+        return eprintln!("skipped: this executor needs io_uring");
+    }
     let alarm = eventfd(0, EventfdFlags::empty()).unwrap();
     let signal = Arc::new(Signal::new(alarm.try_clone().unwrap()));
     let [asked, answered] = [0, 0].map(|zero| Arc::new(AtomicU32::new(zero)));

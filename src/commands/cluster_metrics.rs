@@ -29,6 +29,13 @@ struct CoreNumbers {
 /// Renders the metrics page of a node, with the part about its cluster.
 pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
     let mut page = page(node);
+    let has_uring = core.state.borrow().settings.facts.io.io == crate::config::Io::IoUring;
+    page.single(
+        "gridkv_io_uring",
+        MetricKind::Gauge,
+        "1 if the I/O driver is io_uring, 0 if it is poll.",
+        u8::from(has_uring),
+    );
     if core.cluster_part.borrow().is_some() {
         let cores = each_core(core, numbers).await;
         let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));

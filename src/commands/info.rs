@@ -230,7 +230,9 @@ fn server(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics
     to.line("os", &host.machine.os);
     to.line("arch_bits", usize::BITS);
     to.line("monotonic_clock", "POSIX clock_gettime");
-    to.line("multiplexing_api", "io_uring");
+    to.line("multiplexing_api", facts.io.io);
+    to.line("io_driver", facts.io.io);
+    to.line("io_driver_reason", &facts.io.reason);
     to.line("process_id", host.process.id);
     to.line("run_id", &facts.run_id);
     to.line("tcp_port", facts.listen.map_or(0, |addr| addr.port()));

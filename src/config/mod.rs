@@ -25,6 +25,7 @@ use gridkv_engine::hash::ShardCount;
 use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
+pub use gridkv_net::ring::Io;
 use subtle::ConstantTimeEq;
 pub use system::SystemMemory;
 
@@ -51,6 +52,8 @@ pub struct Config {
     pub cores: CoreSet,
     /// Whether to pin cores that have a CPU to themselves. Default: true.
     pub pinned: bool,
+    /// The I/O driver. Default: io_uring where it works, otherwise `poll`.
+    pub io: Io,
     /// Number of shards. Default: 256.
     pub shards: ShardCount,
     /// Seed of the key hash. Default: `None`, a new random seed at each start, so that nobody can choose keys that
@@ -111,8 +114,8 @@ pub struct Config {
     pub acllog_len: usize,
     /// Limits on requests.
     pub limits: RequestLimits,
-    /// How long an idle core polls before it sleeps. Longer means lower latency after a pause, but more wasted CPU.
-    /// Default: 50 µs.
+    /// How long an idle core polls before it sleeps, unless its last pauses were all far longer. Longer means lower
+    /// latency after a pause, but more wasted CPU. Default: 50 µs.
     pub spin: Duration,
     /// `SLOWLOG` keeps commands that took at least this long; `None` keeps none. Default: 10 ms.
     pub slowlog_threshold: Option<Duration>,
@@ -317,6 +320,7 @@ impl Default for Config {
             advertise_client: None,
             cores: CoreSet::Half,
             pinned: true,
+            io: Io::Auto,
             shards: ShardCount::DEFAULT,
             seed: None,
             backend: DEFAULT_BACKEND.to_owned(),
@@ -601,6 +605,11 @@ impl Config {
     /// The longest value that the node can hold, regardless of its limits.
     pub(crate) fn longest_value(&self) -> usize {
         if self.cluster.is_some() { MAX_REPLICATED_VALUE } else { MAX_VALUE_LEN }
+    }
+
+    /// Whether the cores have sockets, or read values from disk.
+    pub(crate) fn needs_ring(&self) -> bool {
+        self.listen.is_some() || self.http.is_some() || self.cluster.is_some() || self.is_tiered()
     }
 
     /// Whether the backend keeps only a part of the values in memory.

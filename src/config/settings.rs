@@ -27,6 +27,7 @@ use crate::config::{Config, Fsync, REQUEST_OVERHEAD, RequestLimits};
 /// Facts that are fixed when a node starts; shared by its cores.
 #[derive(Debug)]
 pub(crate) struct Facts {
+    pub(crate) io: IoChoice,
     pub(crate) started: Instant,
     /// Identifies this run of the node: 40 hexadecimal digits.
     pub(crate) run_id: String,
@@ -41,6 +42,13 @@ pub(crate) struct Facts {
     serial: AtomicU64,
     /// When a write was last refused for lack of memory, in unix milliseconds; 0 = never.
     refused_at: AtomicU64,
+}
+
+/// The I/O driver of a node, and why it has that one.
+#[derive(Debug)]
+pub(crate) struct IoChoice {
+    pub(crate) io: super::Io,
+    pub(crate) reason: String,
 }
 
 /// How long a refused write counts as news.
@@ -61,6 +69,7 @@ impl Facts {
     pub(crate) fn new(config: &Config, listen: Option<SocketAddr>, cores: usize) -> Facts {
         let digits: String = (0..3).map(|_| format!("{:016x}", clock::random_seed())).collect();
         Facts {
+            io: IoChoice { io: config.io, reason: String::new() },
             started: Instant::now(),
             run_id: digits[..40].to_owned(),
             listen,
@@ -70,6 +79,11 @@ impl Facts {
             serial: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
         }
+    }
+
+    /// The same, for a node whose cores have that driver.
+    pub(crate) fn with_io(self, io: IoChoice) -> Facts {
+        Facts { io, ..self }
     }
 
     /// The serial number of the next change; higher than all before.

@@ -30,13 +30,13 @@ use gridkv_engine::evict::{EvictionPolicy, UnknownPolicy};
 use gridkv_engine::hash::ShardCount;
 
 use super::settings::REDIS_WORDS;
-use super::{ClusterConfig, Config, CoreSet, Fsync, LinkProtection, Secret, TlsMode, format_size, parse_size};
+use super::{ClusterConfig, Config, CoreSet, Fsync, Io, LinkProtection, Secret, TlsMode, format_size, parse_size};
 use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, FsyncWhen, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Policy, Port, Seconds,
-    Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
+    Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Policy,
+    Port, Seconds, Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -115,6 +115,8 @@ pub(crate) enum SettingValue<'a> {
     Count(&'a mut dyn Unsigned),
     /// `always`, `5s`, `never`.
     FsyncWhen(&'a mut Option<Fsync>),
+    /// `auto`, `io_uring`, `poll`.
+    IoDriver(&'a mut Io),
     /// A time: `10ms`. For Redis a number of milliseconds.
     Millis(&'a mut Duration),
     /// Names of this machine, separated by commas.
@@ -622,11 +624,22 @@ pub static SETTINGS: &[Setting] = &[
         more: "",
     },
     Setting {
+        name: "io",
+        group: TUNING,
+        at: Node(|c| IoDriver(&mut c.io)),
+        help: "I/O driver: `io_uring`, `poll` (epoll), or `auto`, which takes io_uring where it works",
+        more: "io_uring needs Linux 6.1 or newer and locked memory, and most containers forbid it; `auto` then takes \
+               `poll`. The log and `INFO server` name the driver and the reason. With `io_uring` the node refuses to \
+               start instead. `poll` makes no call of io_uring at all: set it where a seccomp filter kills the process \
+               for such a call. Nodes of a cluster may have different drivers.",
+    },
+    Setting {
         name: "spin",
         group: TUNING,
         at: Node(|c| Time(&mut c.spin)),
         help: "How long an idle core looks for work before it sleeps, such as `50us`: latency against CPU use",
-        more: "Longer: the first request after a pause is answered sooner. Shorter: an idle node uses less CPU.",
+        more: "Longer: the first request after a pause is answered sooner. Shorter: an idle node uses less CPU. A \
+               core whose last four pauses were each over four times as long sleeps at once.",
     },
     Setting {
         name: "slowlog_threshold",
@@ -702,6 +715,7 @@ impl Setting {
             Cores(_) => "CORES",
             Count(_) | Shards(_) => "COUNT",
             FsyncWhen(_) => "WHEN",
+            IoDriver(_) => "auto|io_uring|poll",
             Names(_) => "NAME",
             Nodes(_) => "HOST:PORT",
             Password(_) => "PASSWORD",
@@ -768,6 +782,7 @@ impl SettingValue<'_> {
                     ),
                 });
             }
+            IoDriver(place) => *place = text.parse().map_err(|problem: String| ConfigError::new(name, problem))?,
             Names(place) | Nodes(place) => {
                 let nodes = text.split(',').map(str::trim).filter(|node| !node.is_empty());
                 *place = nodes.map(str::to_owned).collect();
@@ -851,6 +866,7 @@ impl SettingValue<'_> {
                 Fsync::Never => "never".to_owned(),
                 Fsync::Every(interval) => time(interval),
             }),
+            IoDriver(place) => Some(place.to_string()),
             Names(place) | Nodes(place) => (!place.is_empty()).then(|| place.join(",")),
             OtherAddress(place) => place.map(|address| address.to_string()),
             Password(_) => None,

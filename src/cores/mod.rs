@@ -20,7 +20,6 @@ use futures_channel::oneshot;
 use futures_lite::FutureExt;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::signal::Signal;
-use gridkv_net::sleeper::Sleeper;
 
 use crate::clients::CoreParts;
 use crate::clients::connections::Connections;
@@ -31,6 +30,7 @@ use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
 use crate::data::owners::KeysByOwner;
+use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::{Error, executor};
 
@@ -52,7 +52,7 @@ pub(crate) struct Core {
     pub(crate) ticked: Cell<bool>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
-    pub(crate) sleeper: Sleeper,
+    pub(crate) sleeper: CoreSleep,
     pub(crate) asleep: Cell<bool>,
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
     pub(crate) tasks: Cell<usize>,
@@ -154,6 +154,7 @@ pub(crate) fn spawn_guarded<T: 'static>(
     done: oneshot::Sender<Result<T, Error>>,
 ) {
     let counted = Counted::new(core);
+    executor::note_application();
     executor::spawn(async move {
         let result = AssertUnwindSafe(work).catch_unwind().await.map_err(|_| Error::Panicked);
         if counted.0.logged().await {

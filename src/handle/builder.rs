@@ -10,7 +10,7 @@ use futures_channel::oneshot;
 use gridkv_engine::backend::{Backend, BackendConfig, BackendError, DEFAULT_BACKEND, FILE_BACKEND};
 use gridkv_engine::evict::EvictionPolicy;
 
-use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Secret};
+use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, Secret};
 use crate::{Error, GridKv};
 
 /// Configures an embedded node; made by [`GridKv::builder`].
@@ -140,6 +140,13 @@ impl Builder {
     /// Names the threads `<name>-<core>`. Linux shows the first 15 bytes.
     pub fn thread_name(mut self, name: &str) -> Builder {
         self.config.thread_name = name.to_owned();
+        self
+    }
+
+    /// The I/O driver. By default io_uring where it works, otherwise `poll`. Code in [`crate::GridKv::on_core`] that
+    /// calls the executor of io_uring directly needs [`Io::IoUring`]: the start then fails where it is not to be had.
+    pub fn io(mut self, io: Io) -> Builder {
+        self.config.io = io;
         self
     }
 

@@ -494,10 +494,16 @@ impl GridKv {
         let _ = self.running.ended.recv_async().await;
     }
 
+    /// The I/O driver that the node has chosen; never [`crate::Io::Auto`].
+    pub fn io(&self) -> crate::Io {
+        self.running.io
+    }
+
     /// Runs `work` as a task on a core, beside the data: keys of that core need no hop.
     ///
     /// The future stays on that core, so it need not be `Send`. It shares the core with all other work: a loop
-    /// that rarely awaits should call [`CoreHandle::yield_now`].
+    /// that rarely awaits should call [`CoreHandle::yield_now`]. Use [`CoreHandle::sleep`] and
+    /// [`CoreHandle::spawn`] for timers and further tasks: the executor depends on the I/O driver.
     ///
     /// # Errors
     /// [`Error::NoSuchCore`], [`Error::Closed`]; [`Error::Panicked`] when the task panicked (the core goes on).

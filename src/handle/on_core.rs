@@ -5,6 +5,7 @@ use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_channel::oneshot;
 use gridkv_engine::Millis;
 use gridkv_engine::database::{Database, is_marked};
 use gridkv_engine::hash::KeyHash;
@@ -15,8 +16,7 @@ use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 
 use crate::cluster;
-use crate::cores::CoreRc;
-use crate::cores::gather;
+use crate::cores::{CoreRc, gather, spawn_guarded};
 use crate::data::flush::NO_FLUSH;
 use crate::data::replies::OwnedReply;
 use crate::data::run::{Asker, Way};
@@ -27,7 +27,7 @@ use crate::handle::{
     inner_arguments, milliseconds, renamed, spec_of,
 };
 use crate::metrics::CoreMetrics;
-use crate::{Error, Values};
+use crate::{Error, Values, executor};
 
 /// Most keys of a group that are begun before other work of the core gets its turn.
 const KEYS_AT_ONCE: usize = 512;
@@ -416,6 +416,26 @@ impl CoreHandle {
     /// Lets other work of the core run: its turn and other tasks.
     pub async fn yield_now(&self) {
         futures_lite::future::yield_now().await;
+    }
+
+    /// Lets the core do other work for this time. Unlike the timers of a runtime, it works with every I/O driver.
+    pub async fn sleep(&self, time: Duration) {
+        executor::sleep(time).await;
+    }
+
+    /// Runs `work` as another task of this core, with every I/O driver. It begins when the caller awaits, and goes on
+    /// if the returned future is dropped.
+    ///
+    /// # Errors
+    /// The future gives [`Error::Panicked`] if the task has panicked, and [`Error::Closed`] if the node has ended.
+    pub fn spawn<F: Future + 'static>(&self, work: F) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
+        let (done, result) = oneshot::channel();
+        let work = async move {
+            futures_lite::future::yield_now().await;
+            work.await
+        };
+        spawn_guarded(&self.core, work, done);
+        async move { result.await.map_err(|_| Error::Closed)? }
     }
 
     pub(crate) fn core(&self) -> &CoreRc {

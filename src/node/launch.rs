@@ -15,12 +15,12 @@ use gridkv_engine::disk::{DataDirectory, Restored};
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::peer::{Links, PeerIdentity};
+use gridkv_net::ring::Ring;
 use gridkv_net::seal::Seal;
 use gridkv_net::signal::Signal;
-use gridkv_net::sleeper::Sleeper;
 
 use crate::Error;
-use crate::clients::connections::Connections;
+use crate::clients::connections::{Connections, ring_config};
 use crate::clients::{ClientAddresses, Clients, ConnectionKeys};
 use crate::clock::unix_ms;
 use crate::cluster::control::{ControlDriver, Opening};
@@ -35,6 +35,7 @@ use crate::data::cold::ColdRequests;
 use crate::data::gate::{Gate, GatedQueue};
 use crate::data::keep::CoreLog;
 use crate::data::waiters::Waiters;
+use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
 use crate::metrics::CoreMetrics;
 use crate::metrics::latency::Monitor;
@@ -52,7 +53,7 @@ pub(crate) struct CoreStart {
     pub(crate) topology: Arc<Topology>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
-    pub(crate) eventfd: OwnedFd,
+    pub(crate) alarm: OwnedFd,
     pub(crate) mesh: Mesh,
     pub(crate) store: StoreConfig,
     pub(crate) config: Arc<Config>,
@@ -85,12 +86,12 @@ pub(crate) fn start_core(
     alive: Alive,
 ) -> JoinHandle<()> {
     let pulse = thread.pulse.clone();
-    thread.run(move |executor| {
+    thread.run(move |executor, ring| {
         crate::cores::ON_CORE.set(true);
         // The executor ends first, with the tasks that are left.
         let (_alive, executor) = (alive, executor);
         executor.run(async move {
-            match build(start) {
+            match build(start, ring) {
                 Ok(core) => {
                     background::start(&core);
                     watch::start(&core, pulse);
@@ -130,22 +131,27 @@ fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -
     Ok(kept)
 }
 
-fn build(mut start: CoreStart) -> Result<Rc<Core>, Error> {
+fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     let backend: Box<dyn Backend> = start.config.new_backend(&start.store)?;
     let mut store = Store::new(start.store.clone(), backend);
     let kept = start.place.take().map(|place| open_kept(&start, &place, &mut store)).transpose()?;
-    let alarm = start.eventfd.try_clone().map_err(|e| Error::os("duplicating an eventfd", e))?;
-    let (mut connections, woken_by) = match (start.addresses.resp, start.addresses.http) {
-        // The ring of the sockets also reads values from disk.
-        (None, None) if start.cluster.is_none() && !store.is_tiered() => (None, alarm),
-        _ => {
-            let mut connections = Connections::open(&start.config.limits, start.clients.clone(), start.keys.clone())?;
+    let ring = match ring {
+        // The ring also reads values from disk, which a backend of the application may have.
+        None if store.is_tiered() => Some(Ring::with_io(ring_config(&start.config.limits), start.facts.io.io)?),
+        ring => ring,
+    };
+    let (mut connections, woken_by) = match ring {
+        None => (None, WokenBy::Alarm(start.alarm)),
+        Some(ring) => {
+            let mut connections =
+                Connections::open(ring, &start.config.limits, start.clients.clone(), start.keys.clone());
             // Otherwise, listen only when the whole node is ready for clients.
             if start.config.cluster.is_none() && start.config.data.is_none() {
                 connections.listen(start.addresses)?;
             }
-            connections.watch_alarm(alarm);
-            let woken_by = connections.wake_fd()?;
+            connections.ring().watch_alarm(start.alarm);
+            let woken_by = connections.ring().wake_fd().try_clone_to_owned();
+            let woken_by = WokenBy::Ring(woken_by.map_err(|e| Error::os("duplicating a descriptor", e))?);
             (Some(connections), woken_by)
         }
     };
@@ -199,7 +205,7 @@ fn build(mut start: CoreStart) -> Result<Rc<Core>, Error> {
         topology: start.topology,
         inbox: start.inbox,
         signal: start.signal,
-        sleeper: Sleeper::new(woken_by),
+        sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),
         stopping: Cell::new(false),

@@ -2,10 +2,14 @@
 
 mod address;
 pub(crate) mod admission;
+mod driver;
 mod files;
 pub(crate) mod keys;
 pub(crate) mod launch;
 pub(crate) mod platform;
+mod system;
+#[cfg(test)]
+mod tests;
 pub(crate) mod threads;
 
 use std::net::SocketAddr;
@@ -17,9 +21,9 @@ use gridkv_cluster::control::ClusterEvent;
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::mesh::Mesh;
-use gridkv_net::ring::PortClaim;
+use gridkv_net::ring::{Io, PortClaim};
 use gridkv_net::signal::Signal;
-use rustix::event::{EventfdFlags, eventfd};
+use gridkv_net::system::{AlarmEnds, alarm};
 
 use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
@@ -31,8 +35,7 @@ use crate::data::owners::shards_of;
 use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
 use crate::node::launch::{ClusterStart, CoreStart};
-use crate::node::platform::{Patience, SmallPages};
-use crate::node::threads::ExecutorThread;
+use crate::node::platform::Patience;
 use crate::turn::watch;
 use crate::users::NodeUsers;
 use crate::{Config, Error, cores};
@@ -56,6 +59,8 @@ pub(crate) struct RunningNode {
     pub(crate) resp_addr: Option<SocketAddr>,
     pub(crate) http_addr: Option<SocketAddr>,
     pub(crate) started: Instant,
+    /// The driver in use.
+    pub(crate) io: Io,
     /// Listening address for other nodes, in a cluster.
     pub(crate) peer_addr: Option<SocketAddr>,
     /// Events of the cluster.
@@ -114,6 +119,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
         );
     }
     let cpus = platform::prepare(&mut config)?;
+    let (threads, io) = driver::start_threads(&config, &cpus)?;
     let patience = Patience::new();
     let resp = config.listen.map(|addr| patience.port(addr)).transpose()?;
     let http = config.http.map(|addr| patience.port(addr)).transpose()?;
@@ -137,16 +143,15 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
 
     let addresses = |core: usize| ClientAddresses { resp, own: core_addresses.get(core).copied(), http };
 
-    let mut eventfds = Vec::new();
+    let mut alarms = Vec::new();
     let mut inboxes = Vec::new();
     let mut receivers = Vec::new();
     for _ in &cpus {
-        let fd = eventfd(0, EventfdFlags::CLOEXEC).map_err(|e| Error::os("creating an eventfd", e.into()))?;
-        let copy = fd.try_clone().map_err(|e| Error::os("duplicating an eventfd", e))?;
+        let AlarmEnds { heard, rung, .. } = alarm().map_err(|e| Error::os("creating the wake-up of a core", e))?;
         let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
-        inboxes.push(CoreInbox { sender, signal: Arc::new(Signal::new(copy)) });
+        inboxes.push(CoreInbox { sender, signal: Arc::new(Signal::new(rung)) });
         receivers.push(receiver);
-        eventfds.push(fd);
+        alarms.push(heard);
     }
     let signals: Vec<_> = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
     let topology = Arc::new(Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some()));
@@ -154,7 +159,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let keys = NodeKeys::open(&config, resp)?;
     let mut seal = keys.seal()?;
     let clients = Arc::new(Clients::default());
-    let facts = Arc::new(Facts::new(&config, resp, cpus.len()));
+    let facts = Arc::new(Facts::new(&config, resp, cpus.len()).with_io(io));
     let (ready, verdicts) = flume::bounded(cpus.len());
     let (alive, ended) = flume::bounded(0);
     let shards = u32::from(keyspace.shards.get());
@@ -163,6 +168,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
         resp_addr: resp,
         http_addr: http,
         started: Instant::now(),
+        io: facts.io.io,
         peer_addr: member.map(|(_, peer)| peer),
         events,
         ended,
@@ -171,16 +177,15 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     };
 
     let mut pulses = Vec::with_capacity(cpus.len());
-    let small_pages = SmallPages::only();
-    let ends = Mesh::build(&signals).into_iter().zip(receivers).zip(eventfds);
-    for (core, ((mesh, inbox), eventfd)) in ends.enumerate() {
+    let ends = Mesh::build(&signals).into_iter().zip(receivers).zip(alarms).zip(threads);
+    for (core, (((mesh, inbox), alarm), thread)) in ends.enumerate() {
         let owned = shards_of(core, cpus.len(), shards);
         let start = CoreStart {
             id: mesh.here(),
             topology: topology.clone(),
             inbox,
             signal: signals[core].clone(),
-            eventfd,
+            alarm,
             mesh,
             store: StoreConfig {
                 keyspace,
@@ -206,13 +211,11 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
             place: place.clone(),
         };
         let alive = Alive { topology: topology.clone(), _alive: alive.clone() };
-        // On an error `running` is dropped, which stops and joins the cores started so far.
-        let thread = ExecutorThread::start(&format!("{}-{core}", config.thread_name), core, cpus[core])?;
         pulses.push(thread.pulse.clone());
         let thread = launch::start_core(thread, start, ready.clone(), alive);
         running.threads.get_mut().unwrap_or_else(|e| e.into_inner()).push(thread);
     }
-    drop((ready, alive, small_pages));
+    drop((ready, alive));
     let ended = running.ended.clone();
     let watch = thread::Builder::new().name(format!("{}-watch", config.thread_name));
     let watch = watch.spawn(move || watch::watch(&pulses, &ended)).map_err(|e| Error::os("starting a thread", e))?;

@@ -1,7 +1,7 @@
 //! Checks that this machine can run the node before anything starts, so that the error can explain what is missing.
 //!
-//! The checks follow the order in which an operator would meet the problems: kernel, io_uring, locked memory,
-//! cores, open files, ports. Limits that the process may raise are raised. If an ending process still holds a port
+//! The checks follow the order in which an operator would meet the problems: cores, open files, ports
+//! (io_uring: `driver`). Limits that the process may raise are raised. If an ending process still holds a port
 //! or directory, the start waits for it ([`Patience`]). Later errors of a core are only those that nobody could
 //! foresee here.
 //!
@@ -13,26 +13,22 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use gridkv_net::ring::{PortClaim, Ring, RingConfig, probe_peer_port, probe_port};
+use gridkv_net::ring::{PortClaim, probe_peer_port, probe_port};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustix::thread::{CpuSet, disable_transparent_huge_pages, sched_getaffinity, transparent_huge_pages_are_disabled};
 
 use crate::Error;
 use crate::clients::connections::MOST_PAGES;
 use crate::config::{Config, format_ranges, parse_ranges};
 use crate::error::StartError;
+use crate::node::system::CAN_PIN;
 
 #[cfg(doc)]
 use crate::config::CoreSet;
 
-/// Locked memory that an executor needs to start.
-const LOCKED_MEMORY: u64 = 512 << 10;
 /// Open files of the process besides clients and cores: standard streams, the loader, a log.
 const FILES_OF_PROCESS: u64 = 32;
 /// Open files of a core: the executor's three rings and their eventfds, the socket ring, signals, two listeners.
 const FILES_PER_CORE: u64 = 24;
-/// The oldest kernel with everything that the socket ring uses.
-const KERNEL: (u32, u32) = (6, 1);
 
 /// How long a start waits for resources that another process holds.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -47,18 +43,13 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// # Errors
 /// [`Error::Start`]: the first thing that is missing, and how to get it.
 pub(crate) fn prepare(config: &mut Config) -> Result<Vec<Option<usize>>, Error> {
-    let uname = rustix::system::uname();
-    check_kernel(&uname.release().to_string_lossy())?;
-    check_io_uring()?;
-    let locked = raise(Resource::Memlock, LOCKED_MEMORY);
-    if locked < LOCKED_MEMORY {
-        return Err(StartError::LockedMemory { limit: locked, needed: LOCKED_MEMORY }.into());
-    }
-
     let (online, allowed) = cpus()?;
     // The standard library also reads the quota of the control group and its parents.
     let granted = std::thread::available_parallelism().map_or(allowed.len(), |count| count.get());
-    let cpus = config.choose_cores(&online, &allowed, granted)?;
+    let mut cpus = config.choose_cores(&online, &allowed, granted)?;
+    if !CAN_PIN {
+        cpus.fill(None);
+    }
     let shards = u32::from(config.shards.get());
     if cpus.len() > shards as usize {
         return Err(StartError::TooFewShards { cores: cpus.len(), shards }.into());
@@ -151,48 +142,11 @@ impl Patience {
     }
 }
 
-/// Prevents huge pages in this process until it is dropped.
-///
-/// Memory registered with io_uring counts against the limit on locked memory in whole pages, once per ring. The 64
-/// KiB that an executor registers with three rings count as 192 KiB with small pages and as 6 MiB with huge ones.
-/// The usual limit is 8 MiB for all processes of a user.
-#[derive(Debug)]
-pub(crate) struct SmallPages {
-    had_huge: bool,
-}
-
-impl SmallPages {
-    pub(crate) fn only() -> SmallPages {
-        let had_huge = !transparent_huge_pages_are_disabled().unwrap_or(true);
-        // If this is forbidden, cores lock more memory, but still start if there is enough.
-        SmallPages { had_huge: had_huge && disable_transparent_huge_pages(true).is_ok() }
-    }
-}
-
-impl Drop for SmallPages {
-    fn drop(&mut self) {
-        if self.had_huge {
-            let _ = disable_transparent_huge_pages(false);
-        }
-    }
-}
-
-fn check_kernel(release: &str) -> Result<(), StartError> {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
-    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    if version < KERNEL { Err(StartError::KernelTooOld { release: release.to_owned() }) } else { Ok(()) }
-}
-
-/// Creates and drops a small socket ring: the only check that covers seccomp, sysctl and kernel.
-fn check_io_uring() -> Result<(), Error> {
-    let config = RingConfig { entries: 8, buffers: 2, buffer_len: 4096, max_connections: 1 };
-    Ring::new(config).map(drop).map_err(Error::from)
-}
-
 /// The online CPUs, and those of them that this process may use, both ascending.
 fn cpus() -> Result<(Vec<usize>, Vec<usize>), Error> {
-    let mask = sched_getaffinity(None).map_err(|e| Error::os("reading the CPU affinity mask", e.into()))?;
-    let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|&cpu| mask.is_set(cpu)).collect();
+    let mask = core_affinity::get_core_ids();
+    let mask = mask.ok_or_else(|| Error::os("reading the CPU affinity mask", std::io::Error::last_os_error()))?;
+    let allowed: Vec<usize> = mask.into_iter().map(|cpu| cpu.id).collect();
     // If /sys is hidden, only the mask is known.
     let online = fs::read_to_string("/sys/devices/system/cpu/online")
         .ok()
@@ -204,7 +158,7 @@ fn cpus() -> Result<(Vec<usize>, Vec<usize>), Error> {
 }
 
 /// Raises a soft limit to `wanted`, or as far as the hard limit allows. Returns the new limit.
-fn raise(resource: Resource, wanted: u64) -> u64 {
+pub(super) fn raise(resource: Resource, wanted: u64) -> u64 {
     let limit = getrlimit(resource);
     let (soft, hard) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
     if soft >= wanted {
@@ -228,16 +182,6 @@ fn connections_within(files: u64, own: u64, cores: usize, wanted: u64) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn kernels_are_compared_by_number() {
-        for release in ["6.1.0", "6.10.3-generic", "6.1", "7.0.0-rc1", "10.2"] {
-            assert_eq!(check_kernel(release), Ok(()), "{release}");
-        }
-        for release in ["6.0.9", "5.15.0-105-generic", "4.19", "", "unknown"] {
-            assert_eq!(check_kernel(release), Err(StartError::KernelTooOld { release: release.into() }));
-        }
-    }
 
     #[test]
     fn open_files_bound_the_connections() {

@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use core_affinity::CoreId as CpuId;
+use gridkv_net::ring::{Io, Ring, RingConfig};
+
 use crate::Error;
 use crate::executor::Executor;
 use crate::turn::watch::Pulse;
@@ -17,8 +20,8 @@ use crate::turn::watch::Pulse;
 const PATIENCE: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 6;
 
-/// What a thread does with its executor.
-type ThreadWork = Box<dyn FnOnce(Executor) + Send>;
+/// What a thread does with its executor, and with its ring if it has one.
+type ThreadWork = Box<dyn FnOnce(Executor, Option<Ring>) + Send>;
 
 /// A thread that waits for its work.
 pub(crate) struct ExecutorThread {
@@ -29,16 +32,30 @@ pub(crate) struct ExecutorThread {
 }
 
 impl ExecutorThread {
-    /// Starts a thread, with an executor that is pinned to `cpu`, if given.
+    /// Starts a thread with the executor for `io`. It is pinned to `cpu` and has a `ring`, if these are given.
     ///
     /// # Errors
-    /// The system has refused the thread or the executor.
-    pub(crate) fn start(name: &str, core: usize, cpu: Option<usize>) -> Result<ExecutorThread, Error> {
-        start(name, core, PATIENCE, move || Executor::new(cpu))
+    /// The system has refused the thread, the pin, the executor or the ring.
+    pub(crate) fn start(
+        name: &str,
+        core: usize,
+        cpu: Option<usize>,
+        io: Io,
+        ring: Option<RingConfig>,
+    ) -> Result<ExecutorThread, Error> {
+        start(name, core, PATIENCE, move || {
+            if let Some(id) = cpu
+                && !core_affinity::set_for_current(CpuId { id })
+            {
+                return Err(Error::executor(core, &format!("its thread cannot be pinned to CPU {id}")));
+            }
+            let executor = Executor::new(io).map_err(|error| Error::executor(core, &error))?;
+            Ok((executor, ring.clone().map(|config| Ring::with_io(config, io)).transpose()?))
+        })
     }
 
     /// Gives the thread its work.
-    pub(crate) fn run(self, work: impl FnOnce(Executor) + Send + 'static) -> JoinHandle<()> {
+    pub(crate) fn run(self, work: impl FnOnce(Executor, Option<Ring>) + Send + 'static) -> JoinHandle<()> {
         self.work.send(Box::new(work)).expect("the thread waits for it");
         self.thread
     }
@@ -48,7 +65,7 @@ fn start(
     name: &str,
     core: usize,
     patience: Duration,
-    make: impl Fn() -> Result<Executor, String> + Clone + Send + 'static,
+    make: impl Fn() -> Result<(Executor, Option<Ring>), Error> + Clone + Send + 'static,
 ) -> Result<ExecutorThread, Error> {
     for attempt in 0..ATTEMPTS {
         let pulse = Arc::new(Pulse::new());
@@ -56,8 +73,8 @@ fn start(
         let (made, is_made) = flume::bounded(1);
         let (make, first) = (make.clone(), pulse.clone());
         let run = move || {
-            let executor = match make() {
-                Ok(executor) => executor,
+            let (executor, ring) = match make() {
+                Ok(made) => made,
                 Err(error) => {
                     let _ = made.send(Err(error));
                     return;
@@ -67,14 +84,14 @@ fn start(
             if made.send(Ok(())).is_ok()
                 && let Ok(work) = todo.recv()
             {
-                work(executor);
+                work(executor, ring);
             }
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
         let thread = thread.map_err(|error| Error::os("starting a thread", error))?;
         match is_made.recv_timeout(patience * 2u32.pow(attempt)) {
             Ok(Ok(())) => return Ok(ExecutorThread { thread, pulse, work }),
-            Ok(Err(error)) => return Err(Error::executor(core, &error)),
+            Ok(Err(error)) => return Err(error),
             Err(flume::RecvTimeoutError::Disconnected) => return Err(Error::Panicked),
             Err(flume::RecvTimeoutError::Timeout) => {
                 tracing::warn!(core, attempt, "the executor of a core does not begin; another one takes its place");
@@ -94,15 +111,18 @@ mod tests {
     /// once parks before its first task, too.
     #[test]
     fn an_executor_that_parks_before_its_first_task_is_replaced() {
+        if crate::executor::NO_URING_EXECUTOR.is_some() || Ring::new(RingConfig::default()).is_err() {
+            return eprintln!("skipped: only the executor on io_uring does that");
+        }
         let made = Arc::new(AtomicU32::new(0));
         let count = made.clone();
         let make = move || match count.fetch_add(1, Ordering::Relaxed) {
-            0 => Executor::preempted_after(None, Duration::from_nanos(1)),
-            _ => Executor::new(None),
+            0 => Ok((Executor::that_does_not_begin().unwrap(), None)),
+            _ => Ok((Executor::new(Io::IoUring).unwrap(), None)),
         };
         let thread = start("test", 0, Duration::from_millis(100), make).expect("the second one begins");
         let (done, is_done) = flume::bounded(1);
-        let thread = thread.run(move |executor| executor.run(async move { done.send(()).expect("the test waits") }));
+        let thread = thread.run(move |executor, _| executor.run(async move { done.send(()).expect("the test waits") }));
         is_done.recv_timeout(Duration::from_secs(20)).expect("it runs its work");
         thread.join().expect("it ends");
         assert_eq!(made.load(Ordering::Relaxed), 2);

@@ -21,6 +21,7 @@ pub(crate) mod background;
 mod control;
 pub(crate) mod peers;
 pub(crate) mod snapshots;
+mod spin;
 pub(crate) mod watch;
 
 use std::rc::Rc;
@@ -39,6 +40,7 @@ use crate::data::cold::ReplyWay;
 use crate::data::serve::Serving;
 use crate::data::{LOCAL, buffers, serve};
 use crate::executor;
+use crate::turn::spin::SpinHabit;
 
 /// Most messages of foreign threads served per turn.
 const INBOX_PER_TURN: usize = 256;
@@ -54,7 +56,7 @@ const FAREWELL_TURNS: usize = 4;
 const LAST_ANSWERS: Duration = Duration::from_millis(1500);
 /// Idle turns between two readings of the clock.
 const IDLE_TURNS_PER_LOOK: u32 = 16;
-/// The longest nap. Timers of other tasks may be late by it.
+/// The length of a nap if nobody knows when other tasks want to run. Their timers may be late by it.
 const NAP: Duration = Duration::from_millis(1);
 /// Idle turns before other tasks of the core may run. More than one, so that requests of siblings are found sooner.
 const IDLE_TURNS_PER_YIELD: u32 = 4;
@@ -335,22 +337,34 @@ impl Core {
     pub(crate) async fn run(self: Rc<Self>) {
         let (mut idle_turns, mut worked) = (0u32, false);
         let mut idle_since = Instant::now();
-        let mut last_look = idle_since;
+        let (mut last_look, mut last_work) = (idle_since, idle_since);
+        let (mut habit, mut spin, mut paused) = (SpinHabit::new(self.spin), self.spin, false);
         while !self.stopping.get() {
             // Reading the clock costs as much as an idle turn, so idle turns read it only now and then.
             if self.turn(idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)) {
+                if std::mem::take(&mut paused) {
+                    habit.on_pause(last_look.duration_since(last_work));
+                }
                 (idle_turns, worked) = (0, true);
                 self.note_turn(&mut last_look);
+                last_work = last_look;
+                // After a long pause the executor would make system calls for its timers, though none is due.
+                if habit.is_calm() && executor::quiet_until().is_some_and(|until| last_look < until) {
+                    continue;
+                }
             } else {
                 if idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK) {
                     self.note_turn(&mut last_look);
                 }
                 if idle_turns == 0 {
                     idle_since = last_look;
+                    // The reply of a sibling comes soon, and says nothing about the next request.
+                    paused = self.state.borrow().mesh.in_flight() == 0;
+                    spin = if paused && habit.is_calm() { Duration::ZERO } else { self.spin };
                 }
-                // Other tasks run at least once between two sleeps.
+                // Other tasks run at least once between two sleeps, if any wants to.
                 if (worked || idle_turns > 0)
-                    && last_look.duration_since(idle_since) >= self.spin
+                    && last_look.duration_since(idle_since) >= spin
                     && idle_turns.is_multiple_of(IDLE_TURNS_PER_LOOK)
                 {
                     self.sleep(std::mem::take(&mut worked)).await;
@@ -398,8 +412,8 @@ impl Core {
         }
     }
 
-    /// Waits in the ring of the sockets, if no other task of this core may want to run meanwhile. Returns whether
-    /// there is work.
+    /// Waits in the ring of the sockets, as long as no other task of this core wants to run. Returns whether there is
+    /// work.
     fn nap(&self) -> bool {
         if self.tasks.get() > 0 {
             return false;
@@ -408,7 +422,10 @@ impl Core {
             && let Some(connections) = &mut *self.connections.borrow_mut()
         {
             self.state.borrow_mut().metrics.sleeps += 1;
-            connections.wait(NAP);
+            let quiet = executor::quiet_until().filter(|_| !connections.has_early_replies());
+            let most = quiet.map_or(NAP, |until| until.saturating_duration_since(Instant::now()).max(NAP));
+            // If it fails, the next turn reports it.
+            let _ = connections.ring().wait(Some(most));
         }
         self.has_work()
     }
@@ -428,18 +445,19 @@ impl Core {
         if worked && self.nap() {
             return self.signal.awake();
         }
-        if let Some(connections) = &mut *self.connections.borrow_mut() {
+        let until = self.connections.borrow_mut().as_mut().and_then(|connections| {
             connections.send_early(&self.parts());
-            connections.set_wakeups(true);
-        }
+            connections.ring().set_wakeups(true);
+            connections.ring().deadline()
+        });
         self.asleep.set(true);
         if !self.has_work() {
             self.state.borrow_mut().metrics.sleeps += 1;
-            self.sleeper.sleep().await;
+            self.sleeper.sleep(until).await;
         }
         self.asleep.set(false);
         if let Some(connections) = &mut *self.connections.borrow_mut() {
-            connections.set_wakeups(false);
+            connections.ring().set_wakeups(false);
         }
         self.signal.awake();
     }

@@ -61,7 +61,7 @@ impl Pulse {
     /// Runs on a new executor, until other threads can wake it. They can do so until it ends.
     pub(crate) async fn begin(self: Arc<Self>) {
         let pulse = self.clone();
-        executor::spawn(async move {
+        executor::spawn_inert(async move {
             let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             *pulse.lock() = Some(waker);
             let _until = PulseEnd(pulse);

@@ -181,12 +181,14 @@ impl Node {
 
     /// Starts a process with exactly these flags. It may not be ready yet, and only its log has its addresses.
     pub fn launch(flags: &[&str]) -> Node {
+        Node::spawn(node_command(flags))
+    }
+
+    /// The same for a command that becomes a node.
+    pub fn spawn(mut command: Command) -> Node {
         let (log, path) = log_file();
-        let child = node_command(flags)
-            .stdout(log.try_clone().expect("a file handle"))
-            .stderr(log)
-            .spawn()
-            .expect("gridkv-node starts");
+        let child =
+            command.stdout(log.try_clone().expect("a file handle")).stderr(log).spawn().expect("gridkv-node starts");
         let unknown = SocketAddr::from(([127, 0, 0, 1], 0));
         Node { child, ended: false, resp: unknown, http: unknown, log: path }
     }

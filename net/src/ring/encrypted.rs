@@ -1,5 +1,5 @@
-//! The way of an encrypted connection's bytes through the ring: from the kernel through its [`super::Tls`] to the owner,
-//! and back.
+//! The way of an encrypted connection's bytes through the ring: from the kernel through its [`super::Tls`] to the
+//! owner, and back.
 //!
 //! Handshakes get a few steps in each turn, and no more. Not here: TLS itself (`tls`, `records`).
 

@@ -252,7 +252,11 @@ impl Kernel {
 
     /// As [`Kernel::enter`], but waits for an event or the end of `timeout`.
     pub(super) fn enter_and_wait(&mut self, timeout: Option<Duration>, operands: Operands<'_>) -> io::Result<()> {
-        by_driver!(self, uring => uring.queues.enter_and_wait(timeout), poller => poller.enter_and_wait(timeout, operands))
+        by_driver!(
+            self,
+            uring => uring.queues.enter_and_wait(timeout),
+            poller => poller.enter_and_wait(timeout, operands),
+        )
     }
 
     /// Most completions to reap in this turn; 0 if there is none.

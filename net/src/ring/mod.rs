@@ -88,8 +88,8 @@ use crate::trust::TlsKeys;
 
 /// Size of a ring.
 ///
-/// Locked memory with io_uring (`ulimit -l`, counted over all processes of a user without `CAP_IPC_LOCK`): about 128 bytes per
-/// entry and 16 per buffer, 140 KiB by default. The kernel frees it a moment after the ring has ended.
+/// Locked memory with io_uring (`ulimit -l`, counted over all processes of a user without `CAP_IPC_LOCK`): about
+/// 128 bytes per entry and 16 per buffer, 140 KiB by default. The kernel frees it a moment after the ring has ended.
 #[derive(Clone, Debug)]
 pub struct RingConfig {
     /// Submission queue entries, rounded up to a power of two. More operations in one turn cost another system

@@ -15,7 +15,7 @@ use std::time::Duration;
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::ring::{ConnId, ListenerId, RingPort};
+use gridkv_net::ring::{ConnId, ListenerId, RingConfig, RingPort};
 use gridkv_net::session::Session;
 use gridkv_net::trust::certificate::user_names;
 
@@ -24,6 +24,7 @@ use crate::Error;
 use crate::clients::http::{self, connection::Http};
 use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{ClientAddresses, Clients, CoreParts};
+use crate::config::RequestLimits;
 
 /// Connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
@@ -40,6 +41,11 @@ const LOOK_AT_STRANGERS_MS: Millis = 500;
 const TLS_ONLY: &[u8] = b"-ERR this port speaks TLS only: connect with --tls\r\n";
 /// Error for a client beyond the limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// The size of a core's ring. It has places for HTTP when the limit of clients is reached.
+pub(crate) fn ring_config(limits: &RequestLimits) -> RingConfig {
+    RingConfig { max_connections: limits.max_connections + MOST_PAGES, ..RingConfig::default() }
+}
 
 /// A listener for RESP clients.
 #[derive(Clone, Copy, Debug)]

@@ -23,10 +23,9 @@ mod limits;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
@@ -34,7 +33,7 @@ use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::gossip::Gossip;
 use gridkv_net::peer::Links;
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::ring::{ConnId, Ring, RingConfig, RingEvent, RingPort};
+use gridkv_net::ring::{ConnId, Ring, RingEvent, RingPort};
 use gridkv_net::seal::Seal;
 use gridkv_net::session::{Client, RemoteAnswer, Session, SessionLimits};
 use gridkv_net::trust::TlsKeys;
@@ -55,7 +54,7 @@ use crate::metrics::seldom::Seldom;
 use crate::{Error, config};
 
 use admission::ClientListener;
-pub(crate) use admission::MOST_PAGES;
+pub(crate) use admission::{MOST_PAGES, ring_config};
 use limits::{MOST_OUTPUT, session_limits, settle, tight};
 
 /// Larger send buffers are freed.
@@ -235,13 +234,11 @@ struct ConnectionTable {
 impl Connections {
     /// Creates the connections of one core; it does not listen yet.
     pub(crate) fn open(
+        ring: Ring,
         limits: &config::RequestLimits,
         clients: Arc<Clients>,
         keys: ConnectionKeys,
-    ) -> Result<Connections, Error> {
-        // Leaves places for HTTP when the limit of clients is reached.
-        let ring =
-            Ring::new(RingConfig { max_connections: limits.max_connections + MOST_PAGES, ..RingConfig::default() })?;
+    ) -> Connections {
         let table = ConnectionTable {
             conns: Vec::new(),
             marked: Vec::new(),
@@ -274,7 +271,7 @@ impl Connections {
             failed_tls: Seldom::default(),
             times: RequestTimes::default(),
         };
-        Ok(Connections { ring, table, links: None, keys })
+        Connections { ring, table, links: None, keys }
     }
 
     /// Starts the links to other nodes. Their connections arrive at `addr`, on core 0 only. Returns the address in use.
@@ -303,8 +300,9 @@ impl Connections {
         self.links.as_mut().map(|links| (links, self.ring.port()))
     }
 
-    pub(crate) fn wake_fd(&self) -> Result<std::os::fd::OwnedFd, Error> {
-        self.ring.wake_fd().try_clone_to_owned().map_err(|e| Error::os("duplicating an eventfd", e))
+    /// The ring, for the core to wait in.
+    pub(crate) fn ring(&mut self) -> &mut Ring {
+        &mut self.ring
     }
 
     /// Handles the events of the sockets, and passes those of other nodes to `of_peers`. Returns whether there
@@ -517,19 +515,9 @@ impl Connections {
             || self.links.as_ref().is_some_and(Links::has_work)
     }
 
-    /// Lets this eventfd end the core's waits.
-    pub(crate) fn watch_alarm(&mut self, eventfd: OwnedFd) {
-        self.ring.watch_alarm(eventfd);
-    }
-
-    /// Blocks this thread until there is work, or `most` is over.
-    pub(crate) fn wait(&mut self, most: Duration) {
-        // If it fails, the next turn reports it.
-        let _ = self.ring.wait(Some(most));
-    }
-
-    pub(crate) fn set_wakeups(&mut self, on: bool) {
-        self.ring.set_wakeups(on);
+    /// Whether replies wait for more of them, which they may only for a moment.
+    pub(crate) fn has_early_replies(&self) -> bool {
+        !self.table.early.is_empty()
     }
 
     /// The RESP clients of this core.

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::thread;
 
 use gridkv_engine::disk::FileRead;
-
-use crate::system;
+use gridkv_engine::system::unpin_thread;
 
 /// Most threads of one ring, and so most of its reads that the disk sees at once.
 const MOST_READERS: usize = 8;
@@ -59,7 +58,7 @@ impl FileReaders {
     fn spawn(&self) -> io::Result<()> {
         let (waiting, done, waker) = (self.waiting.1.clone(), self.done.0.clone(), self.waker.clone());
         let run = move || {
-            system::unpin();
+            unpin_thread();
             for (mut read, tag) in waiting {
                 let result = complete(&mut read);
                 if done.send((read, tag, result)).is_err() {

@@ -69,7 +69,7 @@ enum PollStep {
 
 /// What is known of a descriptor.
 #[derive(Clone, Copy, Default)]
-struct Readiness {
+struct DescriptorState {
     /// The connection that this is about; none for listeners and watches.
     conn: Option<ConnId>,
     /// The events that are asked for, once it is registered.
@@ -86,7 +86,7 @@ struct Readiness {
     blocked: Option<KernelOperation>,
 }
 
-impl Readiness {
+impl DescriptorState {
     /// Whether to queue a step now. If so, it counts as queued.
     #[inline]
     fn is_due(&mut self) -> bool {
@@ -101,7 +101,7 @@ pub(super) struct Poller {
     poll: Poll,
     events: Events,
     /// By the kind in a token, then by index.
-    known: [Vec<Readiness>; 3],
+    known: [Vec<DescriptorState>; 3],
     /// Sends for the next enter.
     sends: Vec<ConnId>,
     steps: VecDeque<PollStep>,
@@ -274,16 +274,16 @@ impl Poller {
 
     /// What is known of an operation's descriptor. That of a former connection at the same place is forgotten.
     #[inline]
-    fn readiness(&mut self, operation: KernelOperation) -> &mut Readiness {
+    fn readiness(&mut self, operation: KernelOperation) -> &mut DescriptorState {
         let Token(token) = token(operation);
         let (all, index) = (&mut self.known[token & 3], token >> 2);
         if all.len() <= index {
-            all.resize(index + 1, Readiness::default());
+            all.resize(index + 1, DescriptorState::default());
         }
         if let KernelOperation::Recv(conn) | KernelOperation::Send(conn) | KernelOperation::Connect(conn) = operation
             && all[index].conn != Some(conn)
         {
-            all[index] = Readiness { conn: Some(conn), ..Readiness::default() };
+            all[index] = DescriptorState { conn: Some(conn), ..DescriptorState::default() };
         }
         &mut all[index]
     }

@@ -122,7 +122,7 @@ impl UringQueues {
     /// Whether there is something to submit or to reap. Only reads shared memory.
     #[inline]
     pub(in crate::ring) fn has_news(&self) -> bool {
-        // SAFETY: queue views exist only inside methods of `UringQueues`, none of which calls this one while holding any; a
+        // SAFETY: queue views exist only inside methods of this type, none of which calls this one while holding any; a
         // shared view that is only read publishes the indices that are published already.
         let (submissions, completions) = unsafe { (self.uring.submission_shared(), self.uring.completion_shared()) };
         self.unsubmitted > 0 || !completions.is_empty() || submissions.taskrun() || submissions.cq_overflow()

@@ -1,48 +1,21 @@
-//! How a core sleeps: on eventfds that others write to wake it, read through the executor.
-//!
-//! A core's turn loop is a task of a glommio executor. Without work it awaits [`Sleeper::sleep`]; the executor
-//! then has no runnable task and parks in the kernel. Three things end the sleep: a sibling or a foreign thread
-//! ([`crate::signal::Signal`] writes its eventfd), a socket (the kernel writes the ring's eventfd), or another
-//! task of the same executor ([`Sleeper::kick`], no system call).
+//! A sleeper that reads its eventfd through glommio, the executor on io_uring.
 //!
 //! A task reads the eventfd in a loop and calls `kick`. The sleep must not await the reads itself. A
 //! read that stays pending across sleeps would get another clone of the sleeper's waker each time. glommio 0.9
 //! keeps them all, and a task with 32767 of them panics.
 
-use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd};
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use glommio::io::BufferedFile;
+#[cfg(feature = "glommio-ng")]
+use glommio_ng as glommio;
 
-/// State shared by a sleep and the tasks that may end it.
-#[derive(Default)]
-struct Kick {
-    kicked: Cell<bool>,
-    waker: RefCell<Option<Waker>>,
-}
-
-impl Kick {
-    fn kick(&self) {
-        if !self.kicked.replace(true)
-            && let Some(waker) = self.waker.borrow_mut().take()
-        {
-            waker.wake();
-        }
-    }
-}
+use super::{Kick, Sleeper};
 
 /// Pause after a read that failed.
 const REST: Duration = Duration::from_millis(1);
-
-/// Puts one core to sleep. Lives on the core's executor.
-pub struct Sleeper {
-    kick: Rc<Kick>,
-}
 
 impl Sleeper {
     /// Makes a sleeper for `eventfd`, which must be in blocking mode. Must be called inside the core's executor.
@@ -66,43 +39,12 @@ impl Sleeper {
         .detach();
         Sleeper { kick }
     }
-
-    /// Ends the current or the next sleep. For tasks on the same executor.
-    pub fn kick(&self) {
-        self.kick.kick();
-    }
-
-    /// Sleeps until an eventfd is written or [`Sleeper::kick`] is called. May end early.
-    pub async fn sleep(&self) {
-        Sleep { kick: &self.kick }.await;
-    }
-}
-
-struct Sleep<'a> {
-    kick: &'a Kick,
-}
-
-impl Future for Sleep<'_> {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.kick.kicked.replace(false) {
-            return Poll::Ready(());
-        }
-        *self.kick.waker.borrow_mut() = Some(cx.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl std::fmt::Debug for Sleeper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sleeper").field("kicked", &self.kick.kicked.get()).finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ring::{Ring, RingConfig};
     use crate::signal::Signal;
     use glommio::{LocalExecutorBuilder, Placement};
     use rustix::event::{EventfdFlags, eventfd};
@@ -111,6 +53,9 @@ mod tests {
 
     #[test]
     fn a_parked_core_is_woken_by_a_signal_and_by_a_kick() {
+        if Ring::new(RingConfig::default()).is_err() {
+            return eprintln!("skipped: this executor needs io_uring");
+        }
         let fd = eventfd(0, EventfdFlags::empty()).unwrap();
         let signal = Arc::new(Signal::new(fd.try_clone().unwrap()));
         let waker = signal.clone();
