@@ -37,6 +37,8 @@ pub struct BackendError(pub String);
 
 /// An emptied table of at most this many bytes is kept for the next entry.
 const SMALL_TABLE: usize = 512;
+/// So many bytes of a value count as one more entry for [`Backend::changes`].
+const CHANGE_BYTES: usize = 4096;
 
 /// Arguments for making a backend.
 #[derive(Clone, Debug)]
@@ -175,7 +177,8 @@ pub trait Backend {
         self.visit(shard, from, limit, look)
     }
 
-    /// As [`Backend::visit`], with the changes that restore the entries in an empty backend.
+    /// As [`Backend::visit`], with the changes that restore the entries in an empty backend. A long value may count
+    /// as several entries, because the caller copies it.
     fn changes(
         &mut self,
         shard: ShardId,
@@ -937,14 +940,18 @@ impl Backend for InMemory {
         look: &mut dyn FnMut(JournalChange<'_>),
     ) -> Option<KeyHash> {
         let space = (self.keyspace, self.bits, self.first);
-        let change = |_, record: &Record| {
+        let mut left = limit;
+        let mut change = |_, record: &Record| {
             let (key, meta) = (record.key(), record.meta());
             look(match record.place() {
                 Some(place) => JournalChange::Cold { key, len: record.value_len() as u32, meta, place },
                 None => JournalChange::Put { key, value: record.entry().value, meta },
             });
+            let copied = if record.place().is_some() { 0 } else { record.value_len() };
+            left = left.saturating_sub(1 + copied / CHANGE_BYTES);
+            left > 0
         };
-        walk(&self.tables, space, shard, from, false, &mut at_least(limit, change))
+        walk(&self.tables, space, shard, from, false, &mut change)
     }
 
     fn by_hash(&mut self, _: ShardId, hash: KeyHash, look: &mut dyn FnMut(Entry<'_>)) {
@@ -1072,6 +1079,25 @@ mod tests {
         }
         let size = tables.arena.memory_bytes() / (2 * each);
         (tables, space, space.shard(space.locate(b"{tag}")), size)
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_walk_for_a_snapshot_copies_few_long_values_at_a_time() {
+        let (mut tables, space, shard, _) = filled(DEFAULT_BACKEND, 256, 1);
+        for key in (0..40).map(|n| format!("{{tag}}long{n}")) {
+            tables
+                .put(shard, space.locate(key.as_bytes()), key.as_bytes(), &vec![0; 1 << 20], Meta::default())
+                .unwrap();
+        }
+        let (mut from, mut all) = (Some(space.first_hash(shard)), 0);
+        while let Some(at) = from {
+            let mut seen = 0;
+            from = tables.changes(shard, at, 512, &mut |_| seen += 1);
+            assert!(seen <= 4, "{seen}");
+            all += seen;
+        }
+        assert_eq!(all, in_shard(&mut tables, shard));
     }
 
     fn in_shard(tables: &mut InMemory, shard: ShardId) -> usize {

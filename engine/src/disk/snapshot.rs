@@ -14,8 +14,8 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, TryRecvError, TrySendError, channel, sync_channel};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use super::cold::{ColdCensus, PresentPieces};
@@ -52,6 +52,8 @@ pub struct Snapshot {
     needs: u64,
     /// A slice for which the queue had no room.
     waiting: Option<Slice>,
+    /// The last slice that was as large as half of a usual queue. No further one is made until it is written.
+    large: Weak<Vec<u8>>,
     /// The cold files that it refers to.
     census: ColdCensus,
 }
@@ -69,7 +71,7 @@ pub enum SnapshotStep {
 
 #[derive(Debug)]
 enum Slice {
-    Records(Vec<u8>, Hlc),
+    Records(Arc<Vec<u8>>, Hlc),
     /// The end, and what must be on disk before the snapshot counts.
     Last {
         entries: u64,
@@ -116,6 +118,7 @@ impl Snapshot {
             covers: 0,
             needs: 0,
             waiting: None,
+            large: Weak::new(),
             census: ColdCensus::default(),
         })
     }
@@ -166,6 +169,9 @@ impl Snapshot {
             let last = Slice::Last { entries: self.entries, hlc: store.last_hlc(), log: log.file(), cold };
             return Ok(self.send(last));
         }
+        if self.large.strong_count() > 0 {
+            return Ok(SnapshotStep::Wait);
+        }
         let mut records = Vec::with_capacity(SLICE_BYTES);
         let mut entries = 0;
         let next = store.changes(shard, from, self.limit, &mut |change| {
@@ -189,6 +195,10 @@ impl Snapshot {
         });
         if records.is_empty() {
             return Ok(SnapshotStep::More);
+        }
+        let records = Arc::new(records);
+        if records.len() > SLICES * SLICE_BYTES / 2 {
+            self.large = Arc::downgrade(&records);
         }
         Ok(self.send(Slice::Records(records, store.last_hlc())))
     }

@@ -172,7 +172,7 @@ impl Store {
         let gives = self.backend.describe(shard, hash, key).map_or(0, |replaced| replaced.footprint);
         let takes = most.saturating_sub(gives) as u64;
         if !self.eviction.is_on {
-            let end = self.limit.saturating_add((self.limit / HEADROOM).max(LEAST_HEADROOM));
+            let end = self.limit_and_headroom().max(self.config.max_memory.saturating_add(LEAST_HEADROOM));
             // Zero would mean no limit.
             return self.admit_within(self.limit.min(end.saturating_sub(takes)).max(1));
         }
@@ -279,6 +279,15 @@ mod tests {
             }
             store.invariants();
         }
+    }
+
+    /// What is taken meanwhile is the request that brings the value.
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_large_value_that_fits_is_written_while_other_memory_is_taken() {
+        let mut store = store(StoreConfig { max_memory: 4 << 20, ..StoreConfig::default() });
+        store.set_taken(2 << 20);
+        store.set(store.locate(b"k"), b"k", &vec![0; 3 << 20], 0, 1).unwrap();
     }
 
     #[test]
