@@ -14,7 +14,8 @@
 //! ```
 //!
 //! - A record of up to 8 KiB gets a **block**. All blocks of a slab have the same **class**: 64 classes in steps
-//!   of 8 bytes, then 16 for each doubling. A larger record gets a **run** of slabs.
+//!   of 8 bytes, then 16 for each doubling. A larger record gets a **run** of slabs, in one of four lengths for each
+//!   doubling. So a record that grows moves only a few times until its size has doubled ([`extend`]).
 //! - Pages have the size that the system names. The system gives a page when it is first written to. These pages are
 //!   **held**. Empty slabs and runs go back to the system at once, except for a few runs.
 //! - Each class may keep idle a ninth of what it holds, plus [`CLASS_SLACK`]. Above that, [`Arena::next_to_move`]
@@ -301,6 +302,31 @@ impl Drop for Arena {
     }
 }
 
+/// Lets a record of `size` bytes grow to `grown` bytes where it is, if there is room. It then counts as given for that
+/// size.
+///
+/// # Safety
+/// [`Arena::take`] gave it for that size, on this thread, and the caller owns it. `grown` is not less than `size`.
+pub(crate) unsafe fn extend(at: NonNull<u8>, size: usize, grown: usize) -> bool {
+    if size <= BLOCK {
+        return block_size(size) == block_size(grown);
+    }
+    let region = at.as_ptr().map_addr(|addr| addr & !(REGION - 1)).cast::<Region>();
+    // SAFETY: as in `release`. A record of that size has a run, whose length is `made`.
+    unsafe {
+        let slab = &raw mut (*region).slabs[(at.as_ptr().addr() - region.addr()) / SLAB];
+        if grown > (*slab).made as usize {
+            return false;
+        }
+        let inner = &mut *(*region).arena;
+        let more = grown.div_ceil(inner.page).saturating_sub((*slab).pages as usize);
+        (*slab).pages += more as u32;
+        inner.live += block_size(grown) - block_size(size);
+        inner.hold(inner.held + more * inner.page);
+    }
+    true
+}
+
 /// Frees the memory of a record of `size` bytes.
 ///
 /// # Safety
@@ -463,6 +489,8 @@ impl ArenaState {
     #[cold]
     fn run(&mut self, size: usize, arena: NonNull<ArenaState>) -> NonNull<u8> {
         let (slabs, pages) = (size.div_ceil(SLAB), size.div_ceil(self.page));
+        // Addresses cost nothing until they are written to.
+        let slabs = slabs.next_multiple_of(slabs.next_power_of_two().div_ceil(8));
         // SAFETY: spare runs are mapped; `vacant` gives as many slabs as asked for.
         unsafe {
             let same = self.spare.iter().rposition(|&spare| (*spare).made as usize == slabs * SLAB);

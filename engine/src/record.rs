@@ -359,6 +359,30 @@ impl Record {
         Entry { key: self.key(), value, version, expires_at, tombstone }
     }
 
+    /// Gives the entry new metadata, and extends its value with zeros to `len` bytes: in place if there is room. It has
+    /// no place on disk, and its value is not longer than that.
+    pub(crate) fn extend(&mut self, arena: &Arena, len: usize, meta: Meta) {
+        let (key_len, old_len, has_expiry) = (self.key_len(), self.value_len(), meta.expires_at != 0);
+        assert!(self.place().is_none() && (old_len..=MAX_VALUE_LEN).contains(&len), "its bytes fit the new record");
+        let grown = size(key_len, len, has_expiry);
+        // SAFETY: the block was given for this size, and with the same header the record does not shrink.
+        if has_expiry != (self.expires_at() != 0) || !unsafe { arena::extend(self.block(), self.size(), grown) } {
+            let mut moved = Record(arena.take(grown));
+            moved.write_header(key_len, len, meta);
+            // SAFETY: in both blocks the value follows the key; the new block is another one, with room for both.
+            unsafe {
+                moved
+                    .block()
+                    .add(moved.key_at())
+                    .copy_from_nonoverlapping(self.block().add(self.key_at()), key_len + old_len);
+            }
+            self.replace(moved);
+        }
+        self.write_header(key_len, len, meta);
+        // SAFETY: the block has room for a value of `len` bytes now.
+        unsafe { self.block().add(self.key_at() + key_len + old_len).write_bytes(0, len - old_len) }
+    }
+
     /// The value, to change it in place. It has no place on disk.
     pub(crate) fn value_mut(&mut self) -> &mut [u8] {
         debug_assert!(self.place().is_none(), "its value on disk would be another one");

@@ -855,10 +855,7 @@ impl Backend for InMemory {
             return None;
         }
         if value.len() < part.whole || !record.set_meta(meta) {
-            let mut longer = Vec::with_capacity(part.whole);
-            longer.extend_from_slice(record.entry().value);
-            longer.resize(part.whole, 0);
-            record.replace(Record::new(&self.arena, key, &longer, meta));
+            record.extend(&self.arena, part.whole, meta);
         }
         if self.counts_uses {
             record.count_use();

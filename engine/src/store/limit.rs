@@ -281,11 +281,30 @@ mod tests {
         }
     }
 
+    #[test]
+    #[cfg_attr(miri, ignore)]
+    fn a_value_that_grows_is_seldom_copied_and_counts_with_its_length() {
+        const STEP: usize = 3000;
+        let mut store = plain();
+        let (hash, mut copied, mut place) = (store.locate(b"log"), 0, 0);
+        for end in (1..=12_000).map(|n| n * STEP) {
+            store.edit(hash, b"log", end - 1..end, 1, &mut |last| last[0] = 1).unwrap();
+            let now = store.peek(hash, b"log", 1).unwrap().value.as_ptr().addr();
+            copied += if std::mem::replace(&mut place, now) == now { 0 } else { end };
+            assert!(copied <= 20 * end + (1 << 20), "{copied} bytes were copied for {end}");
+            assert!((end..end + (1 << 20)).contains(&store.memory_bytes()), "{end}: {}", store.memory_bytes());
+        }
+        let value = store.peek(hash, b"log", 1).unwrap().value;
+        assert!(value.chunks(STEP).all(|part| part[..STEP - 1] == [0; STEP - 1] && part[STEP - 1] == 1));
+        assert!(store.del("log", 1) && store.memory_bytes() < 4096 && store.held_bytes() < 2 << 20);
+    }
+
     /// What is taken meanwhile is the request that brings the value.
     #[test]
     #[cfg_attr(miri, ignore)]
     fn a_large_value_that_fits_is_written_while_other_memory_is_taken() {
         let mut store = store(StoreConfig { max_memory: 4 << 20, ..StoreConfig::default() });
+        store.put("small", "v", 0, 1);
         store.set_taken(2 << 20);
         store.set(store.locate(b"k"), b"k", &vec![0; 3 << 20], 0, 1).unwrap();
     }
