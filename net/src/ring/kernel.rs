@@ -44,7 +44,7 @@ pub(super) enum KernelOperation {
     Send(ConnId),
     /// Connects to the connection's target.
     Connect(ConnId),
-    /// Accepts until it is cancelled, or fails.
+    /// Accepts until it is cancelled, or fails; on a Unix socket it may end after each client.
     Accept(u32),
     /// Waits for [`ACCEPT_REST`].
     Rest(u32),

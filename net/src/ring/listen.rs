@@ -26,6 +26,9 @@ pub(super) struct Listener {
     pub(super) closing: bool,
     /// The kind of connections that it accepts.
     pub(super) class: ConnectionClass,
+    /// A Unix socket. The kernel does not spread its clients over the rings that share it, so each ring takes one
+    /// client at a time, and then lets the others go first.
+    pub(super) is_local: bool,
     /// Whether they are encrypted.
     pub(super) door: Encryption,
 }
@@ -40,6 +43,13 @@ pub(super) struct WatchedDescriptor {
 }
 
 impl RingState {
+    pub(super) fn add_listener(&mut self, socket: Socket, class: ConnectionClass, is_local: bool) -> ListenerId {
+        let (index, socket, door) = (self.listeners.len() as u32, Some(socket), Encryption::Plain);
+        self.listeners.push(Listener { socket, accepting: false, resting: false, closing: false, class, is_local, door });
+        self.arm_accept(index);
+        ListenerId(index)
+    }
+
     pub(super) fn on_accept(
         &mut self,
         index: u32,
@@ -78,23 +88,28 @@ impl RingState {
     }
 
     fn welcome(&mut self, listener: ListenerId, fd: OwnedFd, on: &mut impl FnMut(&mut RingPort<'_>, RingEvent<'_>)) {
-        let class = self.listeners[listener.0 as usize].class;
+        let Listener { class, is_local, .. } = self.listeners[listener.0 as usize];
         let (live, limit) = (self.places.live_of(class), self.limit_of(class));
         if live >= (limit + OVER_LIMIT_PLACES) as usize {
             self.counters.dropped += 1;
             return;
         }
         // A peer that is already gone has no address.
-        let Some(peer) = SockRef::from(&fd).peer_addr().ok().and_then(|peer| peer.as_socket()) else {
+        let peer = SockRef::from(&fd).peer_addr().ok().and_then(|peer| peer.as_socket());
+        if peer.is_none() && !is_local {
             self.counters.dropped += 1;
             return;
-        };
+        }
         let over_limit = live >= limit as usize;
         let conn = self.places.take(fd, ConnectionPhase::Open, class);
         let place = self.places.get_mut(conn).expect("just taken");
         place.reading = !over_limit;
         place.tls = Tls::accept(&self.listeners[listener.0 as usize].door);
-        on(&mut RingPort { inner: self }, RingEvent::Accepted { conn, listener, peer, over_limit });
+        let event = match peer {
+            Some(peer) => RingEvent::Accepted { conn, listener, peer, over_limit },
+            None => RingEvent::AcceptedLocal { conn, listener, over_limit },
+        };
+        on(&mut RingPort { inner: self }, event);
         self.settle(conn);
     }
 

@@ -53,6 +53,7 @@ mod encrypted;
 mod error;
 mod kernel;
 mod listen;
+mod local;
 mod poll;
 mod records;
 mod socket;
@@ -76,6 +77,7 @@ use socket2::{SockAddr, SockRef};
 pub use conn::ConnId;
 pub use driver::Io;
 pub use error::RingError;
+pub use local::LocalSocket;
 pub use socket::{PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
 
@@ -147,6 +149,15 @@ pub enum RingEvent<'a> {
         /// [`RingPort::finish`]).
         over_limit: bool,
     },
+    /// As [`RingEvent::Accepted`], on a Unix socket, whose peers have no address.
+    AcceptedLocal {
+        /// The new connection.
+        conn: ConnId,
+        /// The listener that accepted it.
+        listener: ListenerId,
+        /// The ring is full.
+        over_limit: bool,
+    },
     /// An outgoing connection is established. Receiving starts when the handler returns.
     Connected {
         /// The connection.
@@ -213,6 +224,7 @@ impl RingEvent<'_> {
     pub fn conn(&self) -> Option<ConnId> {
         match self {
             RingEvent::Accepted { conn, .. }
+            | RingEvent::AcceptedLocal { conn, .. }
             | RingEvent::Connected { conn }
             | RingEvent::Certified { conn, .. }
             | RingEvent::Data { conn, .. }
@@ -353,6 +365,12 @@ impl Ring {
         self.listen_for(ConnectionClass::Peer, addr, backlog)
     }
 
+    /// Accepts clients on a Unix socket, in turns with the rings of other cores.
+    pub fn listen_locally(&mut self, local: &LocalSocket) -> Result<ListenerId, RingError> {
+        let socket = local.duplicate().map_err(|source| RingError::Setup { what: "share a Unix socket", source })?;
+        Ok(self.inner.add_listener(socket, ConnectionClass::Client, true))
+    }
+
     fn listen_for(
         &mut self,
         class: ConnectionClass,
@@ -360,17 +378,7 @@ impl Ring {
         backlog: i32,
     ) -> Result<(ListenerId, SocketAddr), RingError> {
         let (socket, actual) = socket::listener(addr, backlog)?;
-        let index = self.inner.listeners.len() as u32;
-        self.inner.listeners.push(Listener {
-            socket: Some(socket),
-            accepting: false,
-            resting: false,
-            closing: false,
-            class,
-            door: Encryption::Plain,
-        });
-        self.inner.arm_accept(index);
-        Ok((ListenerId(index), actual))
+        Ok((self.inner.add_listener(socket, class, false), actual))
     }
 
     /// Decides whether connections that `listener` accepts from now on are encrypted.

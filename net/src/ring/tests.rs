@@ -96,6 +96,10 @@ impl World {
                 peers.remove(&conn).expect("closed once, and only what was open");
                 closed.push((conn, error));
             }
+            RingEvent::AcceptedLocal { conn, .. } => {
+                *opened += 1;
+                assert!(peers.insert(conn, Peer::default()).is_none(), "accepted once");
+            }
             RingEvent::Certified { .. }
             | RingEvent::Detached { .. }
             | RingEvent::Readable { .. }
@@ -887,5 +891,35 @@ fn a_send_to_a_peer_that_has_ended_and_does_not_read_waits_quietly() {
             ring.wait(Some(Duration::from_millis(1))).unwrap();
             quiet_turns = if ring.turn(&mut |_, _| {}).unwrap() == 0 { quiet_turns + 1 } else { 0 };
         }
+    }
+}
+
+#[test]
+fn rings_that_share_a_unix_socket_take_its_clients_in_turns() {
+    for io in [Io::Auto, Io::Poll] {
+        let path = std::env::temp_dir().join(format!("gridkv-ring-{}-{io}.sock", std::process::id()));
+        let local = LocalSocket::bind(&path, 0o700).unwrap();
+        let mut worlds = [(), ()].map(|()| World::over(Ring::with_io(small(), io).unwrap()));
+        for world in &mut worlds { world.ring.listen_locally(&local).unwrap(); }
+        let clients: Vec<_> = (0..40).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();
+        let echoes = std::thread::spawn(move || {
+            for mut stream in clients {
+                let mut back = [0; 5];
+                stream.write_all(b"local").unwrap();
+                stream.read_exact(&mut back).unwrap();
+                assert_eq!(&back, b"local");
+            }
+        });
+        let deadline = Instant::now() + DEADLINE;
+        while !echoes.is_finished() {
+            assert!(Instant::now() < deadline, "{io}");
+            for world in &mut worlds {
+                world.ring.wait(Some(Duration::from_millis(1))).unwrap();
+                world.turn();
+            }
+        }
+        echoes.join().unwrap();
+        let opened = worlds.map(|world| world.opened);
+        assert!(opened.iter().all(|count| *count >= 10), "{io}: {opened:?}");
     }
 }

@@ -444,6 +444,10 @@ impl Poller {
         }
         match SockRef::from(&operands.fd(operation)).accept() {
             Ok((socket, _)) => {
+                // Asking again repeats the edge at the next look, if another ring has not taken the next client.
+                if operands.listeners[index as usize].is_local {
+                    self.readiness(operation).readable = self.ask(operation, operands, Interest::READABLE).is_err();
+                }
                 self.queue_if_due(operation);
                 Completion::Accept { index, socket: Ok(OwnedFd::from(socket)), more: true }
             }

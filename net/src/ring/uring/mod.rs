@@ -105,6 +105,9 @@ impl Uring {
                 let target = operands.target(conn);
                 opcode::Connect::new(fd, target.as_ptr().cast(), target.len()).build()
             }
+            KernelOperation::Accept(index) if operands.listeners[index as usize].is_local => {
+                opcode::Accept::new(fd, std::ptr::null_mut(), std::ptr::null_mut()).flags(libc::SOCK_CLOEXEC).build()
+            }
             KernelOperation::Accept(_) => opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build(),
             KernelOperation::Rest(_) => opcode::Timeout::new(&REST).build(),
             // An alarm's poll goes on: it completes with each write.
