@@ -8,6 +8,9 @@ cd "$ROOT"
 # Cargo reads this too; scripts must agree with it on where binaries end up.
 TARGET="${CARGO_TARGET_DIR:-$ROOT/target}"
 
+# Cargo with the features that compile here. Not exported: cargo gives the same name to its own children.
+export -n CARGO=$ROOT/scripts/cargo
+
 # A freshly installed toolchain is not on the PATH of the shell that installed it.
 if [ -d "${CARGO_HOME:-$HOME/.cargo}/bin" ]; then
     PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"

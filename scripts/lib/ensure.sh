@@ -46,6 +46,7 @@ need() {
 ensure_c() {
     need gcc "some crates compile C" gcc libc6-dev
     need make "some crates compile C" make
+    need git "the build of glommio calls it" git
     need pkg-config "some crates look for libraries" pkg-config
 }
 

@@ -89,6 +89,7 @@ run() { podman run --pull never --cgroup-parent "$CGROUP" "$@"; }
 serve_docker_api() {
     local deadline=$((SECONDS + 30))
     export DOCKER_HOST=unix:///run/podman.sock DOCKER_CONFIG=$SANDBOX/docker
+    mkdir "$DOCKER_CONFIG" && say "{}" >"$DOCKER_CONFIG/config.json"
     podman system service --time 0 "$DOCKER_HOST" >"$SANDBOX/service.log" 2>&1 &
     until [ -S /run/podman.sock ]; do
         [ "$SECONDS" -lt "$deadline" ] || die "podman's service does not start: $(cat "$SANDBOX/service.log")"
