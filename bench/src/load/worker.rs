@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use gridkv_net::ring::{ConnId, Ring, RingConfig, RingEvent};
+use gridkv_net::ring::{ConnId, Io, Ring, RingConfig, RingEvent};
 use gridkv_net::trust::TlsKeys;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -207,7 +207,10 @@ impl LoadWorker {
             random: seeded(0, 0),
             window: 0,
         };
-        let mut ring = Ring::new(RingConfig { max_connections: connections.max(1) as u32, ..RingConfig::default() })?;
+        let mut ring = Ring::with_io(
+            RingConfig { max_connections: connections.max(1) as u32, ..RingConfig::default() },
+            Io::Auto,
+        )?;
         let mut conns = Vec::with_capacity(connections);
         for (expected, number) in which.enumerate() {
             let place = number % shared.addrs.len();

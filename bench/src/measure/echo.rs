@@ -18,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use gridkv_net::resp::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput};
-use gridkv_net::ring::{ConnId, Ring, RingConfig, RingEvent, RingPort, probe_port};
+use gridkv_net::ring::{ConnId, Io, Ring, RingConfig, RingEvent, RingPort, probe_port};
 
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
@@ -139,7 +139,7 @@ struct EchoState {
 
 impl EchoServer {
     pub(crate) fn listen(addr: SocketAddr, reply_size: usize) -> Result<EchoServer, RunFailure> {
-        let mut ring = Ring::new(RingConfig::default())?;
+        let mut ring = Ring::with_io(RingConfig::default(), Io::Auto)?;
         let (_, addr) = ring.listen(probe_port(addr)?, 1024)?;
         let mut value = format!("${reply_size}\r\n").into_bytes();
         value.resize(value.len() + reply_size, b'x');

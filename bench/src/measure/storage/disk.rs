@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::disk::BlockFile;
-use gridkv_net::ring::{Ring, RingConfig, RingEvent};
+use gridkv_net::ring::{Io, Ring, RingConfig, RingEvent};
 use rand::RngExt;
 use rustix::fs::{Advice, fadvise};
 use rustix::time::{ClockId, clock_gettime};
@@ -76,7 +76,7 @@ pub(super) fn read_at_random(
         let (file, size) = &files[random.random_range(..files.len())];
         file.read(random.random_range(..size - len as u64), len)
     };
-    let mut ring = Ring::new(RingConfig { buffers: 1, max_connections: 1, ..RingConfig::default() })?;
+    let mut ring = Ring::with_io(RingConfig { buffers: 1, max_connections: 1, ..RingConfig::default() }, Io::Auto)?;
     let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("CPU time is not negative");
     let (cpu, began, mut reads, mut failed) = (cpu_time(), Instant::now(), 0u64, None);
     for _ in 0..depth {
