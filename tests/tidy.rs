@@ -201,6 +201,27 @@ fn one_file_names_the_executor_and_one_how_it_sleeps() {
     assert_eq!(named, ["src/executor/uring.rs", "net/src/sleeper/uring.rs"], "use `crate::executor`");
 }
 
+/// A port to another operating system changes these files, and no others.
+#[test]
+fn few_files_name_an_operating_system() {
+    // Composed here, so that the test does not find this file.
+    let name = format!("target_{}", "os");
+    let named = rust_files().into_iter().filter(|path| read(&root().join(path)).contains(&name));
+    let named: Vec<String> = named.map(|path| path.display().to_string()).collect();
+    let meant = [
+        "src/executor/mod.rs",
+        "src/node/system.rs",
+        "engine/src/system.rs",
+        "net/src/ring/kernel.rs",
+        "net/src/ring/mod.rs",
+        "net/src/sleeper/mod.rs",
+        "net/src/system.rs",
+        "net/tests/ring_in_executor.rs",
+        "bin/src/systemd.rs",
+    ];
+    assert_eq!(named, meant, "put what differs into the `system.rs` of the crate");
+}
+
 /// Its next version changes these files, and no others.
 #[test]
 fn only_keys_handshakes_and_records_name_the_tls_library() {
