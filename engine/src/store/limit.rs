@@ -260,7 +260,7 @@ mod tests {
         const LIMIT: usize = 4 << 20;
         for (policy, name) in crate::evict::EvictionPolicy::NAMES {
             let mut store = store(StoreConfig { max_memory: LIMIT as u64, eviction: policy, ..StoreConfig::default() });
-            (0..100).for_each(|n| _ = store.put(&format!("k{n}"), "v", 1 << 40, 1));
+            (0..100).for_each(|n| store.put(&format!("k{n}"), "v", 1 << 40, 1));
             let (hash, long) = (store.locate(b"k0"), vec![0; LIMIT + 1]);
             assert_eq!(store.set(hash, b"k0", &long, 0, 1), Err(StoreError::OutOfMemory), "{name}");
             assert_eq!(store.edit(hash, b"k0", LIMIT..LIMIT + 1, 1, &mut |_| {}), Err(StoreError::OutOfMemory));
