@@ -605,7 +605,10 @@ impl Links {
             }
             RingEvent::Detached { conn, socket } => self.on_detached(conn, socket, peers),
             RingEvent::Closed { conn, error } => self.on_closed(port, conn, error, peers),
-            RingEvent::Certified { .. } | RingEvent::Readable { .. } | RingEvent::FileRead { .. } => {}
+            RingEvent::AcceptedLocal { .. }
+            | RingEvent::Certified { .. }
+            | RingEvent::Readable { .. }
+            | RingEvent::FileRead { .. } => {}
         }
     }
 

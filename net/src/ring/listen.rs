@@ -45,7 +45,15 @@ pub(super) struct WatchedDescriptor {
 impl RingState {
     pub(super) fn add_listener(&mut self, socket: Socket, class: ConnectionClass, is_local: bool) -> ListenerId {
         let (index, socket, door) = (self.listeners.len() as u32, Some(socket), Encryption::Plain);
-        self.listeners.push(Listener { socket, accepting: false, resting: false, closing: false, class, is_local, door });
+        self.listeners.push(Listener {
+            socket,
+            accepting: false,
+            resting: false,
+            closing: false,
+            class,
+            is_local,
+            door,
+        });
         self.arm_accept(index);
         ListenerId(index)
     }

@@ -900,7 +900,9 @@ fn rings_that_share_a_unix_socket_take_its_clients_in_turns() {
         let path = std::env::temp_dir().join(format!("gridkv-ring-{}-{io}.sock", std::process::id()));
         let local = LocalSocket::bind(&path, 0o700).unwrap();
         let mut worlds = [(), ()].map(|()| World::over(Ring::with_io(small(), io).unwrap()));
-        for world in &mut worlds { world.ring.listen_locally(&local).unwrap(); }
+        for world in &mut worlds {
+            world.ring.listen_locally(&local).unwrap();
+        }
         let clients: Vec<_> = (0..40).map(|_| std::os::unix::net::UnixStream::connect(&path).unwrap()).collect();
         let echoes = std::thread::spawn(move || {
             for mut stream in clients {
