@@ -829,6 +829,21 @@ fn files_are_read_between_the_sockets() {
     ring.port().read_file(file.read(0, written.len()), 0);
 }
 
+/// A signal rings once for each announced sleep. An owner that is woken and sees no work would sleep on, unannounced.
+#[test]
+fn an_alarm_that_ends_a_wait_is_work_for_a_turn() {
+    for io in [Io::Auto, Io::Poll] {
+        let (mut ring, alarm) = (Ring::with_io(small(), io).unwrap(), crate::system::alarm().unwrap());
+        ring.watch_alarm(alarm.heard);
+        for _ in 0..3 {
+            while ring.turn(&mut |_, event| unreachable!("{event:?}")).unwrap() > 0 || ring.has_work() {}
+            rustix::io::write(&alarm.rung, &1u64.to_ne_bytes()).unwrap();
+            ring.wait(Some(DEADLINE)).unwrap();
+            assert!(ring.has_work(), "{io}");
+        }
+    }
+}
+
 /// The end of a connection may come in the same event as its last bytes, and no further event follows.
 #[test]
 fn bytes_and_the_end_that_wait_together_both_arrive() {

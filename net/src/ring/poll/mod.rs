@@ -63,6 +63,8 @@ fn token(operation: KernelOperation) -> Token {
 enum PollStep {
     Read(ConnId),
     Accept(u32),
+    /// Reports that an alarm has rung.
+    Alarm(u32),
     /// Reports the last completion of an operation, with this result.
     End(KernelOperation, i32),
 }
@@ -256,6 +258,7 @@ impl Poller {
         Some(match self.steps.pop_front()? {
             PollStep::Read(conn) => self.receive(conn, buffer, operands),
             PollStep::Accept(index) => self.accept(index, operands),
+            PollStep::Alarm(index) => Completion::Watch { index, result: libc::POLLIN.into(), more: true },
             PollStep::End(operation, result) => match operation {
                 KernelOperation::Recv(conn) => Completion::Recv { conn, result, bytes: None, more: false },
                 KernelOperation::Send(conn) => Completion::Send { conn, result },
@@ -382,6 +385,7 @@ impl Poller {
             None if !known.wanted => {}
             None if operands.watches[index as usize].is_alarm => {
                 system::keep_alarm_working(operands.fd(KernelOperation::Watch(index)));
+                self.steps.push_back(PollStep::Alarm(index));
             }
             None => {
                 known.wanted = false;
