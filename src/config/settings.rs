@@ -198,8 +198,18 @@ impl Settings {
         store.spare_restored(config.is_memory_automatic);
         // Each is in memory twice, and once more in its reply.
         store.set_most_brought(config.limits.maxmemory_clients / 4);
-        // The group has no room for the copies of a longer value, whichever command makes it.
-        store.set_longest_write(if config.is_memory_automatic { config.limits.max_value } else { usize::MAX });
+        store.set_longest_write(self.longest_write());
+    }
+
+    /// The longest value that any command may make. A control group has no room for the copies of a longer one, which
+    /// are more when it goes to other nodes.
+    pub(crate) fn longest_write(&self) -> usize {
+        let limits = &self.config.limits;
+        match self.config.is_memory_automatic {
+            true if self.copies > 1 => limits.max_value.min(limits.maxmemory_clients / 6),
+            true => limits.max_value,
+            false => usize::MAX,
+        }
     }
 
     /// The memory limit of one core's data.
@@ -422,6 +432,17 @@ pub(crate) mod tests {
         assert_eq!(there.config.requirepass, Some(Secret::new("sesame")));
         assert_eq!(get(&there, "requirepass"), "(redacted)");
         assert!(there.check(&[change("requirepass", "(redacted)")]).is_err(), "it would be the new password");
+    }
+
+    #[test]
+    fn an_automatic_limit_bounds_what_commands_make_until_a_limit_is_chosen() {
+        let mut settings = settings();
+        settings.config.fit_into_group(256 << 20, |_| false);
+        assert_eq!(settings.longest_write(), 8 << 20);
+        settings.copies = 3;
+        assert_eq!(settings.longest_write() >> 20, 5);
+        settings.apply(1, &[change("maxmemory", "100mb")]);
+        assert_eq!((settings.longest_write(), settings.config.is_memory_automatic), (usize::MAX, false));
     }
 
     #[test]

@@ -115,6 +115,8 @@ const BETWEEN_RETURNS: Duration = Duration::from_secs(1);
 fn limit_memory(core: &CoreRc) -> bool {
     let CoreState { store, settings, .. } = &mut *core.state.borrow_mut();
     let Some(held) = settings.facts.held.get(usize::from(core.id.0)) else { return false };
+    // It follows the number of copies.
+    store.set_longest_write(settings.longest_write());
     held.store(store.held_bytes() as u64, Ordering::Relaxed);
     let data: u64 = settings.facts.held.iter().map(|held| held.load(Ordering::Relaxed)).sum();
     let cores = settings.facts.held.len() as u64;
