@@ -275,6 +275,14 @@ impl Coordinator {
         }
     }
 
+    pub(crate) fn limit_bytes(&mut self, bytes: usize, found_bytes: usize) {
+        self.limits = Limits { bytes, found_bytes, ..self.limits };
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn stats(&self) -> CoordinatorStats {
         CoordinatorStats { under_way: self.under_way() as u64, ..self.stats }
     }

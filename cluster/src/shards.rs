@@ -322,6 +322,16 @@ impl Shards {
         }
     }
 
+    /// Changes [`coordinator::Limits::bytes`] and [`coordinator::Limits::found_bytes`].
+    pub fn limit_bytes(&mut self, bytes: usize, found_bytes: usize) {
+        self.coordinator.limit_bytes(bytes, found_bytes);
+    }
+
+    /// Bytes that the operations under way hold.
+    pub fn operation_bytes(&self) -> usize {
+        self.coordinator.bytes()
+    }
+
     /// How often filling had to wait because an entry did not fit.
     pub fn times_full(&self) -> u64 {
         self.fill.times_full()

@@ -31,12 +31,15 @@
 //! same decoder. Not here: which core gets a batch (see [`crate::mesh`]), and what a command does.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use gridkv_engine::record::prefetch_to_write;
 use rkyv::rancor::{Failure, Fallible};
 use rkyv::ser::{Positional, Writer};
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
+
+use crate::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 
 /// The fixed part of a frame. `rkyv` derives the archived form that travels.
 #[derive(Archive, Serialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -214,6 +217,8 @@ pub struct Batch {
     /// The last frame, if it is a group or values and may still grow.
     open: Option<GrowingFrame>,
     groups: bool,
+    /// What it holds for clients, beyond [`UNCOUNTED`].
+    reserved: Reservation,
 }
 
 /// A position between two requests of a batch: the offset of a frame and, if that is a group, how many of its keys
@@ -241,6 +246,9 @@ const AUX_AT: usize = std::mem::offset_of!(ArchivedFrameHead, aux);
 
 /// Most bytes of a batch that are prefetched. The CPU finds the rest of a long one by itself.
 const PREFETCHED: usize = 16 << 10;
+/// Bytes of a batch that need no room among the memory for clients, and the least that it reserves at once.
+const UNCOUNTED: usize = 16 << 10;
+const RESERVED_AT_ONCE: usize = 64 << 10;
 /// The length that marks a key without a value.
 const NOTHING: u32 = u32::MAX;
 /// Above this size, a group or its values continue in another frame, so that lengths fit in 32 bits.
@@ -312,11 +320,37 @@ impl Batch {
 
     /// Removes the frames. Keeps the memory, unless it is larger than `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
-        (self.count, self.open, self.groups) = (0, None, false);
+        (self.count, self.open, self.groups, self.reserved) = (0, None, false, Reservation::default());
         if self.bytes.capacity() > keep {
             self.bytes = AlignedVec::new();
         } else {
             self.bytes.clear();
+        }
+    }
+
+    /// The memory for clients that is reserved until the batch is cleared or dropped.
+    #[inline]
+    pub fn reservation(&mut self) -> &mut Reservation {
+        &mut self.reserved
+    }
+
+    /// The size of that reservation.
+    pub fn reserved_bytes(&self) -> usize {
+        self.reserved.bytes()
+    }
+
+    /// Reserves room for a reply that is made ahead of its client. Returns whether there is any.
+    #[inline]
+    pub fn make_room(&mut self, budget: &Arc<ClientBudget>, bytes: usize) -> bool {
+        let missing = (self.bytes.len() + bytes).saturating_sub(self.reserved.bytes() + UNCOUNTED);
+        missing == 0 || budget.grant(&mut self.reserved, MemoryNeed::of(missing.max(RESERVED_AT_ONCE)), Urgency::Ahead)
+    }
+
+    /// Counts its frames as memory for clients, if they are many.
+    #[inline]
+    pub fn count_in(&mut self, budget: &Arc<ClientBudget>) {
+        if self.bytes.len() > self.reserved.bytes() + RESERVED_AT_ONCE {
+            budget.count(&mut self.reserved, self.bytes.len());
         }
     }
 
@@ -477,6 +511,7 @@ impl Batch {
         self.bytes.extend_from_slice(&other.bytes);
         self.count += other.count;
         self.groups |= other.groups;
+        self.reserved.add_copy_of(&other.reserved);
         self.open = None;
     }
 

@@ -6,6 +6,7 @@
 //!
 //! | module | decides |
 //! |---|---|
+//! | [`budget`] | how much memory all clients of a node may take together |
 //! | [`feed`] | how many commands are sent to a node at once, from outside |
 //! | [`frame`] | how a request or reply between cores is laid out, read in place |
 //! | [`gossip`] | datagrams between nodes: one socket, bounded, never fatal |
@@ -13,6 +14,7 @@
 //! | [`peer`] | links between cores of different nodes: who may connect, frames, when a silent peer is given up |
 //! | [`request`] | what one core asks of another |
 //! | [`resp`] | the bytes of Redis's protocol: where a command ends, how a reply looks |
+//! | [`returns`] | how a request waits whose reply has no room on another core |
 //! | [`ring`] | the sockets of one core: accept, receive, send, close, on io_uring or epoll |
 //! | [`seal`] | datagrams that only nodes of the same cluster can read, each of them once |
 //! | [`session`] | a client's connection: commands in, replies in order, transactions |
@@ -21,6 +23,7 @@
 //! | [`system`] | what takes the place of Linux's own calls on other systems |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
+pub mod budget;
 mod copy;
 pub mod feed;
 pub mod frame;
@@ -29,6 +32,7 @@ pub mod mesh;
 pub mod peer;
 pub mod request;
 pub mod resp;
+pub mod returns;
 pub mod ring;
 pub mod seal;
 pub mod session;

@@ -26,6 +26,8 @@
 //! held, in order, until then. Held replies count against the same limits, so a sibling is not served if too many
 //! of them wait. Requests never wait for the log.
 //!
+//! Long batches count as memory for clients ([`crate::budget`]), from their hand-over until they are read.
+//!
 //! Not here: what the frames mean, what the positions are, and sleeping (see [`crate::signal`]).
 
 use std::collections::VecDeque;
@@ -33,8 +35,10 @@ use std::sync::Arc;
 
 use rtrb::{Consumer, Producer, RingBuffer};
 
+use crate::budget::ClientBudget;
 use crate::frame::{Batch, FrameHead, FrameKind, GroupKey, ReplyStatus};
 use crate::request::Request;
+use crate::returns::Returning;
 use crate::signal::Signal;
 
 /// One pinned executor of a node, counted from 0.
@@ -249,6 +253,8 @@ pub struct Mesh {
     here: CoreId,
     peers: Vec<Option<SiblingLanes>>,
     pool: Vec<Batch>,
+    budget: Arc<ClientBudget>,
+    returning: Returning,
 }
 
 impl Mesh {
@@ -266,6 +272,7 @@ impl Mesh {
         };
         let (mut requests, mut replies) = (lanes(), lanes());
         let mut meshes = Vec::with_capacity(n);
+        let budget = Arc::new(ClientBudget::default());
         for me in 0..n {
             let mut peers = Vec::with_capacity(n);
             for (other, signal) in signals.iter().enumerate() {
@@ -290,7 +297,8 @@ impl Mesh {
                     is_unwoken: false,
                 }));
             }
-            meshes.push(Mesh { here: CoreId(me as u16), peers, pool: Vec::new() });
+            let (budget, returning) = (budget.clone(), Returning::default());
+            meshes.push(Mesh { here: CoreId(me as u16), peers, pool: Vec::new(), budget, returning });
         }
         meshes
     }
@@ -299,6 +307,18 @@ impl Mesh {
     #[inline]
     pub fn here(&self) -> CoreId {
         self.here
+    }
+
+    /// The memory for clients, which all ends share.
+    #[inline]
+    pub fn budget(&self) -> &Arc<ClientBudget> {
+        &self.budget
+    }
+
+    /// That budget, and the connections whose requests this core returns for lack of it.
+    #[inline]
+    pub fn reply_room(&mut self) -> (&Arc<ClientBudget>, &mut Returning) {
+        (&self.budget, &mut self.returning)
     }
 
     /// Number of cores in the node.
@@ -442,6 +462,8 @@ impl Mesh {
     fn send(&mut self, wake: WakeWhen, flush: impl Fn(&mut SiblingLanes, &mut Vec<Batch>) -> u32) -> (u32, u32) {
         let (mut batches, mut wakes) = (0, 0);
         for peer in self.peers.iter_mut().flatten() {
+            peer.requests.open.count_in(&self.budget);
+            peer.replies.lane.open.count_in(&self.budget);
             let sent = flush(peer, &mut self.pool);
             batches += sent;
             if sent > 0 && wake == WakeWhen::NextCall && !peer.is_unwoken {

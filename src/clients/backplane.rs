@@ -3,23 +3,30 @@
 //! Not here: running a request ([`crate::data::run`]).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use gridkv_engine::command::Spec;
+use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::{AccessRefusal, Backplane, Blame, Client, ClientAccess, SessionLimits, SessionUser};
+use gridkv_net::session::{
+    AccessRefusal, Backplane, Blame, Client, ClientAccess, MemoryVerdict, SessionLimits, SessionUser,
+};
 
-use crate::clients::connections::ConnectedClient;
-use crate::clients::{About, Caller, CoreParts, Question};
+use crate::clients::connections::{ConnectedClient, KEEP_BUFFER};
+use crate::clients::memory::ConnectionMemory;
+use crate::clients::{About, Caller, Clients, CoreParts, Question};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::replies::{ReplySink, RespReply};
+use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
 use crate::metrics::Watch;
 
@@ -35,6 +42,30 @@ pub(crate) struct CoreBackplane<'a> {
     pub(crate) level: u32,
     /// Times commands that the session answers itself.
     pub(crate) watch: Option<Watch>,
+    pub(crate) clients: &'a Clients,
+    pub(crate) memory: &'a mut ConnectionMemory,
+    /// Whether earlier replies are on their way to the client.
+    pub(crate) is_sending: bool,
+    /// Bytes of the last grant for a reply.
+    pub(crate) granted: usize,
+}
+
+/// What a task takes to describe one connection besides its names, and one entry of the slow log.
+const PER_CLIENT: usize = 1 << 10;
+const PER_SLOW_COMMAND: usize = 8 << 10;
+/// Copies that a task may make of an argument or a name.
+const COPIES_IN_TASK: usize = 3;
+
+/// Whether a value needs no grant, because it is short or fits into the `free` bytes of a buffer that is counted.
+#[inline(always)]
+fn is_free(len: usize, free: usize) -> bool {
+    len <= FREE_BYTES || len + FREE_BYTES / 4 <= free
+}
+
+/// The bytes of an output buffer that are counted and not used.
+#[inline(always)]
+fn free_in(out: &Vec<u8>) -> usize {
+    out.capacity().min(KEEP_BUFFER).saturating_sub(out.len())
 }
 
 /// The client of a connection, as the sender of requests to this core.
@@ -110,6 +141,25 @@ impl Backplane for CoreBackplane<'_> {
         self.state.short().get(hash, key, asker(self.client), &mut RespReply::new(protocol, out));
     }
 
+    #[inline]
+    fn try_get(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+        is_ahead: bool,
+    ) -> MemoryVerdict {
+        let (free, now, mut verdict) = (free_in(out), self.state.now, MemoryVerdict::Granted);
+        self.state.short().get_if(hash, key, asker(self.client), &mut RespReply::new(protocol, out), |len| {
+            is_free(len, free) || {
+                verdict = self.memory.reserve(MemoryNeed::of_value(len), is_ahead || self.is_sending, now);
+                verdict == MemoryVerdict::Granted
+            }
+        });
+        verdict
+    }
+
     #[inline(never)]
     fn get_many<'k, K>(
         &mut self,
@@ -125,20 +175,32 @@ impl Backplane for CoreBackplane<'_> {
         if keys.is_empty() {
             return 0;
         }
-        self.state.runner().get_many(
+        let mut lacks_room = false;
+        let read = self.state.runner().get_many(
             keys,
             located,
             asker(self.client),
             #[inline(always)]
             |_, value| {
                 match value {
+                    Ok(Some(value))
+                        if !is_free(value.len(), free_in(out))
+                            && !self.memory.take(MemoryNeed::of_value(value.len()), Urgency::Ahead) =>
+                    {
+                        lacks_room = true;
+                        return false;
+                    }
                     Ok(value) => RespReply::new(protocol, out).put_value(value),
                     Err(text) => RespReply::new(protocol, out).put_error(text),
                 }
                 ended(out.len());
                 out.len() <= high_water
             },
-        )
+        );
+        if lacks_room {
+            self.state.short().take_back_get();
+        }
+        read - usize::from(lacks_room)
     }
 
     #[inline]
@@ -162,7 +224,58 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn exec(&mut self, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
-        self.state.runner().exec(packed, protocol, asker(self.client), &mut RespReply::new(protocol, out));
+        let (asker, reply) = (asker(self.client), &mut RespReply::new(protocol, out));
+        let serving = &mut self.state.serving(Some(self.core.id));
+        let room = serving.room.as_ref().filter(|_| !self.memory.is_unlimited());
+        let room = room.map(|room| TransactionRoom::new(room.budget, std::mem::take(&mut self.granted)));
+        serving.runner.exec_within(room, packed, protocol, asker, reply);
+    }
+
+    #[inline]
+    fn need_of(&mut self, to: CoreId, hash: KeyHash, request: &Request<'_>) -> MemoryNeed {
+        let CoreState { store, now, solo, .. } = &mut *self.state;
+        match request {
+            // It walks this core's own copies, wherever the others are.
+            Request::Command(spec, ..) if spec.first_key == 0 => room::need_of(store, *now, hash, request),
+            _ if *solo && to == self.core.id => room::need_of(store, *now, hash, request),
+            _ if *solo || self.memory.is_beyond() => MemoryNeed::default(),
+            _ => cluster::requests::need_of_copies(request),
+        }
+    }
+
+    fn need_of_node(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
+        let reply = match spec.name {
+            "client|list" | "client|kill" => {
+                let [open, names] = [&self.clients.open, &self.clients.names].map(|sum| sum.load(Ordering::Relaxed));
+                open as usize * PER_CLIENT + names as usize * COPIES_IN_TASK
+            }
+            "slowlog|get" => {
+                let count = args.get(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
+                // The other cores' logs are taken to be as long as this one.
+                count.unwrap_or(usize::MAX).min(self.state.slowlog.len() + 1) * self.cores() * PER_SLOW_COMMAND
+            }
+            _ => 0,
+        };
+        let copies: usize = args.iter().map(|arg| (arg.len() + size_of::<Vec<u8>>()) * COPIES_IN_TASK).sum();
+        MemoryNeed::of(reply + copies)
+    }
+
+    fn reserve(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
+        let verdict = self.memory.reserve(need, is_ahead || self.is_sending, self.state.now);
+        self.granted = if verdict == MemoryVerdict::Granted { need.bytes } else { 0 };
+        verdict
+    }
+
+    fn reserve_input(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
+        let is_ahead = is_ahead || self.is_sending;
+        if is_ahead && self.memory.take(need, Urgency::Next) {
+            return MemoryVerdict::Granted;
+        }
+        self.memory.reserve(need, is_ahead, self.state.now)
+    }
+
+    fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>> {
+        if self.memory.take(need, Urgency::Arrived) { Ok(()) } else { Err(self.memory.refusal(need)) }
     }
 
     fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
@@ -274,6 +387,9 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn count_error(&mut self, blame: Blame, text: &[u8]) {
+        if text.starts_with(NO_ROOM.as_bytes()) {
+            self.clients.note_no_room(&self.client.addr, text, self.state.now);
+        }
         let (text, metrics) = (text.trim_ascii_end(), &mut self.state.metrics);
         metrics.record_error(text);
         match blame {

@@ -6,6 +6,7 @@
 pub(crate) mod backplane;
 pub(crate) mod connections;
 pub(crate) mod http;
+mod memory;
 mod revocation;
 mod strangers;
 
@@ -157,17 +158,38 @@ pub(crate) struct Clients {
     pub(crate) strangers: AtomicU64,
     /// Open HTTP connections, which have their own limit.
     pub(crate) pages: AtomicU64,
-    /// Bytes that the cores hold for clients that do not read, each as of its last update.
-    pub(crate) held: AtomicU64,
+    /// Bytes of the names that clients have given to themselves and their libraries.
+    pub(crate) names: AtomicU64,
     /// The last client id, as in `CLIENT ID`.
     pub(crate) next_id: AtomicU64,
     /// Whether the log has warned of a password that could be read on its way.
     met_plain_login: AtomicBool,
     /// The same for a certificate that names no user.
     met_nameless: AtomicBool,
+    /// The minute in which the log last told of a request without memory.
+    no_room_in: AtomicU64,
 }
 
 impl Clients {
+    /// Warns once a minute that a request was refused for lack of memory.
+    #[cold]
+    fn note_no_room(&self, client: &impl std::fmt::Display, error: &[u8], now: Millis) {
+        let minute = now / 60_000;
+        if self.no_room_in.swap(minute, Ordering::Relaxed) != minute {
+            let error = String::from_utf8_lossy(error);
+            tracing::warn!(%client, %error, "refused a request: the memory for clients has no room");
+        }
+    }
+
+    /// Sets the length of a connection's names, which was `known`.
+    #[inline]
+    fn note_names(&self, known: &mut usize, now: usize) {
+        if *known != now {
+            let before = std::mem::replace(known, now);
+            self.names.fetch_add((now as u64).wrapping_sub(before as u64), Ordering::Relaxed);
+        }
+    }
+
     /// Warns once in the life of a node, if the client is on another machine.
     #[cold]
     fn note_plain_login(&self, client: SocketAddr) {

@@ -40,6 +40,7 @@ use crate::config::Config;
 use crate::data::CoreState;
 use crate::data::gate::Gate;
 use crate::data::owners::Owners;
+use crate::data::room::ReplyRoom;
 use crate::data::serve;
 use crate::data::waiters::ReplyTo;
 
@@ -155,6 +156,7 @@ impl ClusterPart {
         // millisecond, through two nodes, could then read its first write. The clock is never too far ahead of itself.
         let _ = state.store.observe(version_at(us), now.wall);
         self.shards.set_isolated(self.standstill.look(now.mono) || self.is_isolated);
+        let (here, (budget, returning)) = (state.mesh.here(), state.mesh.reply_room());
         let lent = RequestContext {
             now,
             since,
@@ -163,6 +165,7 @@ impl ClusterPart {
             settings: &state.settings,
             shards: &mut self.shards,
             out: &mut self.out,
+            room: ReplyRoom { budget, returning, here },
         };
         (&mut self.requests, lent)
     }
@@ -178,10 +181,14 @@ impl ClusterPart {
                 Origin::Foreign(..) | Origin::Peer(..) => None,
             };
             serve::one(&mut state.serving(from), frame, &mut Vec::new(), &mut replies);
-            if let Some(Ok(reply)) = replies.frames().next() {
-                let (status, aux, bytes) = (reply.status(), reply.head.aux, reply.payload.to_vec());
+            let reply = replies.frames().flatten().next();
+            if let Some((status, aux, bytes)) =
+                reply.map(|reply| (reply.status(), reply.head.aux, reply.payload.to_vec()))
+            {
+                let _reserved = std::mem::take(replies.reservation());
                 let (requests, mut lent) = self.lend(state);
-                requests.route(&mut lent, origin, requests::RoutedReply { head: frame.head, status, aux, bytes });
+                let reply = requests::RoutedReply { head: frame.head, status, aux, bytes, _reserved };
+                requests.route(&mut lent, origin, reply);
             }
         }
     }
@@ -250,6 +257,7 @@ impl ClusterPart {
         if clock_due && now.mono >= self.looked_at + LOOK_MS {
             self.looked_at = now.mono;
             let (requests, mut lent) = self.lend(state);
+            requests.follow_budget(&mut lent);
             requests.try_again(&mut lent);
             if self.shards.next_deadline(now).is_some_and(|at| at <= now.mono) {
                 self.shards.on_deadline(now, &mut state.store, &mut self.out);

@@ -15,10 +15,15 @@
 //!
 //! The limits are those of the coordinator, which refuses further operations, and [`Requests::has_room`]. A value that
 //! is too long for a link between nodes is refused here before anything is stored: see [`MAX_REPLICATED_VALUE`].
+//!
+//! A client's request reserves memory for clients before it reads, by the lengths of this node's own copies, and again
+//! when it knows the values. If it gets none, it has changed nothing and is returned ([`returns`]). No other request
+//! has to follow it: its session lets none begin that depends on it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use gridkv_cluster::coordinator;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outbox, Outcome};
 use gridkv_cluster::quorum::Level;
@@ -30,17 +35,22 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Store, StoreError};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
+use gridkv_net::resp::Protocol;
+use gridkv_net::returns;
 use gridkv_net::session::PART_WRITTEN;
-use gridkv_net::session::transaction::{Transaction, TransactionStep, version_bytes};
+use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded, version_bytes};
 use slab::Slab;
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
 use crate::data::LOCAL;
-use crate::data::run::{Runner, SlowRequest};
+use crate::data::replies::FrameReply;
+use crate::data::room::{self, ReplyRoom, TransactionRoom};
+use crate::data::run::{Asker, Runner, SlowRequest};
 use crate::data::serve::{self, Serving};
 use crate::data::waiters::ReplyTo;
 use crate::error::PANIC_REPLY;
@@ -110,6 +120,21 @@ struct ReplicatedRequest {
     begun: Duration,
     /// How it runs; only for commands and transactions.
     class: CommandClass,
+    /// Its memory for clients, and how much of that is for values and the reply instead of its own copies.
+    reserved: Reservation,
+    for_values: usize,
+}
+
+impl ReplicatedRequest {
+    /// The core of its client, if it is one whose memory is limited.
+    fn client_core(&self, here: CoreId) -> Option<CoreId> {
+        let core = match self.origin {
+            Origin::Here => here,
+            Origin::Sibling(core) => core,
+            Origin::Foreign(..) | Origin::Peer(..) => return None,
+        };
+        room::is_limited(&self.head).then_some(core)
+    }
 }
 
 /// A reply with its destination.
@@ -119,6 +144,8 @@ pub(crate) struct RoutedReply {
     pub(crate) status: ReplyStatus,
     pub(crate) aux: i64,
     pub(crate) bytes: Vec<u8>,
+    /// The request's memory for clients, until the reply is passed on.
+    pub(crate) _reserved: Reservation,
 }
 
 /// Requests of a foreign thread that are answered together.
@@ -139,6 +166,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) shards: &'a mut Shards,
     pub(crate) out: &'a mut Outbox,
+    pub(crate) room: ReplyRoom<'a>,
 }
 
 impl RequestContext<'_> {
@@ -176,6 +204,45 @@ pub(crate) struct Requests {
     /// Commands that wait for an orderer, and when to try them again.
     again: Vec<(Millis, u32)>,
     timeout: Millis,
+    /// What the coordinator holds beyond the reservations: values of other nodes, for commands that still wait for more.
+    unforeseen: Reservation,
+}
+
+/// Copies of a request while it is replicated: in the coordinator, and on the links to two other nodes.
+const REQUEST_COPIES: usize = 3;
+/// Copies of a value that is read, and of a reply.
+const VALUE_COPIES: usize = 2;
+/// The step in which the coordinator's bytes are counted.
+const COUNTED_STEP: usize = 1 << 20;
+/// A need of up to this size is not reserved: [`MAX_REQUESTS`] limits their sum.
+const SHORT_NEED: usize = 1 << 10;
+
+/// The memory that a session must be granted before it sends a request that is replicated.
+pub(crate) fn need_of_copies(request: &Request<'_>) -> MemoryNeed {
+    let need = match request {
+        Request::Set(key, value, _) => MemoryNeed::of_value(key.len() + value.len()),
+        Request::Command(_, args, _) => {
+            args.iter().fold(MemoryNeed::default(), |need, arg| need.and(MemoryNeed::of_value(arg.len())))
+        }
+        _ => MemoryNeed::default(),
+    };
+    need.with(need.bytes * REQUEST_COPIES)
+}
+
+/// The memory for a request's `values` and its reply, by the data of `store`.
+fn need_of_values(
+    store: &mut Store,
+    now: Millis,
+    frame: &Frame<'_>,
+    values: impl Iterator<Item = usize>,
+) -> MemoryNeed {
+    let values = values.fold(MemoryNeed::default(), |need, len| need.and(MemoryNeed::of_value(len)));
+    let mut args = Vec::new();
+    let request = Request::read(frame, &mut args);
+    let reply = request.map_or(values, |request| room::need_of(store, now, KeyHash(frame.head.hash), &request));
+    let is_one_value = values.is_one_value && (reply.is_one_value || reply.bytes <= FREE_BYTES);
+    let bytes = (values.bytes + reply.bytes) * VALUE_COPIES;
+    if is_one_value { MemoryNeed::of_value(bytes) } else { MemoryNeed::of(bytes) }
 }
 
 /// Most keys of one command.
@@ -207,7 +274,63 @@ impl Requests {
             ended: EndedRequests::default(),
             again: Vec::new(),
             timeout,
+            unforeseen: Reservation::default(),
         }
+    }
+
+    /// Keeps the coordinator within the memory for clients, and counts what it holds unforeseen.
+    pub(crate) fn follow_budget(&mut self, lent: &mut RequestContext<'_>) {
+        let (budget, most) = (lent.room.budget, coordinator::Limits::default());
+        let half = budget.limit() / 2;
+        lent.shards.limit_bytes(most.bytes.min(half), most.found_bytes.min(half.max(budget.passing())));
+        let mut bytes = lent.shards.operation_bytes() / COUNTED_STEP * COUNTED_STEP;
+        if bytes > 0 {
+            bytes = bytes.saturating_sub(self.requests.iter().map(|(_, request)| request.reserved.bytes()).sum());
+        }
+        if bytes != self.unforeseen.bytes() {
+            budget.count(&mut self.unforeseen, bytes);
+        }
+    }
+
+    /// Makes a request hold `need` for its values and its reply. Returns false if it was returned or refused instead.
+    /// `payload` is its own.
+    fn make_room(&mut self, lent: &mut RequestContext<'_>, token: u32, payload: &[u8], need: MemoryNeed) -> bool {
+        let Some(request) = self.requests.get_mut(token as usize) else { return false };
+        let (budget, is_client) = (lent.room.budget, request.client_core(lent.room.here).is_some());
+        let missing = need.with(need.bytes.saturating_sub(request.for_values));
+        if missing.bytes <= SHORT_NEED || !is_client && !matches!(request.origin, Origin::Peer(..)) {
+            return true;
+        }
+        let reserved = if is_client { returns::reserved_for(&request.head) } else { Some(0) };
+        match reserved.map(|reserved| reserved.saturating_sub(request.for_values)) {
+            Some(reserved) => {
+                if let Err(text) = room::insist(budget, &mut request.reserved, missing, reserved) {
+                    let text = if request.kind == FrameKind::Exec { discarded(&text) } else { text };
+                    self.reply(token, ReplyStatus::Error, 0, text.into_bytes(), lent);
+                    return false;
+                }
+            }
+            None if budget.grant(&mut request.reserved, missing, Urgency::Ahead) => {}
+            None => {
+                self.give_back(lent, token, payload, need);
+                return false;
+            }
+        }
+        request.for_values = need.bytes;
+        true
+    }
+
+    /// Returns a request that has changed nothing to its connection.
+    #[cold]
+    fn give_back(&mut self, lent: &mut RequestContext<'_>, token: u32, payload: &[u8], need: MemoryNeed) {
+        let Some(ReplicatedRequest { origin, kind, head, .. }) = self.take(token) else { return };
+        self.return_frame(lent, origin, &Frame { kind, head, payload, payload_at: HEAD_LEN }, need);
+    }
+
+    #[cold]
+    fn return_frame(&mut self, lent: &mut RequestContext<'_>, origin: Origin, frame: &Frame<'_>, need: MemoryNeed) {
+        let (bytes, _reserved) = (returns::payload(lent.room.here, frame, need), Reservation::default());
+        self.route(lent, origin, RoutedReply { head: frame.head, status: ReplyStatus::Nil, aux: 0, bytes, _reserved });
     }
 
     /// Replaces the scratch store, for another seed of the key hash.
@@ -263,6 +386,25 @@ impl Requests {
         origin: Origin,
     ) -> Result<(), Origin> {
         let (hash, level) = (KeyHash(frame.head.hash), level_of(frame.head.level));
+        let from = match origin {
+            Origin::Here => Some(lent.room.here),
+            Origin::Sibling(core) => Some(core),
+            Origin::Foreign(..) | Origin::Peer(..) => None,
+        };
+        let from = from.filter(|_| room::is_limited(&frame.head));
+        if from.is_some_and(|from| lent.room.returning.returns(from, &frame.head)) {
+            self.return_frame(lent, origin, frame, MemoryNeed::default());
+            return Ok(());
+        }
+        let (budget, copies) = (lent.room.budget, frame.payload.len() * REQUEST_COPIES);
+        // Its session has asked for them.
+        let reserved = || {
+            let mut reserved = Reservation::default();
+            if from.is_some() && copies > FREE_BYTES {
+                budget.count(&mut reserved, copies);
+            }
+            reserved
+        };
         let patience = lent.now.mono + self.timeout;
         // Leaves some time for writing a command's changes, even if everything before took as long as allowed.
         let deadline = patience + self.timeout / 2;
@@ -277,6 +419,8 @@ impl Requests {
             bytes: frame.payload.len(),
             stage,
             class: CommandClass::Read,
+            reserved: reserved(),
+            for_values: 0,
         };
         if let FrameKind::Command | FrameKind::Exec = frame.kind {
             // Its arguments are read later, by `run`.
@@ -290,8 +434,11 @@ impl Requests {
         }
         match Request::read(frame, &mut Vec::new()) {
             Ok(Request::Get(key)) => {
-                let token = u64::from(self.insert(request(RequestStage::Get, key)));
-                lent.start(token, Operation::Read { key: (hash, key), level });
+                let token = self.insert(request(RequestStage::Get, key));
+                let need = room::length(lent.store, lent.now.wall, hash, key) * VALUE_COPIES;
+                if self.make_room(lent, token, key, MemoryNeed::of_value(need)) {
+                    lent.start(u64::from(token), Operation::Read { key: (hash, key), level });
+                }
             }
             Ok(Request::Set(key, value, expires_at)) => {
                 let shown = key.len() + value.len().min(slowlog::MAX_ARG_LEN);
@@ -310,8 +457,11 @@ impl Requests {
                 lent.start(token, Operation::Delete { key: (hash, key), level });
             }
             Ok(Request::Version(key)) => {
-                let token = u64::from(self.insert(request(RequestStage::Version, &[])));
-                lent.start(token, Operation::Read { key: (hash, key), level: Level::Quorum });
+                let token = self.insert(request(RequestStage::Version, &[]));
+                let need = room::length(lent.store, lent.now.wall, hash, key);
+                if self.make_room(lent, token, key, MemoryNeed::of_value(need)) {
+                    lent.start(u64::from(token), Operation::Read { key: (hash, key), level: Level::Quorum });
+                }
             }
             _ => return Err(origin),
         }
@@ -347,6 +497,15 @@ impl Requests {
                     CommandClass::Ordered => lent.shards.orderer(lent.now, KeyHash(head.hash)).map(Some),
                     _ => Ok(None),
                 };
+                if class != CommandClass::Blind {
+                    let now = lent.now.wall;
+                    let values: Vec<_> =
+                        keys.iter().map(|(hash, key)| room::length(lent.store, now, *hash, key)).collect();
+                    let need = need_of_values(lent.store, now, &frame, values.into_iter());
+                    if !self.make_room(lent, token, &payload, need) {
+                        return;
+                    }
+                }
                 let number = u64::from(token);
                 match orderer {
                     Err(failure) => {
@@ -428,17 +587,29 @@ impl Requests {
         }
         let mut replies = Batch::new();
         let frame = Frame { kind, head, payload: &payload, payload_at: HEAD_LEN };
+        let values = found.iter().flat_map(|found| &found.value).map(|value| value.bytes.len());
+        let need = need_of_values(&mut self.scratch, wall, &frame, values);
+        if class != CommandClass::Blind && !self.make_room(lent, token, &payload, need) {
+            return self.tidy(&found, wall);
+        }
         self.scratch.take_reads();
         self.scratch.refuse_as(lent.store);
         let runner = Runner { store: &mut self.scratch, metrics: lent.metrics, now: wall, own: None };
-        let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None };
-        serve::one(&mut serving, &frame, &mut Vec::new(), &mut replies);
+        let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None, room: None };
+        if kind == FrameKind::Exec && room::is_limited(&head) && !matches!(origin, Origin::Foreign(..)) {
+            let (room, protocol) = (TransactionRoom::new(lent.room.budget, need.bytes), Protocol::from_flag(head.flag));
+            let answer = &mut FrameReply::new(&head, &mut replies, serving.buffer);
+            serving.runner.exec_within(Some(room), &payload, protocol, Asker::APPLICATION, answer);
+        } else {
+            serve::one(&mut serving, &frame, &mut Vec::new(), &mut replies);
+        }
         let (hits, misses) = self.scratch.take_reads();
         lent.store.count_reads(hits, misses);
         let (status, aux, bytes) = match replies.frames().next() {
             Some(Ok(reply)) => (reply.status(), reply.head.aux, reply.payload.to_vec()),
             _ => (ReplyStatus::Error, 0, PANIC_REPLY.as_bytes().to_vec()),
         };
+        drop(replies);
         if let Some(request) = self.requests.get_mut(token as usize) {
             request.payload = payload;
         }
@@ -509,6 +680,8 @@ impl Requests {
             bytes: frame.payload.len(),
             stage: RequestStage::Reading,
             class: CommandClass::Read,
+            reserved: Reservation::default(),
+            for_values: 0,
         });
         self.run(lent, token);
     }
@@ -545,6 +718,16 @@ impl Requests {
     /// Handles the end of an operation.
     pub(crate) fn done(&mut self, lent: &mut RequestContext<'_>, token: u64, outcome: Outcome) {
         let token = token as u32;
+        if let Outcome::Found(Some(value)) = &outcome
+            && let Some(request) = self.requests.get(token as usize)
+            && matches!(request.stage, RequestStage::Get)
+            && value.bytes.len() * VALUE_COPIES > request.for_values + SHORT_NEED
+        {
+            let (key, need) = (request.payload.clone(), MemoryNeed::of_value(value.bytes.len() * VALUE_COPIES));
+            if !self.make_room(lent, token, &key, need) {
+                return;
+            }
+        }
         let Some(request) = self.requests.get_mut(token as usize) else { return };
         if let (Outcome::Found(found), RequestStage::Get) = (&outcome, &request.stage) {
             lent.store.count_reads(u64::from(found.is_some()), u64::from(found.is_none()));
@@ -569,6 +752,11 @@ impl Requests {
                 let why = lent.settings.eviction_halted().map_or(String::new(), |why| format!(" {why}."));
                 (ReplyStatus::Error, 0, format!("{}{why}", Failure::Full).into_bytes())
             }
+            (Outcome::Failed(failure @ (Failure::Busy | Failure::TooLarge { .. })), _)
+                if lent.room.budget.limit() / 2 < coordinator::Limits::default().bytes =>
+            {
+                (ReplyStatus::Error, 0, format!("{failure}, or raise maxmemory_clients").into_bytes())
+            }
             (Outcome::Failed(failure), _) => (ReplyStatus::Error, 0, failure.to_string().into_bytes()),
             (Outcome::Part(failure), _) => (ReplyStatus::Error, 0, format!("{PART_WRITTEN}{failure}").into_bytes()),
             (Outcome::Unknown { have, need }, stage) => {
@@ -591,7 +779,8 @@ impl Requests {
     fn reply(&mut self, token: u32, status: ReplyStatus, aux: i64, bytes: Vec<u8>, lent: &mut RequestContext<'_>) {
         let Some(request) = self.take(token) else { return };
         self.count(&request, status, &bytes, lent);
-        self.route(lent, request.origin, RoutedReply { head: request.head, status, aux, bytes });
+        let ReplicatedRequest { origin, head, reserved: _reserved, .. } = request;
+        self.route(lent, origin, RoutedReply { head, status, aux, bytes, _reserved });
     }
 
     /// Counts a finished request by its command. A peer's request is counted by the peer, where it began.
@@ -653,7 +842,7 @@ impl Requests {
             && let Some(group) = self.groups.try_remove(group as usize)
         {
             let mut batch = Batch::new();
-            for RoutedReply { head, status, aux, bytes } in group.replies.iter().flatten() {
+            for RoutedReply { head, status, aux, bytes, .. } in group.replies.iter().flatten() {
                 batch.push_reply(head, *status, *aux, bytes);
             }
             self.ended.foreign.push((batch, group.to));
@@ -846,6 +1035,8 @@ mod tests {
             patience: 0,
             deadline: 0,
             begun: Duration::ZERO,
+            reserved: Reservation::default(),
+            for_values: 0,
             class: CommandClass::Read,
         };
         let first = requests.insert(half(0));
@@ -876,6 +1067,8 @@ mod tests {
             patience: 0,
             deadline: 0,
             begun: Duration::ZERO,
+            reserved: Reservation::default(),
+            for_values: 0,
             class: CommandClass::Ordered,
         };
         let shown = slow(&request, spec, Duration::ZERO, true).shown;

@@ -278,7 +278,7 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
     to.line("refused_writes", total.store.refused);
     to.line("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
     to.line("mem_fragmentation_bytes", rss as i64 - used as i64);
-    to.line("mem_clients_normal", total.output_bytes);
+    to.line("mem_clients_normal", total.client_memory_bytes);
     to.none(&["mem_not_counted_for_evict", "mem_replication_backlog", "mem_total_replication_buffers"]);
     to.none(&["mem_clients_slaves", "mem_cluster_links", "mem_aof_buffer"]);
     to.line("mem_allocator", host.settings.config.allocator);

@@ -7,11 +7,12 @@
 //! **Promise**: a key that exists during a whole walk is returned at least once. A client that came to the port of one
 //! core walks each core by itself, and gets only the keys of this one.
 
-use gridkv_engine::command::scan::{Only, ScanOptions, cursor, parse_cursor, scan_part};
+use gridkv_engine::command::scan::{Only, ScanOptions, cursor, parse_cursor, scan_while};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::Entry;
 use gridkv_engine::reply::Reply;
+use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 
 use crate::clients::Caller;
 use crate::clock;
@@ -19,20 +20,34 @@ use crate::commands::{Answered, Refused};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::cores::topology::Topology;
+use crate::data::CoreState;
 use crate::data::owners::shards_of;
 
 /// Error text if a core no longer answers.
 const STOPPING: &str = "ERR this node is stopping";
 
+/// A step reserves memory for its keys whenever they have grown by this much.
+const RESERVED_AT_ONCE: usize = 16 << 10;
+
+/// The keys of a step, with the memory for them and for their copies in the reply.
+#[derive(Default)]
+struct FoundKeys {
+    keys: Vec<Vec<u8>>,
+    bytes: usize,
+    reserved: Reservation,
+    /// There is no memory for more.
+    is_full: bool,
+}
+
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.
 ///
 /// One call examines about `count` keys of a core. If the core has no more and too few were found, it continues
-/// with the next core, each at most once.
+/// with the next core, each at most once. It ends earlier when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let from = parse_cursor(args[1])?;
     let options = ScanOptions::parse(&args[2..])?;
-    let (next, keys) = match options.only {
-        Some(Only::Others) => (None, Vec::new()),
+    let (next, FoundKeys { keys, reserved: _reserved, .. }) = match options.only {
+        Some(Only::Others) => (None, FoundKeys::default()),
         _ => step(core, caller, from, &options).await?,
     };
     out.array(2);
@@ -49,11 +64,11 @@ async fn step(
     caller: &Caller,
     from: KeyHash,
     options: &ScanOptions<'_>,
-) -> Result<(Option<KeyHash>, Vec<Vec<u8>>), Refused> {
+) -> Result<(Option<KeyHash>, FoundKeys), Refused> {
     let pattern: Option<Vec<u8>> = options.pattern.map(<[u8]>::to_vec);
     let only = options.only;
     let (database, only_core) = (caller.database, caller.is_at_core.then(|| core.id.index()));
-    let (mut from, mut keys) = (from, Vec::new());
+    let (mut from, mut found) = (from, FoundKeys::default());
     if let Some(only) = only_core {
         // A walk begins at 0, which may be another core's.
         from = from.max(first_position(&core.topology, only).unwrap_or(from));
@@ -62,25 +77,35 @@ async fn step(
         let owner = core.topology.owners.owner_of(from).index();
         if only_core.is_some_and(|only| only != owner) {
             // The cursor is of another core's walk.
-            return Ok((None, keys));
+            return Ok((None, found));
         }
-        let (pattern, left) = (pattern.clone(), options.count - keys.len());
+        let (pattern, count) = (pattern.clone(), options.count - found.keys.len());
         let look = move |core: &CoreRc| {
-            let state = &mut *core.state.borrow_mut();
-            let mut found = Vec::new();
-            let (store, now) = (&mut state.store, state.now);
-            let next = scan_part(store, database, from, left, pattern.as_deref(), only, now, &mut found);
+            let CoreState { store, mesh, now, .. } = &mut *core.state.borrow_mut();
+            let options = ScanOptions { count, pattern: pattern.as_deref(), only };
+            let next = scan_while(store, database, from, &options, *now, &mut |key| {
+                found.keys.push(key.to_vec());
+                found.bytes += 2 * (key.len() + size_of::<Vec<u8>>());
+                let missing = found.bytes.saturating_sub(found.reserved.bytes());
+                if missing > RESERVED_AT_ONCE
+                    && !mesh.budget().grant(&mut found.reserved, MemoryNeed::of(missing), Urgency::Ahead)
+                {
+                    mesh.budget().count(&mut found.reserved, found.bytes);
+                    found.is_full = true;
+                }
+                !found.is_full
+            });
             (next, found)
         };
-        let (next, found) = on_core(core, owner, look).await.ok_or(STOPPING)?;
-        keys.extend(found);
+        let next;
+        (next, found) = on_core(core, owner, look).await.ok_or(STOPPING)?;
         if next.is_some() {
-            return Ok((next, keys));
+            return Ok((next, found));
         }
         let behind = if only_core.is_some() { None } else { first_position(&core.topology, owner + 1) };
         match behind {
-            Some(first) if keys.len() < options.count => from = first,
-            end => return Ok((end, keys)),
+            Some(first) if found.keys.len() < options.count && !found.is_full => from = first,
+            end => return Ok((end, found)),
         }
     }
 }

@@ -34,7 +34,7 @@ fn write(memory: &Memory, out: &mut dyn Reply) {
     let numbers = [
         ("peak.allocated", memory.process.rss_peak_bytes),
         ("total.allocated", data),
-        ("clients.normal", memory.total.output_bytes),
+        ("clients.normal", memory.total.client_memory_bytes),
         ("keys.count", keys),
         ("keys.bytes-per-key", data.checked_div(keys).unwrap_or(0)),
         ("dataset.bytes", data),

@@ -117,6 +117,7 @@ impl Core {
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();
         metrics.output_bytes = self.connections.borrow().as_ref().map_or(0, |connections| connections.held_bytes());
+        metrics.client_memory_bytes = if self.id.0 == 0 { state.mesh.budget().used() as u64 } else { 0 };
         metrics
     }
 }

@@ -27,12 +27,13 @@ use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{Store, StoreError};
-use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind};
+#[cfg(test)]
+use gridkv_net::frame::FrameHead;
+use gridkv_net::frame::{Batch, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
-use crate::data::buffers;
 use crate::data::waiters::ReplyTo;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with
@@ -160,14 +161,15 @@ impl ColdRequests {
         })
     }
 
-    /// Keeps one request until it can run.
+    /// As [`ColdRequests::keep_all`], for one request.
+    #[cfg(test)]
     pub(crate) fn keep(&mut self, store: &mut Store, core: CoreId, head: FrameHead, request: Request<'_>) {
-        let mut requests = buffers::take();
+        let mut requests = Batch::new();
         request.write(head, &mut requests);
         self.keep_all(store, requests, ReplyWay::Core(core));
     }
 
-    /// As [`ColdRequests::keep`], for requests that run together.
+    /// Keeps requests that run together until they can.
     pub(crate) fn keep_all(&mut self, store: &mut Store, requests: Batch, way: ReplyWay) {
         self.last += 1;
         let (id, mut keys) = (self.last, Vec::new());
@@ -352,22 +354,6 @@ pub(crate) fn bring_values(store: &mut Store, spec: &Spec, args: &[&[u8]]) -> Re
         }
     }
     Ok(())
-}
-
-/// Whether a frame from another core has to wait. If so, it is kept.
-pub(crate) fn sets_aside<'f>(
-    cold: &mut ColdRequests,
-    store: &mut Store,
-    from: CoreId,
-    frame: &Frame<'f>,
-    args: &mut Vec<&'f [u8]>,
-) -> bool {
-    let Ok(request) = Request::read(frame, args) else { return false };
-    let waits = cold.must_wait(store, KeyHash(frame.head.hash), &request);
-    if waits {
-        cold.keep(store, from, frame.head, request);
-    }
-    waits
 }
 
 #[cfg(test)]

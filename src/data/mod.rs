@@ -9,6 +9,7 @@ pub(crate) mod keep;
 pub(crate) mod lifecycle;
 pub(crate) mod owners;
 pub(crate) mod replies;
+pub(crate) mod room;
 pub(crate) mod run;
 pub(crate) mod serve;
 pub(crate) mod transaction;
@@ -18,17 +19,19 @@ pub(crate) mod waiters;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use cold::ColdRequests;
+use cold::{ColdRequests, ReplyWay};
 use flush::Flushes;
 use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
+use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::frame::{Batch, FrameHead, Mark};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::request::Request;
 use keep::CoreLog;
+use room::ReplyRoom;
 use run::{OwnShards, Runner, ShortRunner, SlowRequest, Way};
 use serve::Serving;
 use waiters::{ReplyTo, Waiters};
@@ -117,9 +120,19 @@ impl CoreState {
         self.cold.is_full() || self.gate.is_congested() || !self.solo && self.store.is_disk_behind()
     }
 
-    /// Keeps a request that [`CoreState::waits`]. Its reply comes like that of a sibling.
+    /// Keeps a request that [`CoreState::waits`]. Its reply comes like that of a sibling. A client's session has asked
+    /// for its memory.
     pub(crate) fn wait_here(&mut self, head: FrameHead, request: Request<'_>) {
-        self.cold.keep(&mut self.store, self.mesh.here(), head, request);
+        let mut kept = buffers::take();
+        request.write(head, &mut kept);
+        if room::is_limited(&head) {
+            let need = room::need_of(&mut self.store, self.now, KeyHash(head.hash), &request);
+            let bytes = need.bytes + kept.bytes().len();
+            if bytes > FREE_BYTES {
+                self.mesh.budget().count(kept.reservation(), bytes);
+            }
+        }
+        self.cold.keep_all(&mut self.store, kept, ReplyWay::Core(self.mesh.here()));
     }
 
     /// The parts of this core that the short path of GET and SET needs.
@@ -139,9 +152,11 @@ impl CoreState {
     pub(crate) fn serving(&mut self, from: Option<CoreId>) -> Serving<'_> {
         let CoreState { store, metrics, buffer, now, settings, slowlog, latency, slow, solo, flushes, cold, .. } = self;
         let cold = store.is_tiered().then_some(cold);
+        let (here, (budget, returning)) = (self.mesh.here(), self.mesh.reply_room());
+        let room = from.map(|_| ReplyRoom { budget, returning, here });
         let notes = Notes { settings, now: *now, slowlog, latency };
         let own = Some(OwnShards { flushes, solo: *solo, notes, slow });
-        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold }
+        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold, room }
     }
 
     /// Applies the settings to the store.

@@ -10,6 +10,8 @@ use crate::Error;
 
 /// The protocol number of a `Command` frame that wants a [`ReplyStatus`] and bytes instead of RESP.
 const NATIVE: u8 = 0;
+/// A larger buffer for RESP is freed after its reply.
+const KEPT_BUFFER: usize = 256 << 10;
 
 /// Receives the reply to one request.
 pub(crate) trait ReplySink {
@@ -109,6 +111,9 @@ impl<'a> FrameReply<'a> {
     fn put_buffer(&mut self, aux: i64) {
         self.is_error = self.buffer.first() == Some(&b'-');
         self.replies.push_reply(self.to, ReplyStatus::Encoded, aux, self.buffer);
+        if self.buffer.capacity() > KEPT_BUFFER {
+            *self.buffer = Vec::new();
+        }
     }
 }
 

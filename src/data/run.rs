@@ -28,6 +28,7 @@ use crate::config::settings::Settings;
 use crate::data::cold;
 use crate::data::flush::{Flushes, NO_FLUSH, empties};
 use crate::data::replies::ReplySink;
+use crate::data::room::TransactionRoom;
 use crate::data::transaction;
 use crate::error::PANIC_REPLY;
 use crate::metrics::notes::Notes;
@@ -145,7 +146,7 @@ impl Runner<'_> {
     }
 
     #[inline]
-    fn short(&mut self) -> ShortRunner<'_> {
+    pub(crate) fn short(&mut self) -> ShortRunner<'_> {
         ShortRunner { store: self.store, metrics: self.metrics, now: self.now }
     }
 
@@ -238,9 +239,21 @@ impl Runner<'_> {
 
     /// Runs a packed transaction. The client's session counts the EXEC; an application has none.
     pub(crate) fn exec(&mut self, packed: &[u8], protocol: Protocol, asker: Asker<'_>, answer: &mut impl ReplySink) {
+        self.exec_within(None, packed, protocol, asker, answer);
+    }
+
+    /// As [`Runner::exec`]. A command whose reply does not fit into `room` is refused.
+    pub(crate) fn exec_within(
+        &mut self,
+        room: Option<TransactionRoom<'_>>,
+        packed: &[u8],
+        protocol: Protocol,
+        asker: Asker<'_>,
+        answer: &mut impl ReplySink,
+    ) {
         let watch = Watch::each();
         let ((), panicked) = guarded(answer, |answer| {
-            let ran = answer.put_encoded(|out| transaction::run(self, packed, protocol, asker, out));
+            let ran = answer.put_encoded(|out| transaction::run(self, room, packed, protocol, asker, out));
             if let Err(error) = ran {
                 answer.take_back();
                 answer.put_error(&format!("ERR {error}"));
@@ -257,6 +270,16 @@ impl Runner<'_> {
         if let Some(spec) = command::by_id(id) {
             own.notes.sample(spec, took);
         }
+    }
+
+    /// Refuses a command that has not run.
+    #[cold]
+    pub(crate) fn refuse(&mut self, id: CommandId, text: &str, asker: Asker<'_>, answer: &mut impl ReplySink) {
+        if let Some(spec) = command::by_id(id).filter(|_| self.counts(asker)) {
+            self.metrics.record_command(spec, 1);
+        }
+        answer.put_error(text);
+        self.end(id, false, asker, answer);
     }
 
     /// Counts an error result, if this core counts it.
@@ -308,6 +331,40 @@ impl<'a> ShortRunner<'a> {
             answer.put_value(store.value(hash, key, now)?);
             Ok(())
         });
+    }
+
+    /// As [`ShortRunner::get`], if `fits` says yes to the length of the value. Otherwise nothing is written or counted.
+    #[inline(always)]
+    pub(crate) fn get_if(
+        self,
+        hash: KeyHash,
+        key: &[u8],
+        asker: Asker<'_>,
+        answer: &mut impl ReplySink,
+        fits: impl FnOnce(usize) -> bool,
+    ) {
+        let ShortRunner { store, metrics, now } = self;
+        let (due, mut is_read) = (metrics.record_gets(1), true);
+        short(metrics, due, CoreMetrics::get_id, asker, answer, |answer| {
+            inject_fault(&[key]);
+            let value = store.value(hash, key, now)?;
+            is_read = value.is_none_or(|value| fits(value.len()));
+            if is_read {
+                answer.put_value(value);
+            }
+            Ok(())
+        });
+        if !is_read {
+            ShortRunner { store, metrics, now }.take_back_get();
+        }
+    }
+
+    /// Uncounts a GET whose value was found and not used.
+    #[cold]
+    pub(crate) fn take_back_get(self) {
+        let (hits, misses) = self.store.take_reads();
+        self.store.count_reads(hits.saturating_sub(1), misses);
+        self.metrics.take_back_get();
     }
 
     /// Writes a key.

@@ -1,18 +1,23 @@
 //! Serves batches of frames: requests of siblings, foreign threads and other nodes.
 //!
 //! Batches are read in windows, so that the cache misses of several keys overlap. Not here: running, counting and
-//! timing a request ([`crate::data::run`]).
+//! timing a request ([`crate::data::run`]), and how much memory it needs ([`crate::data::room`]).
 
+use gridkv_engine::command::CommandId;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
-use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, Mark, ReplyStatus};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HEAD_LEN, Mark, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
+use gridkv_net::returns;
+use gridkv_net::session::transaction::discarded;
 
-use crate::data::LOCAL;
-use crate::data::cold::{self, ColdRequests};
+use crate::data::cold::{ColdRequests, ReplyWay};
 use crate::data::replies::{FrameReply, ReplySink};
+use crate::data::room::{self, ReplyRoom, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Runner, time_of};
+use crate::data::{LOCAL, buffers};
 
 /// The parts of a core that serving frames needs. Borrowed separately, so that the reply batch can be a lane of
 /// the mesh.
@@ -24,21 +29,102 @@ pub(crate) struct Serving<'a> {
     pub(crate) from: Option<CoreId>,
     /// Where frames of a sibling wait for values on disk; `None` if there are none, or the frames have waited.
     pub(crate) cold: Option<&'a mut ColdRequests>,
+    /// The memory for replies, if the frames are a core's.
+    pub(crate) room: Option<ReplyRoom<'a>>,
 }
 
+/// Replies of up to this size are made without room: the lanes limit their number.
+const SHORT_REPLY: usize = 256;
+
 impl Serving<'_> {
-    /// Whether the value of a sibling's GET is on disk. If so, the request is kept.
-    #[inline]
-    fn sets_key_aside(&mut self, head: &FrameHead, key: &GroupKey<'_>) -> bool {
-        let (Some(cold), Some(from)) = (&mut self.cold, self.from) else { return false };
-        let (hash, request) = (KeyHash(key.hash), Request::Get(key.bytes));
-        let waits = cold.must_wait(self.runner.store, hash, &request);
-        if waits {
-            let head = FrameHead { hash: key.hash, a: 0, flag: 0, ..head.of_key(key.index) };
-            cold.keep(self.runner.store, from, head, request);
-        }
-        waits
+    /// Whether the frames have waited for the disk. Later requests may have been served, so they cannot be returned.
+    fn have_waited(&self) -> bool {
+        self.cold.is_none() && self.runner.store.is_tiered()
     }
+
+    /// Whether a request of a connection must be returned because an earlier one was.
+    #[inline]
+    fn follows_returned(&mut self, head: &FrameHead) -> bool {
+        let (Some(room), Some(from)) = (&mut self.room, self.from) else { return false };
+        room.returning.returns(from, head)
+    }
+
+    /// Gets the memory for a client's request: with the `replies`, or with the batch in which it is `kept`. Returns
+    /// false if the request was returned or refused instead. `waited` are the bytes reserved while it waited.
+    #[inline(never)]
+    fn admit(
+        &mut self,
+        frame: &Frame<'_>,
+        need: MemoryNeed,
+        waited: usize,
+        kept: Option<&mut Batch>,
+        replies: &mut Batch,
+    ) -> bool {
+        let reserved = if self.have_waited() { Some(waited) } else { returns::reserved_for(&frame.head) };
+        let is_behind = !self.have_waited() && self.follows_returned(&frame.head);
+        let (Some(room), Some(from)) = (&mut self.room, self.from) else { return true };
+        if let Some(reserved) = reserved {
+            let holder = kept.unwrap_or(replies).reservation();
+            let Err(text) = room::insist(room.budget, holder, need, reserved) else { return true };
+            self.refuse(frame, &text, replies);
+            return false;
+        }
+        let has_room = match kept {
+            _ if is_behind => false,
+            Some(kept) => need.bytes <= FREE_BYTES || room.budget.grant(kept.reservation(), need, Urgency::Ahead),
+            None => need.bytes <= SHORT_REPLY || replies.make_room(room.budget, need.bytes),
+        };
+        if !has_room {
+            room.returning.begin(from, frame.head.conn);
+            let here = room.here;
+            replies.push_reply(&frame.head, ReplyStatus::Nil, 0, &returns::payload(here, frame, need));
+        }
+        has_room
+    }
+
+    #[cold]
+    fn refuse(&mut self, frame: &Frame<'_>, text: &str, replies: &mut Batch) {
+        let (asker, answer) =
+            (asker_of(&frame.head, self.from), &mut FrameReply::new(&frame.head, replies, self.buffer));
+        match frame.kind {
+            FrameKind::Exec => answer.put_error(&discarded(text)),
+            FrameKind::Command => self.runner.refuse(CommandId(frame.head.spec), text, asker, answer),
+            _ => self.runner.refuse(self.runner.metrics.get_id(), text, asker, answer),
+        }
+    }
+
+    /// Whether a request of a sibling has to wait for the disk.
+    #[inline]
+    fn must_wait(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
+        self.from.is_some() && self.cold.as_mut().is_some_and(|cold| cold.must_wait(self.runner.store, hash, request))
+    }
+
+    /// Keeps such a request, if there is memory for it and its values.
+    #[inline(never)]
+    fn set_aside(&mut self, frame: &Frame<'_>, request: &Request<'_>, replies: &mut Batch) {
+        let mut kept = buffers::take();
+        if room::is_limited(&frame.head) {
+            let need = room::need_of(self.runner.store, self.runner.now, KeyHash(frame.head.hash), request);
+            if !self.admit(frame, need, 0, Some(&mut kept), replies) {
+                return buffers::keep(kept);
+            }
+            if let Some(room) = self.room.as_ref().filter(|_| frame.payload.len() > FREE_BYTES) {
+                let bytes = kept.reserved_bytes() + frame.payload.len();
+                room.budget.count(kept.reservation(), bytes);
+            }
+        }
+        request.write(frame.head, &mut kept);
+        if let (Some(cold), Some(from)) = (&mut self.cold, self.from) {
+            cold.keep_all(self.runner.store, kept, ReplyWay::Core(from));
+        }
+    }
+}
+
+/// A key of a group as a request of its own.
+fn single<'k>(group: &FrameHead, key: &GroupKey<'k>) -> Frame<'k> {
+    let (kind, own) = (FrameKind::Get, group.of_key(key.index));
+    let head = FrameHead { hash: key.hash, a: 0, flag: 0, kind: kind as u8, ..own };
+    Frame { kind, head, payload: key.bytes, payload_at: HEAD_LEN }
 }
 
 /// Answers `requests` from `mark` on, in order, into `replies`. If the replies reach `stop_at` bytes, returns the
@@ -85,7 +171,7 @@ pub(crate) fn batch(
             if replies.bytes().len() >= stop_at {
                 return Some(Mark { at: frame.at(), keys: 0 });
             }
-            one(serving, frame, &mut args, replies);
+            one_of(serving, frame, requests.reserved_bytes(), &mut args, replies);
         }
     }
     None
@@ -127,6 +213,7 @@ fn group(
 ) -> Option<usize> {
     let mut keys = frame.keys(done).map(|key| key.expect("groups are made inside a node"));
     let asker = asker_of(&frame.head, serving.from);
+    let is_limited = room::is_limited(&frame.head);
     let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; READ_WINDOW];
     loop {
         let mut known = 0;
@@ -143,33 +230,50 @@ fn group(
         }
         // Where values may be on disk, a key is read or kept before the next one is looked at: so `done` counts both.
         let at_once = if serving.cold.is_some() { 1 } else { known };
-        for keys in window[..known].chunks(at_once) {
+        let mut rest = &window[..known];
+        while let Some(key) = rest.first() {
             if replies.bytes().len() >= stop_at {
                 return Some(done);
             }
-            if serving.sets_key_aside(&frame.head, &keys[0]) {
-                done += 1;
-                continue;
-            }
-            let read = serving.runner.get_many(
-                keys,
-                |key| (KeyHash(key.hash), key.bytes),
-                asker,
-                #[inline(always)]
-                |key, value| {
-                    match value {
-                        Ok(value) => replies.push_value(&frame.head, key.index, value),
-                        Err(text) => {
-                            replies.push_reply(&frame.head.of_key(key.index), ReplyStatus::Error, 0, text.as_bytes());
+            let mut read = 0;
+            if !serving.follows_returned(&frame.head) && !serving.must_wait(KeyHash(key.hash), &Request::Get(key.bytes))
+            {
+                let budget = serving.room.as_ref().filter(|_| is_limited).map(|room| room.budget);
+                let mut lacks_room = false;
+                read = serving.runner.get_many(
+                    &rest[..at_once.min(rest.len())],
+                    |key| (KeyHash(key.hash), key.bytes),
+                    asker,
+                    #[inline(always)]
+                    |key, value| {
+                        match value {
+                            Ok(Some(value))
+                                if value.len() > SHORT_REPLY
+                                    && budget.is_some_and(|budget| !replies.make_room(budget, value.len())) =>
+                            {
+                                lacks_room = true;
+                                return false;
+                            }
+                            Ok(value) => replies.push_value(&frame.head, key.index, value),
+                            Err(text) => {
+                                let head = frame.head.of_key(key.index);
+                                replies.push_reply(&head, ReplyStatus::Error, 0, text.as_bytes());
+                            }
                         }
-                    }
-                    replies.bytes().len() < stop_at
-                },
-            );
-            done += read;
-            if read < keys.len() {
-                return Some(done);
+                        replies.bytes().len() < stop_at
+                    },
+                );
+                if lacks_room {
+                    serving.runner.short().take_back_get();
+                    read -= 1;
+                }
             }
+            if read == 0 {
+                // It is kept or returned.
+                one(serving, &single(&frame.head, key), &mut Vec::new(), replies);
+                read = 1;
+            }
+            (done, rest) = (done + read, &rest[read..]);
         }
     }
 }
@@ -177,23 +281,50 @@ fn group(
 /// Answers one request; it always gets a reply.
 #[inline]
 pub(crate) fn one<'f>(serving: &mut Serving<'_>, frame: &Frame<'f>, args: &mut Vec<&'f [u8]>, replies: &mut Batch) {
-    if let (Some(cold), Some(from)) = (&mut serving.cold, serving.from)
-        && cold::sets_aside(cold, serving.runner.store, from, frame, args)
-    {
-        return;
+    one_of(serving, frame, 0, args, replies);
+}
+
+/// As [`one`], for a request whose batch has reserved so many bytes.
+#[inline]
+fn one_of<'f>(
+    serving: &mut Serving<'_>,
+    frame: &Frame<'f>,
+    reserved: usize,
+    args: &mut Vec<&'f [u8]>,
+    replies: &mut Batch,
+) {
+    let request = match Request::read(frame, args) {
+        Ok(request) => request,
+        Err(error) => {
+            return FrameReply::new(&frame.head, replies, serving.buffer)
+                .put_error(&format!("ERR malformed request: {error}"));
+        }
+    };
+    let hash = KeyHash(frame.head.hash);
+    if serving.must_wait(hash, &request) {
+        return serving.set_aside(frame, &request, replies);
     }
-    let Serving { runner, buffer, from, .. } = serving;
+    let (is_limited, mut need) = (serving.room.is_some() && room::is_limited(&frame.head), MemoryNeed::default());
+    if is_limited {
+        need = room::need_of(serving.runner.store, serving.runner.now, hash, &request);
+        let asks = need.bytes > SHORT_REPLY || serving.follows_returned(&frame.head);
+        if asks && !serving.admit(frame, need, reserved, None, replies) {
+            return;
+        }
+    }
+    let Serving { runner, buffer, from, room, .. } = serving;
     let asker = asker_of(&frame.head, *from);
     let mut answer = FrameReply::new(&frame.head, replies, buffer);
-    match Request::read(frame, args) {
-        Ok(request) => {
-            let now = runner.now;
-            runner.now = time_of(frame.head.level, now);
-            runner.run(KeyHash(frame.head.hash), request, asker, &mut answer);
-            runner.now = now;
+    let now = runner.now;
+    runner.now = time_of(frame.head.level, now);
+    match (request, room) {
+        (Request::Exec(packed, protocol), Some(room)) if is_limited => {
+            let room = TransactionRoom::new(room.budget, need.bytes);
+            runner.exec_within(Some(room), packed, protocol, asker, &mut answer);
         }
-        Err(error) => answer.put_error(&format!("ERR malformed request: {error}")),
+        _ => _ = runner.run(hash, request, asker, &mut answer),
     }
+    runner.now = now;
 }
 
 /// The sender of a frame with this head.
@@ -267,7 +398,7 @@ mod tests {
                 cold.keep(&mut store, CoreId(1), head, Request::Get(key.as_bytes()));
             }
             let runner = Runner { store: &mut store, metrics: &mut metrics, now: NOW, own: None };
-            let mut serving = Serving { runner, buffer: &mut buffer, from: Some(CoreId(1)), cold: Some(&mut cold) };
+            let mut serving = Serving { runner, buffer: &mut buffer, from: Some(CoreId(1)), cold: Some(&mut cold), room: None };
             let mut requests = Batch::new();
             let (mut expected, mut kept) = (Vec::new(), Vec::new());
             for (at, &(slot, number, grouped)) in asks.iter().enumerate() {

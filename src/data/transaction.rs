@@ -4,17 +4,20 @@ use gridkv_engine::command::Flags;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::StoreError;
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep};
+use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep, discarded};
 
 use crate::data::replies::RespReply;
+use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, Runner};
 
 /// Runs a packed transaction and writes EXEC's reply. The reply is only a null if a watched key has changed, and an
 /// error if one of the commands may need memory and none is left. Both are checked before the first command runs.
 ///
-/// A command that panics gets an error as its reply; the commands behind it still run, as after any other error.
+/// A command that panics, or whose reply has no `room`, gets an error as its reply; the commands behind it still run, as
+/// after any other error.
 pub(crate) fn run(
     on: &mut Runner<'_>,
+    room: Option<TransactionRoom<'_>>,
     packed: &[u8],
     protocol: Protocol,
     asker: Asker<'_>,
@@ -31,19 +34,19 @@ pub(crate) fn run(
     if let Some(why) = full
         && takes_memory(transaction.clone())?
     {
-        let text = format!("EXECABORT Transaction discarded because of: {why}");
-        Writer::new(protocol, out).error(&text);
+        Writer::new(protocol, out).error(&discarded(&why.to_string()));
         return Ok(());
     }
     // A later command must still find what an earlier one has written or read.
     on.store.hold_eviction(true);
-    let ran = run_steps(on, transaction, protocol, asker, out);
+    let ran = run_steps(on, room, transaction, protocol, asker, out);
     on.store.hold_eviction(false);
     ran
 }
 
 fn run_steps(
     on: &mut Runner<'_>,
+    mut room: Option<TransactionRoom<'_>>,
     mut transaction: Transaction<'_>,
     protocol: Protocol,
     asker: Asker<'_>,
@@ -57,7 +60,11 @@ fn run_steps(
         match transaction.step(&mut args)? {
             TransactionStep::Raw(reply) => out.extend_from_slice(reply),
             TransactionStep::Command(spec) => {
-                on.command(spec, &args, asker, &mut RespReply::new(protocol, out));
+                let reply = &mut RespReply::new(protocol, out);
+                match room.as_mut().map(|room| room.take(room::of_command(on.store, on.now, spec, &args))) {
+                    Some(Err(text)) => on.refuse(spec.id, &text, asker, reply),
+                    _ => _ = on.command(spec, &args, asker, reply),
+                }
             }
         }
     }

@@ -151,6 +151,8 @@ pub struct CoreMetrics {
     pub lane_depth: u64,
     /// Bytes of replies that wait for clients.
     pub output_bytes: u64,
+    /// Bytes that count against `maxmemory_clients`. Core 0 reports those of the whole node.
+    pub client_memory_bytes: u64,
     /// Limit in bytes for this core's data; 0 means no limit.
     pub max_memory: u64,
     /// The store's metrics; filled in when a copy is made.
@@ -194,6 +196,7 @@ impl CoreMetrics {
             inbox_depth: 0,
             lane_depth: 0,
             output_bytes: 0,
+            client_memory_bytes: 0,
             max_memory: 0,
             store: StoreStats::default(),
         }
@@ -564,7 +567,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 37] = [
+static NUMBERS: [Number<CoreMetrics>; 38] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -585,6 +588,7 @@ static NUMBERS: [Number<CoreMetrics>; 37] = [
     number!(Counter "received_bytes_total" "Bytes received from clients.", bytes_in),
     number!(Counter "sent_bytes_total" "Bytes sent to clients.", bytes_out),
     number!(Gauge "output_bytes" "Bytes held for clients that do not read: replies, and requests behind them.", output_bytes),
+    number!(Gauge "client_memory_bytes" "Bytes that count against maxmemory_clients; all are shown at core 0.", client_memory_bytes),
     number!(Counter "hops_total" "Requests that other cores of this node answered.", hops),
     number!(Counter "hops_served_total" "Requests served for other cores of this node.", hops_served),
     number!(Counter "foreign_requests_total" "Requests served for threads of the application.", foreign),

@@ -26,6 +26,8 @@
 
 use std::fmt;
 
+use super::skip::SkippedCommand;
+
 /// Position of an argument: offset and length, counted from the first byte of its command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArgumentSpan {
@@ -334,6 +336,14 @@ impl Decoder {
     /// Where parsing stopped in the input: after [`ProtocolError::LongBulk`], the first byte of that argument.
     pub fn position(&self) -> usize {
         self.at
+    }
+
+    /// Forgets an unfinished array of arguments. Returns what is missing of it from an offset of the input on; `None`
+    /// if none has begun.
+    pub(crate) fn give_up(&mut self) -> Option<(SkippedCommand, usize)> {
+        let rest = (self.missing > 0).then(|| (SkippedCommand::new(self.missing, self.bulk), self.at));
+        self.reset();
+        rest
     }
 
     /// Reads the line with the number of arguments.

@@ -9,6 +9,8 @@
 
 pub mod decode;
 pub mod encode;
+mod skip;
 
 pub use decode::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput, ProtocolError, Short};
 pub use encode::{Protocol, Writer};
+pub(crate) use skip::SkippedCommand;

@@ -58,9 +58,17 @@ pub(super) struct Operands<'a> {
     pub(super) places: &'a Places,
     pub(super) listeners: &'a [Listener],
     pub(super) watches: &'a [WatchedDescriptor],
+    /// Whether clients are read one buffer at a time.
+    pub(super) is_sparing: bool,
 }
 
 impl<'a> Operands<'a> {
+    /// Whether a receive ends after one buffer.
+    #[inline]
+    pub(super) fn reads_once(self, conn: ConnId) -> bool {
+        self.is_sparing && self.places.get(conn).is_some_and(|place| place.class == super::ConnectionClass::Client)
+    }
+
     /// The descriptor of an operation that is under way or begins.
     #[inline]
     pub(super) fn fd(self, operation: KernelOperation) -> BorrowedFd<'a> {

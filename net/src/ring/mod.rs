@@ -288,6 +288,8 @@ struct RingState {
     /// Steps of handshakes in this turn, and the connections whose next step must wait for another one.
     greetings: usize,
     greeting: VecDeque<ConnId>,
+    /// See [`Ring::read_sparingly`].
+    is_sparing: bool,
     max_connections: u32,
     counters: RingCounters,
 }
@@ -329,6 +331,7 @@ impl Ring {
             inner: RingState {
                 kernel,
                 places: Places::new(),
+                is_sparing: false,
                 listeners: Vec::new(),
                 watches: Vec::new(),
                 closed: VecDeque::new(),
@@ -434,6 +437,22 @@ impl Ring {
     /// See [`RingPort::pause_reads`].
     pub fn pause_reads(&mut self, conn: ConnId) {
         self.port().pause_reads(conn);
+    }
+
+    /// While this is on, a client is read one buffer at a time, so nothing more arrives after it is paused. Otherwise
+    /// the kernel may have filled all buffers of the ring from one client by then.
+    #[inline]
+    pub fn read_sparingly(&mut self, on: bool) {
+        if std::mem::replace(&mut self.inner.is_sparing, on) || !on {
+            return;
+        }
+        for conn in self.inner.places.ids().collect::<Vec<_>>() {
+            if self.inner.places.get(conn).is_some_and(|place| place.class == ConnectionClass::Client && place.reading)
+            {
+                self.pause_reads(conn);
+                self.resume_reads(conn);
+            }
+        }
     }
 
     /// See [`RingPort::resume_reads`].
@@ -972,7 +991,8 @@ impl RingState {
 
     #[inline]
     fn driver(&mut self) -> (&mut Kernel, Operands<'_>) {
-        (&mut self.kernel, Operands { places: &self.places, listeners: &self.listeners, watches: &self.watches })
+        let RingState { kernel, places, listeners, watches, is_sparing, .. } = self;
+        (kernel, Operands { places, listeners, watches, is_sparing: *is_sparing })
     }
 
     #[inline]

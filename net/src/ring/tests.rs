@@ -888,6 +888,34 @@ fn what_is_left_at_a_pause_arrives_though_the_peer_sends_no_more() {
     }
 }
 
+#[test]
+fn a_ring_that_reads_sparingly_delivers_nothing_after_a_pause() {
+    for io in [Io::Auto, Io::Poll] {
+        let mut ring = Ring::with_io(RingConfig { buffers: 64, buffer_len: 64, ..small() }, io).unwrap();
+        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let mut stream = client(addr);
+        turn_until(&mut ring, |_, event| matches!(event, RingEvent::Accepted { .. }));
+        ring.read_sparingly(true);
+        while ring.has_work() {
+            ring.turn(&mut |_, _| {}).unwrap();
+        }
+        stream.write_all(&[7; 2000]).unwrap();
+        let mut received = 0;
+        while received < 2000 {
+            let mut paused = None;
+            turn_until(&mut ring, |port, event| {
+                if let RingEvent::Data { conn, bytes } = event {
+                    assert!(paused.replace(conn).is_none(), "{io:?}: data came after the pause");
+                    received += bytes.len();
+                    port.pause_reads(conn);
+                }
+                paused.is_some()
+            });
+            ring.resume_reads(paused.unwrap());
+        }
+    }
+}
+
 /// A peer that has ended its side is readable for ever. That must not look like room to write.
 #[test]
 fn a_send_to_a_peer_that_has_ended_and_does_not_read_waits_quietly() {

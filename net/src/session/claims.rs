@@ -75,6 +75,19 @@ impl Claims {
         self.users.is_empty()
     }
 
+    /// Bytes of its tables, about.
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.users.capacity() * (size_of::<(u64, Users)>() + size_of::<KeyHash>())
+    }
+
+    /// Frees empty tables.
+    pub(super) fn trim(&mut self) {
+        if self.by_slot.is_empty() {
+            *self = Claims::default();
+        }
+    }
+
     /// Whether a request for this key has to wait.
     #[inline]
     pub(super) fn forbid(&self, key: KeyHash, touch: Touch) -> bool {

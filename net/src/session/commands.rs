@@ -5,6 +5,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 
 use super::databases::numbered;
+use super::memory;
 use super::replies::Loudness;
 use super::{AccessRefusal, Backplane, Blame, ClientAccess, CommandOutcome, RefusalKind, ReplyMode, Session};
 use crate::resp::{Protocol, Writer};
@@ -35,6 +36,21 @@ impl Session {
 
     /// Runs a command of [`gridkv_engine::command::Route::Session`].
     pub(super) fn own(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        if let Some(step) = self.lacks(memory::of_own(spec, args), loudness, back, out) {
+            return step;
+        }
+        self.run_own(spec, args, loudness, back, out)
+    }
+
+    /// As [`Session::own`], when there is room for the reply.
+    pub(super) fn run_own(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
@@ -95,7 +111,7 @@ impl Session {
             "multi" => self.multi(loudness, back, out),
             "discard" => self.discard(loudness, back, out),
             "unwatch" => {
-                self.watched.clear();
+                self.forget_watched();
                 self.ok(loudness, out);
             }
             "client|id" => {
@@ -183,7 +199,7 @@ impl Session {
                     rest = tail;
                 }
                 [word, ..] => {
-                    let text = format!("ERR Syntax error in HELLO option '{}'", String::from_utf8_lossy(word));
+                    let text = format!("ERR Syntax error in HELLO option '{}'", shown(word));
                     return self.refuse(&text, loudness, back, out);
                 }
             }
@@ -320,7 +336,7 @@ impl Session {
             b"lib-name" => ("lib-name", &mut self.client.lib_name),
             b"lib-ver" => ("lib-ver", &mut self.client.lib_ver),
             _ => {
-                let text = format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(args[2]));
+                let text = format!("ERR Unrecognized option '{}'", shown(args[2]));
                 return self.refuse(&text, loudness, back, out);
             }
         };
@@ -355,6 +371,11 @@ impl Session {
 
 /// Longest name that a client may give to itself or its library.
 const MAX_NAME: usize = 1024;
+
+/// The beginning of a word, for an error.
+fn shown(word: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(MAX_NAME)])
+}
 
 /// A name as Redis allows it: printable ASCII without spaces.
 fn plain_text(bytes: &[u8]) -> Option<String> {

@@ -11,9 +11,12 @@ use gridkv_engine::reply::Reply;
 
 use super::claims::Touch;
 use super::databases::numbered;
+use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::replies::Loudness;
-use super::transaction::{Packer, Watched};
+use super::transaction::{self, Packer, Watched};
 use super::{Backplane, Blame, CROSS_SLOT, CommandOutcome, Multi, Queued, Session, Watching, touch_of};
+use crate::budget::{FREE_BYTES, MemoryNeed};
+use crate::mesh::CoreId;
 use crate::request::Request;
 use crate::resp::Writer;
 
@@ -35,6 +38,11 @@ pub(super) fn has_run(answer: &[u8]) -> bool {
     answer.starts_with(b"*") && !answer.starts_with(b"*-")
 }
 
+/// Bytes that copies of these arguments take.
+fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
+    args.iter().map(|arg| arg.as_ref().len() + PER_ARGUMENT).sum()
+}
+
 impl Session {
     /// Queues a command for EXEC.
     pub(super) fn queue(
@@ -44,15 +52,21 @@ impl Session {
         loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
-    ) {
+    ) -> CommandOutcome {
         let limits = back.limits();
         let (most, most_bytes) = (limits.multi_queue, limits.query_buffer);
-        let Some(multi) = &mut self.multi else { return };
-        let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<Vec<u8>>()).sum();
+        let Some(multi) = &self.multi else { return CommandOutcome::Done };
+        let bytes = if multi.broken { 0 } else { bytes_of(args) };
         if multi.queue.len() >= most || multi.bytes + bytes > most_bytes {
             let text = format!("ERR a transaction may queue {most} commands and {most_bytes} bytes; run it in parts");
-            return self.refuse(&text, loudness, back, out);
+            self.refuse(&text, loudness, back, out);
+            return CommandOutcome::Done;
         }
+        let need = if multi.broken { MemoryNeed::default() } else { memory::of_copy(multi.bytes, args) };
+        if let Some(step) = self.lacks_for_copy(need, loudness, back, out) {
+            return step;
+        }
+        let Some(multi) = &mut self.multi else { return CommandOutcome::Done };
         multi.bytes += bytes;
         if spec.name == "select"
             && let Ok(database) = numbered(args[1])
@@ -63,6 +77,7 @@ impl Session {
             multi.queue.push(Queued { spec, args: args.iter().map(|arg| arg.to_vec()).collect() });
         }
         self.reply(loudness, out, |out| out.extend_from_slice(b"+QUEUED\r\n"));
+        CommandOutcome::Done
     }
 
     pub(super) fn multi(&mut self, loudness: Loudness, back: &mut impl Backplane, out: &mut Vec<u8>) {
@@ -88,9 +103,27 @@ impl Session {
 
     pub(super) fn end_multi(&mut self) -> Option<Multi> {
         let multi = self.multi.take();
-        self.watched.clear();
+        self.forget_watched();
         self.update_plain();
         multi
+    }
+
+    pub(super) fn forget_watched(&mut self) {
+        (self.watched, self.watched_bytes) = (Vec::new(), 0);
+    }
+
+    /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
+    fn need_of_queue(&self, queue: &[Queued], owner: CoreId, back: &mut impl Backplane) -> MemoryNeed {
+        let (mut need, mut args) = (MemoryNeed::default(), Vec::new());
+        for step in queue {
+            args.clear();
+            args.extend(step.args.iter().map(Vec::as_slice));
+            need = need.and(match step.spec.route {
+                Route::Session => memory::of_own(step.spec, &args),
+                _ => back.need_of(owner, KeyHash::MIN, &Request::Command(step.spec, &args, None)),
+            });
+        }
+        need
     }
 
     pub(super) fn watch(
@@ -115,6 +148,9 @@ impl Session {
             self.refuse("ERR a connection may watch 4096 keys", loudness, back, out);
             return CommandOutcome::Done;
         }
+        if let Some(step) = self.lacks_for_copy(memory::of_copy(self.watched_bytes, &args[1..]), loudness, back, out) {
+            return step;
+        }
         let keyspace = back.keyspace();
         let known = self.watched.len();
         for &key in &args[1..] {
@@ -130,6 +166,7 @@ impl Session {
             self.watched.truncate(known);
             return CommandOutcome::Later;
         }
+        self.watched_bytes += self.watched[known..].iter().map(|key| bytes_of(&[&key.key])).sum::<usize>();
         let remote = self.watched[known..].iter().filter(|key| !back.runs(back.owner(key.hash))).count() as u32;
         for key in &mut self.watched[known..] {
             if back.runs(back.owner(key.hash)) {
@@ -193,6 +230,18 @@ impl Session {
                 if self.are_claimed(keys.iter().copied(), touch) || !own && !back.has_room(owner) {
                     return CommandOutcome::Later;
                 }
+                let need = self.need_of_queue(&multi.queue, owner, back);
+                if need.bytes > FREE_BYTES {
+                    match back.reserve(need, self.is_ahead(out)) {
+                        MemoryVerdict::Granted => {}
+                        MemoryVerdict::Later => return CommandOutcome::Later,
+                        MemoryVerdict::Refused(why) => {
+                            self.end_multi();
+                            self.refuse(&transaction::discarded(&why), loudness, back, out);
+                            return CommandOutcome::Done;
+                        }
+                    }
+                }
                 let watched = std::mem::take(&mut self.watched);
                 let queue = self.end_multi().expect("seen above").queue;
                 let before = self.client.database;
@@ -224,8 +273,9 @@ impl Session {
                 }
             }
             _ => {
-                let queue = self.end_multi().expect("seen above").queue;
+                let Multi { queue, bytes, .. } = self.end_multi().expect("seen above");
                 let len = queue.len();
+                self.running_bytes = bytes;
                 self.reply(loudness, out, |out| Writer::new(protocol, out).array(len));
                 self.running = queue.into();
             }
@@ -267,7 +317,8 @@ impl Session {
                 let args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
                 let before = std::mem::take(&mut self.replies);
                 let mut reply = Vec::new();
-                self.own(step.spec, &args, Loudness::Heard, back, &mut reply);
+                // The memory of these replies was asked for with the transaction.
+                self.run_own(step.spec, &args, Loudness::Heard, back, &mut reply);
                 (self.replies, self.blame) = (before, blame);
                 answered += reply.len();
                 if answered > MAX_ANSWERED {
@@ -287,13 +338,19 @@ impl Session {
         let args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
         let loudness = if self.is_silent() { Loudness::Quiet } else { Loudness::Heard };
         self.blame = Blame::Refused(step.spec.id);
-        if let Some(text) = self.forbids_queued(&step, back) {
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        let done = self.route(step.spec, &args, loudness, back, out);
+        let done = match self.forbids_queued(&step, back) {
+            Some(text) => {
+                self.refuse(text, loudness, back, out);
+                CommandOutcome::Done
+            }
+            None => self.route(step.spec, &args, loudness, back, out),
+        };
         if done == CommandOutcome::Later {
             self.running.push_front(step);
+        } else if self.running.is_empty() {
+            (self.running, self.running_bytes) = Default::default();
+        } else {
+            self.running_bytes -= bytes_of(&step.args);
         }
         done
     }

@@ -17,6 +17,7 @@
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
+//! - What is large is asked for before it is allocated (`memory`). A request that gets no room has no effect.
 //! - A client may write all its requests before it reads a reply. While it does not read, a request runs as long
 //!   as the waiting replies have fewer bytes than the waiting requests. So the smaller of the two limits the
 //!   memory, both for requests of large values and for large requests with small replies.
@@ -30,6 +31,7 @@ mod claims;
 mod commands;
 mod databases;
 mod exec;
+mod memory;
 mod reads;
 mod replies;
 #[cfg(any(test, feature = "testing"))]
@@ -48,13 +50,16 @@ use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
 
+use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::frame::{OF_PRIMARY, ReplyStatus};
 use crate::mesh::CoreId;
 use crate::request::Request;
 use crate::resp::{
-    ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, Writer,
+    ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, SkippedCommand,
+    Writer,
 };
 
+pub use memory::MemoryVerdict;
 pub use replies::{PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
 
@@ -140,8 +145,21 @@ pub trait Backplane {
 
     /// Reads a key of this core and writes the reply to `out`.
     fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>);
+    /// As [`Backplane::get`], if [`Backplane::reserve`] grants the memory for the reply. Otherwise writes nothing.
+    #[inline]
+    fn try_get(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+        _is_ahead: bool,
+    ) -> MemoryVerdict {
+        self.get(hash, key, protocol, out);
+        MemoryVerdict::Granted
+    }
     /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water, or the next one
-    /// [`Backplane::waits`]. Returns how many were read. `ended` gets the length of `out` after each.
+    /// [`Backplane::waits`] or has no room. Returns how many were read. `ended` gets the length of `out` after each.
     fn get_many<'k, K>(
         &mut self,
         keys: &[K],
@@ -166,6 +184,32 @@ pub trait Backplane {
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>);
     /// The version of a key of this core.
     fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version>;
+
+    /// The memory that a request to that core will take, as far as this core knows.
+    #[inline]
+    fn need_of(&mut self, _to: CoreId, _hash: KeyHash, _request: &Request<'_>) -> MemoryNeed {
+        MemoryNeed::default()
+    }
+    /// The memory for the reply to a command of [`Route::Node`].
+    fn need_of_node(&mut self, _spec: &'static Spec, _args: &[&[u8]]) -> MemoryNeed {
+        MemoryNeed::default()
+    }
+    /// Reserves memory for a reply, until the session's call ends. `is_ahead`: the client has earlier replies to read.
+    fn reserve(&mut self, _need: MemoryNeed, _is_ahead: bool) -> MemoryVerdict {
+        MemoryVerdict::Granted
+    }
+    /// As [`Backplane::reserve`], for a request that is still to come, or to be kept. It may take all room at once,
+    /// because its client may not read before it has sent it.
+    fn reserve_input(&mut self, _need: MemoryNeed, _is_ahead: bool) -> MemoryVerdict {
+        MemoryVerdict::Granted
+    }
+    /// As [`Backplane::reserve`], for input that has arrived and cannot wait.
+    ///
+    /// # Errors
+    /// The error for the client.
+    fn reserve_arrived(&mut self, _need: MemoryNeed) -> Result<(), Box<str>> {
+        Ok(())
+    }
 
     /// Sets how many replicas must answer the requests of this call; see [`Client::level`].
     fn set_level(&mut self, _level: u32) {}
@@ -361,10 +405,15 @@ pub struct Session {
     /// Bytes received and not parsed yet; valid from `input_at` on.
     input: Vec<u8>,
     input_at: usize,
+    /// The length that the input must reach, if it ends in an unfinished command and nothing else waits; otherwise 0.
+    awaited: usize,
+    /// The rest of a command that was refused for lack of memory.
+    skipped: Option<SkippedCommand>,
     replies: ReplyQueue,
     /// Keys of pending requests that may be overtaken.
     claims: Claims,
-    /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones.
+    /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
+    /// the session [drains](Session::drain).
     window: usize,
     authenticated: bool,
     /// The user whom the client's certificate names.
@@ -376,12 +425,14 @@ pub struct Session {
     blame: Blame,
     multi: Option<Multi>,
     watched: Vec<Watched>,
+    watched_bytes: usize,
     /// A WATCH that waits for versions.
     watching: Option<Watching>,
     /// Set while an EXEC with a SELECT is pending: the database to return to if EXEC is aborted.
     selecting: Option<Database>,
     /// The remaining commands of an EXEC that runs them one by one.
     running: VecDeque<Queued>,
+    running_bytes: usize,
     /// The slot that must be answered before reading continues.
     barrier: Option<u32>,
     stalled: bool,
@@ -406,6 +457,8 @@ impl Session {
             inner_keys: Vec::new(),
             input: Vec::new(),
             input_at: 0,
+            awaited: 0,
+            skipped: None,
             replies: ReplyQueue::default(),
             claims: Claims::default(),
             window: FIRST_WINDOW,
@@ -416,9 +469,11 @@ impl Session {
             blame: Blame::Counted,
             multi: None,
             watched: Vec::new(),
+            watched_bytes: 0,
             watching: None,
             selecting: None,
             running: VecDeque::new(),
+            running_bytes: 0,
             barrier: None,
             stalled: false,
             closing: false,
@@ -520,13 +575,16 @@ impl Session {
             self.unread = self.unread.saturating_sub(bytes.len());
             return;
         }
+        let bytes = if self.skipped.is_some() { self.skip(bytes, back, out) } else { bytes };
         self.follow_users(back);
         back.set_level(self.client.level);
         if self.input.is_empty() && !self.stalled {
             let consumed = self.advance(bytes, back, out);
             if consumed < bytes.len() && !self.closing {
                 self.keep(&bytes[consumed..], back, out);
+                self.await_rest(back, out);
             }
+            self.forget_spans();
         } else if !self.closing {
             self.keep(bytes, back, out);
             self.resume(back, out);
@@ -540,25 +598,8 @@ impl Session {
         let input = std::mem::take(&mut self.input);
         let consumed = self.advance(&input[self.input_at..], back, out);
         self.input = input;
-        self.input_at += consumed;
-        if self.input_at == self.input.len() || self.closing {
-            self.input_at = 0;
-            self.input.clear();
-            if self.input.capacity() > 64 << 10 {
-                self.input = Vec::new();
-            }
-        } else if self.input_at > self.input.len() / 2 {
-            self.input.drain(..self.input_at);
-            self.input_at = 0;
-        }
-    }
-
-    fn keep(&mut self, bytes: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
-        if self.input_bytes() + bytes.len() > back.limits().query_buffer {
-            self.cut_off("ERR Protocol error: the query buffer is full", back, out);
-            return;
-        }
-        self.input.extend_from_slice(bytes);
+        self.consume(consumed);
+        self.await_rest(back, out);
     }
 
     /// Takes the reply to a request that was sent away, and continues if the session waited for it.
@@ -572,7 +613,9 @@ impl Session {
         out: &mut Vec<u8>,
     ) {
         back.set_level(self.client.level);
-        if answer.bytes.len() <= SMALL_ANSWER {
+        if self.window == 0 {
+            // It drains.
+        } else if answer.bytes.len() <= SMALL_ANSWER {
             self.window = (self.window + 1).min(back.limits().max_pending);
         } else {
             self.window = (back.limits().output_high_water / answer.bytes.len()).clamp(1, self.window);
@@ -602,6 +645,9 @@ impl Session {
             _ => self.replies.answer(slot, index, answer, out),
         };
         if whole {
+            if self.window == 0 && self.replies.open() == 0 {
+                self.window = 1;
+            }
             self.claims.release(slot);
             if self.barrier == Some(slot) {
                 self.barrier = None;
@@ -622,7 +668,7 @@ impl Session {
         let mut spans = std::mem::take(&mut self.spans);
         let mut ahead = std::mem::take(&mut self.ahead);
         let mut at = 0;
-        self.stalled = false;
+        (self.stalled, self.awaited) = (false, 0);
         // Commands of other clients are checked one by one while the node follows a primary.
         let is_open = back.access() == ClientAccess::Full || self.client.is_primary;
         loop {
@@ -696,7 +742,10 @@ impl Session {
                     at += consumed;
                     CommandOutcome::Done
                 }
-                Ok(ParsedInput::Incomplete { .. }) => break,
+                Ok(ParsedInput::Incomplete { need }) => {
+                    self.awaited = need;
+                    break;
+                }
                 Err(error) => {
                     self.cut_off(&error.to_string(), back, out);
                     if let ProtocolError::LongBulk { len, .. } = error {
@@ -811,6 +860,8 @@ impl Session {
                 *arg = span.of(bytes);
             }
             self.command(&args[..spans.len()], back, out)
+        } else if let Some(step) = self.lacks_tables(spans.len(), back, out) {
+            step
         } else {
             let args: Vec<&[u8]> = spans.iter().map(|span| span.of(bytes)).collect();
             self.command(&args, back, out)
@@ -827,8 +878,22 @@ impl Session {
         } else if self.claims.forbid(hash, Touch::Read) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) {
-            self.replies.write(out, |out| back.get(hash, key, protocol, out));
+            let is_ahead = self.is_ahead(out);
+            let verdict = self.replies.write(out, |out| back.try_get(hash, key, protocol, out, is_ahead));
+            if !matches!(verdict, MemoryVerdict::Granted) {
+                self.blame = Blame::Refused(self.hot.get);
+                if self.follow(verdict, Loudness::Heard, back, out) == Some(CommandOutcome::Later) {
+                    return CommandOutcome::Later;
+                }
+            }
         } else if back.has_room(owner) {
+            if back.runs(owner) {
+                self.blame = Blame::Refused(self.hot.get);
+                let need = back.need_of(owner, hash, &Request::Get(key));
+                if let Some(step) = self.lacks(need, Loudness::Heard, back, out) {
+                    return step;
+                }
+            }
             let slot = self.replies.wait(protocol, Loudness::Heard);
             self.claim(slot, [hash], Touch::Read, back);
             back.send_get(owner, hash, slot, key);
@@ -858,6 +923,13 @@ impl Session {
         } else if back.runs(owner) && !back.waits(hash, &Request::Set(key, value, 0)) {
             self.replies.write(out, |out| back.set(hash, key, value, out));
         } else if back.has_room(owner) {
+            if value.len() > FREE_BYTES {
+                self.blame = Blame::Refused(self.hot.set);
+                let need = back.need_of(owner, hash, &Request::Set(key, value, 0));
+                if let Some(step) = self.lacks_for_copy(need, Loudness::Heard, back, out) {
+                    return step;
+                }
+            }
             let slot = self.replies.wait(self.client.protocol, Loudness::Heard);
             self.claim(slot, [hash], Touch::Blind, back);
             back.send(owner, hash, slot, 0, Request::Set(key, value, 0));
@@ -991,10 +1063,9 @@ impl Session {
         if self.multi.is_some() && !commands::runs_inside_multi(spec) {
             if spec.flags.contains(Flags::NO_MULTI) {
                 self.refuse("ERR Command not allowed inside a transaction", loudness, back, out);
-            } else {
-                self.queue(spec, args, loudness, back, out);
+                return CommandOutcome::Done;
             }
-            return CommandOutcome::Done;
+            return self.queue(spec, args, loudness, back, out);
         }
         self.route(spec, args, loudness, back, out)
     }
@@ -1031,7 +1102,12 @@ impl Session {
                 if self.replies.open() > 0 {
                     return CommandOutcome::Later;
                 }
+                let need = back.need_of_node(spec, args);
+                if let Some(step) = self.lacks(need, loudness, back, out) {
+                    return step;
+                }
                 let slot = self.replies.wait(self.client.protocol, loudness);
+                self.promise(need.bytes);
                 self.barrier = Some(slot);
                 back.node(slot, &self.client, spec, args);
                 CommandOutcome::Done
@@ -1054,14 +1130,22 @@ impl Session {
         let (touch, keyspace) = (touch_of(spec), back.keyspace());
         if self.are_claimed(hashes_of(spec, args, keyspace), touch) {
             return CommandOutcome::Later;
-        } else if back.runs(owner) && !back.waits(hash, &Request::Command(spec, args, Some(protocol))) {
+        }
+        let request = Request::Command(spec, args, Some(protocol));
+        let is_call = back.runs(owner) && !back.waits(hash, &request);
+        if !is_call && !back.has_room(owner) {
+            return CommandOutcome::Later;
+        }
+        let need = back.need_of(owner, hash, &request);
+        if let Some(step) = self.lacks(need, loudness, back, out) {
+            return step;
+        }
+        if is_call {
             self.reply(loudness, out, |out| back.run(spec, args, protocol, out));
-        } else if back.has_room(owner) {
+        } else {
             let slot = self.replies.wait(protocol, loudness);
             self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
-            back.send(owner, hash, slot, 0, Request::Command(spec, args, Some(protocol)));
-        } else {
-            return CommandOutcome::Later;
+            back.send(owner, hash, slot, 0, request);
         }
         CommandOutcome::Done
     }
@@ -1108,6 +1192,12 @@ impl Session {
             parts[usize::from(core)].extend_from_slice(words);
         }
         cores().for_each(|core| parts[core.index()].extend_from_slice(options));
+        let need = cores().fold(MemoryNeed::default(), |need, core| {
+            need.and(back.need_of(core, KeyHash::MIN, &Request::Command(spec, &parts[core.index()], None)))
+        });
+        if let Some(step) = self.lacks(need, loudness, back, out) {
+            return step;
+        }
         if merge != Merge::Array {
             order = Vec::new();
         }
@@ -1145,21 +1235,26 @@ impl Session {
         let writes = spec.flags.contains(Flags::WRITE);
         let asked = if self.client.is_at_core && !writes { 1 } else { back.cores() };
         let others = (0..back.cores() as u16).map(CoreId).filter(|&core| asked > 1 && core != here);
-        if (back.may_overtake() || back.may_linger()) && self.replies.open() > 0 {
+        // No part of a write may be returned behind an earlier request, and wait for its client.
+        if (writes || back.may_overtake() || back.may_linger()) && self.replies.open() > 0 {
             return CommandOutcome::Later;
         }
         if !others.clone().all(|core| back.has_room(core)) {
             return CommandOutcome::Later;
-        }
-        if let Err(text) = back.begin_every(&self.client, spec) {
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
         }
         let protocol = self.client.protocol;
         let database = self.client.database.inner(b"");
         // Commands that write on all cores concern all databases.
         let about = if writes || database.is_empty() { &[][..] } else { &[&*database][..] };
         let args = &[args, about].concat();
+        let need = back.need_of(here, KeyHash::MIN, &Request::Command(spec, args, None));
+        if let Some(step) = self.lacks(need, loudness, back, out) {
+            return step;
+        }
+        if let Err(text) = back.begin_every(&self.client, spec) {
+            self.refuse(text, loudness, back, out);
+            return CommandOutcome::Done;
+        }
         let mut gathering = Gathering::new(merge, asked as u32, back.cores(), Vec::new(), writes);
         self.run_part(&mut gathering, spec, args, back);
         if asked == 1 {
@@ -1240,8 +1335,10 @@ impl Session {
     }
 
     fn break_multi(&mut self) {
-        if let Some(multi) = &mut self.multi {
-            multi.broken = true;
+        if let Some(multi) = self.multi.as_mut().filter(|multi| !multi.broken) {
+            // EXEC will run none of them.
+            (multi.broken, multi.bytes) = (true, 0);
+            multi.queue.iter_mut().for_each(|step| step.args = Vec::new());
         }
     }
 

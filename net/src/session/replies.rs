@@ -96,6 +96,10 @@ impl Gathering {
         }
     }
 
+    fn held_bytes(&self) -> usize {
+        self.order.len() * size_of::<u16>() + self.parts.iter().map(Vec::len).sum::<usize>()
+    }
+
     /// Writes the whole reply.
     pub(super) fn finish(&self, protocol: Protocol, out: &mut Vec<u8>) {
         if let Some(error) = &self.error {
@@ -120,6 +124,7 @@ impl Gathering {
             }
             Merge::Array => {
                 writer.array(self.order.len());
+                out.reserve(self.held_bytes());
                 // Each part is an array of its own. Its elements are sorted into the order of the keys.
                 let mut rest: Vec<&[u8]> = self.parts.iter().map(|part| after_line(part)).collect();
                 for &core in &self.order {
@@ -188,6 +193,10 @@ pub(super) struct ReplyQueue {
     bytes: Vec<u8>,
     /// How many of them have not left.
     parked: usize,
+    /// Bytes of all [`ReplySlot::Gather`].
+    gathered: usize,
+    /// Bytes that are reserved for the reply of the front slot.
+    promised: usize,
     scratch: Vec<u8>,
 }
 
@@ -207,6 +216,30 @@ impl ReplyQueue {
     #[inline]
     pub(super) fn parked(&self) -> usize {
         self.parked
+    }
+
+    /// Bytes that it holds or has reserved. The unused part of a large buffer was never touched.
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        let bytes = self.bytes.len().max(self.bytes.capacity().min(KEPT_BYTES));
+        bytes + self.slots.capacity() * size_of::<ReplySlot>() + self.gathered + self.promised
+    }
+
+    /// Frees empty buffers.
+    pub(super) fn trim(&mut self) {
+        if self.slots.is_empty() {
+            (self.slots, self.bytes) = (VecDeque::new(), Vec::new());
+        }
+    }
+
+    /// The number of the front slot, if a reply is outstanding.
+    pub(super) fn first_open(&self) -> Option<u32> {
+        (self.open > 0).then_some(self.first)
+    }
+
+    /// Holds these bytes until the front slot is answered.
+    pub(super) fn promise(&mut self, bytes: usize) {
+        self.promised += if self.open > 0 { bytes } else { 0 };
     }
 
     /// Writes a reply that is already known.
@@ -274,6 +307,7 @@ impl ReplyQueue {
     /// Opens a slot for the missing parts of `gathering`, at least one, and returns its number.
     pub(super) fn gather(&mut self, gathering: Gathering, protocol: Protocol, loudness: Loudness) -> u32 {
         let number = self.next_number();
+        self.gathered += gathering.held_bytes();
         self.slots.push_back(ReplySlot::Gather(Box::new(gathering), protocol, loudness));
         self.open += 1;
         number
@@ -302,8 +336,13 @@ impl ReplyQueue {
                 *loudness
             }
             ReplySlot::Gather(gathering, protocol, loudness) => {
+                self.gathered -= gathering.held_bytes();
                 gathering.add(index as usize, answer);
                 if gathering.missing > 0 {
+                    self.gathered += gathering.held_bytes();
+                    if at == 0 {
+                        self.promised = self.promised.saturating_sub(answer.bytes.len());
+                    }
                     return false;
                 }
                 gathering.finish(*protocol, to);
@@ -326,6 +365,7 @@ impl ReplyQueue {
 
     #[inline]
     fn pop_answered(&mut self, out: &mut Vec<u8>) {
+        self.promised = 0;
         self.slots.pop_front();
         self.first = self.first.wrapping_add(1);
         self.leave(out);

@@ -36,6 +36,11 @@ pub(super) fn version_of(bytes: &[u8]) -> Option<Version> {
     Some(Version { hlc: Hlc(u64::from_le_bytes(*hlc)), node: u16::from_le_bytes(node.try_into().ok()?) })
 }
 
+/// The error of an EXEC that runs nothing, because of another error.
+pub fn discarded(why: &str) -> String {
+    format!("EXECABORT Transaction discarded because of: {why}")
+}
+
 /// Writes a transaction.
 #[derive(Debug)]
 pub(super) struct Packer {

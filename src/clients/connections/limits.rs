@@ -4,29 +4,39 @@
 //! So its socket is read while replies wait; the session decides which requests run. The limit is the memory that
 //! the client makes us hold, requests and replies together ([`ConnectionTable::allowance`]). At the limit we stop
 //! reading; a client that reads its replies notices nothing else. A client that reads nothing for [`PATIENCE_MS`]
-//! is then disconnected, with a line in the log. If all clients of the node together hold too much, each one's
-//! limit becomes an equal share and the time short: only greedy clients are disconnected.
+//! is then disconnected, with a line in the log.
+//!
+//! **All clients together** have [`gridkv_net::budget`]. While it is tight, nothing is done ahead of a client, idle
+//! buffers are freed, and each client's limit is an equal share. A client that holds more and stalls, with replies that
+//! it does not read, a request that it does not finish or a transaction that it does not end, is disconnected: after
+//! [`PATIENCE_MS`], or sooner if another client waits for the memory.
 
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::Millis;
+use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::resp::DecodeLimits as WireLimits;
 use gridkv_net::ring::{ConnId, RingPort};
 use gridkv_net::session::SessionLimits;
 
-use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, live};
+use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, KEEP_BUFFER, live};
 use crate::config::{self, PATIENCE_MS};
+use crate::data::CoreState;
 
 /// Input kept for a stalled session before its socket is no longer read.
 const PAUSE_ABOVE: usize = 256 << 10;
-/// Output above which requests wait while clients hold more than half of their common limit. Also the smallest
-/// allowance of a client.
+/// While the budget is tight: output above which requests wait, and outstanding replies. The first is also the
+/// smallest allowance of a client.
 const TIGHT_OUTPUT: usize = 16 << 10;
-/// As [`PATIENCE_MS`], while all clients together hold too much.
+const TIGHT_PENDING: usize = 64;
+/// As [`PATIENCE_MS`], while a client waits for the memory of others.
 const SHORT_PATIENCE_MS: Millis = 1000;
-/// Bytes of waiting replies above which a client is disconnected when another answer comes. Requests accepted
-/// before the session's limits applied can produce more output than those allow.
-pub(super) const MOST_OUTPUT: usize = 256 << 20;
+/// A client that holds more than its share of a tight budget stalls unless it moves this much within its time.
+const LEAST_PROGRESS: u64 = 64 << 10;
+/// The receive buffers of a ring.
+const RECEIVED_AHEAD: usize = 4 << 20;
+/// How long an idle client keeps its empty buffers.
+const IDLE_BUFFERS_MS: Millis = 2000;
 
 pub(super) fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
     SessionLimits {
@@ -37,14 +47,15 @@ pub(super) fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
         },
         max_key: limits.max_key,
         query_buffer: limits.query_buffer,
-        output_high_water: limits.output_high_water,
+        output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
         max_pending: limits.max_pending,
         multi_queue: limits.multi_queue,
     }
 }
 
 pub(super) fn tight(limits: SessionLimits) -> SessionLimits {
-    SessionLimits { output_high_water: limits.output_high_water.min(TIGHT_OUTPUT), ..limits }
+    let output_high_water = limits.output_high_water.min(TIGHT_OUTPUT);
+    SessionLimits { output_high_water, max_pending: limits.max_pending.min(TIGHT_PENDING), ..limits }
 }
 
 impl Connections {
@@ -53,44 +64,61 @@ impl Connections {
         self.table.held as u64
     }
 
-    /// Closes clients that are at their limit and read nothing. Returns whether it closed any.
+    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, or a request waits
+    /// for memory that another core may have freed.
     pub(crate) fn close_greedy(&mut self, now: Millis) -> bool {
         let Connections { ring, table, .. } = self;
-        table.tell_held();
-        let allowance = table.allowance();
-        let crowded = table.is_crowded(1);
-        if crowded {
-            let ConnectionTable { conns, full, .. } = table;
-            conns.iter_mut().flatten().filter(|conn| conn.held > allowance).for_each(|conn| list_full(full, conn, now));
+        let (is_tight, share) = (table.budget.is_tight(), table.share());
+        let is_hog = |conn: &ClientConnection| {
+            let is_refusing = conn.refusing && conn.sending > 0;
+            (is_tight && conn.memory.bytes() > share || is_refusing) && !conn.memory.is_unlimited()
+        };
+        if is_tight || now >= table.look_at_buffers {
+            table.look_at_buffers = now + IDLE_BUFFERS_MS;
+            for conn in table.conns.iter_mut().flatten() {
+                if conn.memory.bytes() > 0 && (is_tight || now >= conn.client.last_active + IDLE_BUFFERS_MS) {
+                    conn.trim();
+                    settle(&mut table.held, conn);
+                }
+                if is_hog(conn) {
+                    list_full(&mut table.full, conn, now);
+                }
+            }
         }
-        let patience = if crowded { SHORT_PATIENCE_MS } else { PATIENCE_MS };
-        let mut some = false;
+        let mut some = table.budget.is_wanted();
+        let patience = if some { SHORT_PATIENCE_MS } else { PATIENCE_MS };
         let mut full = std::mem::take(&mut table.full);
         full.retain(|&id| {
             // Its allowance may have grown.
             table.regulate(&mut ring.port(), id, now);
             let Some(conn) = live(&mut table.conns, id) else { return false };
-            let Some((taken, since)) = &mut conn.full else { return false };
-            // If nothing is being sent, the client is not the reason for the wait.
-            if conn.sending == 0 || !(conn.paused || crowded && conn.held > allowance) {
-                conn.full = None;
-                return false;
-            }
-            let takes = conn.taken + ring.port().sent(id) as u64;
-            if takes != *taken {
-                (*taken, *since) = (takes, now);
-            } else if now.saturating_sub(*since) > patience {
+            let is_hog = is_hog(conn);
+            // If nothing is being sent, the client is the reason for the wait only if the node waits for nothing else.
+            let (came, fault) = match conn.sending {
+                0 if is_hog && conn.is_at_rest() && !table.held_back.contains(&id) => {
+                    (conn.taken + conn.given, "holds memory and does not finish its request or transaction")
+                }
+                1.. if is_hog || conn.paused => {
+                    (conn.taken + ring.port().sent(id) as u64, "sends requests and does not read the replies")
+                }
+                _ => {
+                    conn.full = None;
+                    return false;
+                }
+            };
+            let Some((before, since)) = &mut conn.full else { return false };
+            if came.abs_diff(*before) >= if is_hog { LEAST_PROGRESS } else { 1 } {
+                (*before, *since) = (came, now);
+            } else if now.saturating_sub(*since) > if is_hog { patience } else { PATIENCE_MS } {
                 some = true;
-                let setting = if crowded { "maxmemory_clients" } else { "client_output_buffer_limit" };
+                let own = table.config_limits.client_output_buffer_limit;
+                let (setting, limit) = match is_hog || conn.held <= own {
+                    true => ("maxmemory_clients", table.config_limits.maxmemory_clients),
+                    false => ("client_output_buffer_limit", own),
+                };
                 if let Some(left_out) = table.greedy.due(now) {
-                    tracing::warn!(
-                        client = %conn.client.addr,
-                        held = conn.held,
-                        limit = allowance,
-                        setting,
-                        left_out,
-                        "closed a client that sends requests and does not read the replies"
-                    );
+                    let (client, held) = (conn.client.addr, conn.memory.bytes());
+                    tracing::warn!(%client, held, limit, setting, left_out, "closed a client that {fault}");
                 }
                 ring.close(id);
                 return false;
@@ -102,16 +130,52 @@ impl Connections {
     }
 }
 
-/// Updates the bytes held for a connection. An unfinished request does not count: it has its own limits.
+impl ClientConnection {
+    /// Whether the client has replies to read.
+    #[inline]
+    pub(super) fn has_output(&self) -> bool {
+        self.sending > 0 || !self.out.is_empty()
+    }
+
+    /// Whether only the client can make anything happen.
+    fn is_at_rest(&self) -> bool {
+        !self.stalled && self.open == 0 && !self.has_output()
+    }
+
+    /// Frees buffers that hold nothing.
+    fn trim(&mut self) {
+        self.spare = Vec::new();
+        if self.out.is_empty() {
+            self.out = Vec::new();
+        }
+        if let ConnectionKind::Resp(session) = &mut self.kind {
+            session.trim();
+        }
+    }
+}
+
+/// The memory of an output buffer. One that is too large to be reused was never touched behind its end.
+#[inline]
+pub(super) fn buffer_bytes(buffer: &Vec<u8>) -> usize {
+    buffer.len().max(buffer.capacity().min(KEEP_BUFFER))
+}
+
+/// Updates the bytes held for a connection: all of them for the node's budget, and for its own limit the replies and
+/// the requests behind them.
 #[inline]
 pub(super) fn settle(held: &mut usize, conn: &mut ClientConnection) {
-    let behind = match &conn.kind {
-        ConnectionKind::Resp(session) if conn.stalled => session.input_bytes() + session.parked_bytes(),
-        _ => 0,
+    let (behind, of_session) = match &conn.kind {
+        ConnectionKind::Resp(session) if conn.stalled => {
+            (session.input_bytes() + session.parked_bytes(), session.held_bytes())
+        }
+        ConnectionKind::Resp(session) => (0, session.held_bytes()),
+        _ => (0, 0),
     };
     let holds = conn.out.len() + conn.sending + behind;
     *held = *held + holds - conn.held;
     conn.held = holds;
+    let output = buffer_bytes(&conn.out) + conn.spare.capacity() + conn.sending_held;
+    conn.memory.count(of_session + output + conn.returned_bytes + conn.names);
 }
 
 #[inline]
@@ -123,42 +187,56 @@ fn list_full(full: &mut Vec<ConnId>, conn: &mut ClientConnection, now: Millis) {
 }
 
 impl ConnectionTable {
-    /// Whether all clients of the node hold more than 1/`parts` of their common limit.
+    /// Takes over changed settings.
     #[inline]
-    pub(super) fn is_crowded(&self, parts: usize) -> bool {
-        (self.elsewhere + self.held) * parts > self.config_limits.maxmemory_clients
+    pub(super) fn follow_limits(&mut self, state: &CoreState) {
+        let config = &state.settings.config;
+        if config.limits == self.config_limits && Some(config.max_memory) == self.max_memory {
+            return;
+        }
+        (self.config_limits, self.max_memory) = (config.limits.clone(), Some(config.max_memory));
+        self.limits = session_limits(&config.limits);
+        self.tight = tight(self.limits.clone());
+        self.budget = state.mesh.budget().clone();
+        let passing = if config.max_memory == 0 { config.limits.max_value } else { 0 };
+        self.budget.set_limit(config.limits.maxmemory_clients, passing);
+    }
+
+    /// Whether the budget could become tight by what the ring receives after sockets were paused.
+    #[inline]
+    pub(super) fn must_spare(&mut self) -> bool {
+        // Beginning to spare takes a step for each connection, so it does not end at the same point.
+        self.is_sparing = self.budget.ease() < if self.is_sparing { 2 * RECEIVED_AHEAD } else { RECEIVED_AHEAD };
+        self.is_sparing
+    }
+
+    /// What each client may hold of a tight budget without being in the way of others.
+    fn share(&self) -> usize {
+        let (limit, open) = (self.budget.limit(), self.clients.open.load(Ordering::Relaxed) as usize);
+        (limit / 2 / open.max(8)).max(2 * FREE_BYTES)
     }
 
     /// How many bytes may be held for a connection before its socket is no longer read.
-    fn allowance(&self) -> usize {
+    fn allowance(&self, is_tight: bool) -> usize {
         let own = self.config_limits.client_output_buffer_limit;
-        if !self.is_crowded(1) {
-            return own;
-        }
-        let open = self.clients.open.load(Ordering::Relaxed).max(1) as usize;
-        (self.config_limits.maxmemory_clients / open).clamp(TIGHT_OUTPUT.min(own), own)
-    }
-
-    /// Publishes how much this core holds, and learns how much the others hold.
-    fn tell_held(&mut self) {
-        let (now, before) = (self.held as u64, std::mem::replace(&mut self.told, self.held) as u64);
-        let all = self.clients.held.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-        self.elsewhere = all.wrapping_sub(before) as usize;
+        if is_tight { self.share().max(TIGHT_OUTPUT).min(own) } else { own }
     }
 
     /// Stops reading the socket of a stalled session when too much is held for it, and starts again afterwards.
     #[cold]
     pub(super) fn regulate(&mut self, port: &mut RingPort<'_>, id: ConnId, now: Millis) {
-        let limits = if self.is_crowded(2) { &self.tight } else { &self.limits };
-        let (allowance, high_water) = (self.allowance(), limits.output_high_water);
+        let is_tight = self.budget.is_tight();
+        let (limits, most_waiting) = if is_tight { (&self.tight, TIGHT_OUTPUT) } else { (&self.limits, PAUSE_ABOVE) };
+        let (allowance, high_water) = (self.allowance(is_tight), limits.output_high_water);
         let most_input = limits.query_buffer / 2;
         let Some(conn) = live(&mut self.conns, id) else { return };
         let ConnectionKind::Resp(session) = &conn.kind else { return };
         // Only the client can make room for replies, and it may have more to write first. Anything else that a
         // session waits for comes without the client, so little needs to be held meanwhile.
-        let for_client = session.waits_for_client(conn.out.len(), high_water);
-        let enough = if for_client { conn.held > allowance } else { session.input_bytes() > PAUSE_ABOVE };
-        let pause = conn.stalled && (enough || session.input_bytes() > most_input);
+        let lacks = conn.memory.lacks() || !conn.returned.is_empty();
+        let for_client = session.waits_for_client(conn.out.len(), high_water) || lacks && conn.sending > 0;
+        let enough = if for_client { conn.held > allowance } else { session.input_bytes() > most_waiting };
+        let pause = conn.stalled && (enough || conn.memory.waits_for_others() || session.input_bytes() > most_input);
         match (conn.paused, pause) {
             (false, true) => port.pause_reads(id),
             (true, false) => port.resume_reads(id),

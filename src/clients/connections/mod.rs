@@ -9,7 +9,7 @@
 //! Replies of a turn leave together.
 //!
 //! A stalled session is tried again when something that it waits for has changed: after output was sent, after an
-//! answer came, and every turn if it needs room in a lane.
+//! answer came, and every turn if it needs room in a lane or the memory of other clients.
 //!
 //! The core's [`Gate`] decides which replies may leave. The rest stays in `out`, counts as output, and is checked
 //! again when the gate has moved. So a closing connection still gets its waiting replies; if the client is gone,
@@ -20,6 +20,7 @@
 
 mod admission;
 mod limits;
+mod returned;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -29,10 +30,12 @@ use std::time::Instant;
 
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
+use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::gossip::Gossip;
 use gridkv_net::peer::Links;
 use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::returns::{self, ReturnedRequest};
 use gridkv_net::ring::{ConnId, Ring, RingEvent, RingPort};
 use gridkv_net::seal::Seal;
 use gridkv_net::session::{Client, RemoteAnswer, Session, SessionLimits};
@@ -43,6 +46,7 @@ use crate::clients::http::{
     self,
     connection::{Http, next_page},
 };
+use crate::clients::memory::ConnectionMemory;
 use crate::clients::revocation::Revocation;
 use crate::clients::strangers::Strangers;
 use crate::clients::{ClientView, Clients, ConnectionKeys, CoreParts, Question};
@@ -55,10 +59,10 @@ use crate::{Error, config};
 
 use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
-use limits::{MOST_OUTPUT, session_limits, settle, tight};
+use limits::{buffer_bytes, session_limits, settle, tight};
 
 /// Larger send buffers are freed.
-const KEEP_BUFFER: usize = 256 << 10;
+pub(crate) const KEEP_BUFFER: usize = 256 << 10;
 /// Replies that wait for the next ones of their pipeline: at most so many bytes, for so long. One send for all
 /// costs half of two.
 const FEW_REPLIES: usize = 16 << 10;
@@ -102,6 +106,14 @@ struct ClientConnection {
     marked: bool,
     /// Bytes that the kernel is sending.
     sending: usize,
+    /// The memory of that buffer.
+    sending_held: usize,
+    memory: ConnectionMemory,
+    /// Requests that other cores had no room for, and their bytes.
+    returned: Vec<ReturnedRequest>,
+    returned_bytes: usize,
+    /// Its part of [`Clients::names`].
+    names: usize,
     /// This connection's part of [`ConnectionTable::held`].
     held: usize,
     /// The session waits for something.
@@ -114,8 +126,10 @@ struct ClientConnection {
     eof: bool,
     /// Bytes that the client has received.
     taken: u64,
-    /// Set while the connection is in the list of those at their limit: how much the client had received at the
-    /// last progress, and when that was seen.
+    /// Bytes that it has sent.
+    given: u64,
+    /// Set while the connection is in the list of those at their limit: how far the client had come at the last
+    /// progress, and when that was seen.
     full: Option<(u64, Millis)>,
     /// When the socket was last read.
     read_at: Instant,
@@ -172,6 +186,7 @@ struct MadeAnswer {
     conn: ConnId,
     slot: u32,
     bytes: Vec<u8>,
+    _counted: Reservation,
 }
 
 /// The connections of a core, and their ring.
@@ -199,9 +214,13 @@ struct ConnectionTable {
     safe: u64,
     /// Bytes that this core holds for clients that do not read: replies, and the requests behind them.
     held: usize,
-    /// At the last look: this core's part of [`Clients::held`], and the part of the other cores.
-    told: usize,
-    elsewhere: usize,
+    /// The memory for all clients of the node.
+    budget: Arc<ClientBudget>,
+    is_sparing: bool,
+    /// The limit of data when the budget was last set; `None` before the first turn.
+    max_memory: Option<u64>,
+    /// When to look again for buffers that idle clients do not need.
+    look_at_buffers: Millis,
     /// Connections at their limit.
     full: Vec<ConnId>,
     /// Connections to close when their clients have sent the rest of a refused request, or their first bytes.
@@ -249,8 +268,10 @@ impl Connections {
             early_since: 0,
             safe: 0,
             held: 0,
-            told: 0,
-            elsewhere: 0,
+            budget: Arc::default(),
+            is_sparing: false,
+            max_memory: None,
+            look_at_buffers: 0,
             full: Vec::new(),
             refusing: Vec::new(),
             made: VecDeque::new(),
@@ -313,14 +334,8 @@ impl Connections {
         mut of_peers: impl FnMut(&mut Links, &mut RingPort<'_>, RingEvent<'_>),
     ) -> bool {
         let Connections { ring, table, links, .. } = self;
-        {
-            let settings = &core.state.borrow().settings;
-            if settings.config.limits != table.config_limits {
-                table.config_limits = settings.config.limits.clone();
-                table.limits = session_limits(&settings.config.limits);
-                table.tight = tight(table.limits.clone());
-            }
-        }
+        table.follow_limits(&core.state.borrow());
+        ring.read_sparingly(table.must_spare());
         let handled = ring.turn(&mut |port, event| match links {
             Some(links) if links.owns(&event) || matches!(event, RingEvent::Readable { .. }) => {
                 of_peers(links, port, event)
@@ -339,7 +354,7 @@ impl Connections {
     pub(crate) fn resume(&mut self, core: &CoreParts<'_>) -> bool {
         let Connections { ring, table, .. } = self;
         let work = !table.made.is_empty();
-        while let Some(MadeAnswer { conn, slot, bytes }) = table.made.pop_front() {
+        while let Some(MadeAnswer { conn, slot, bytes, .. }) = table.made.pop_front() {
             table.on_made(core, conn, slot, bytes);
         }
         let mut stalled = std::mem::take(&mut table.stalled);
@@ -456,20 +471,22 @@ impl Connections {
 
     /// Stores the answer to a question, for the next turn.
     pub(crate) fn made(&mut self, conn: ConnId, slot: u32, bytes: Vec<u8>) {
-        self.table.made.push_back(MadeAnswer { conn, slot, bytes });
+        let mut counted = Reservation::default();
+        if bytes.len() > FREE_BYTES {
+            self.table.budget.count(&mut counted, bytes.len());
+        }
+        self.table.made.push_back(MadeAnswer { conn, slot, bytes, _counted: counted });
     }
 
     /// Passes a sibling's answer to its session.
     pub(crate) fn answer(&mut self, core: &CoreParts<'_>, frame: &Frame<'_>) {
         let table = &mut self.table;
         let id = ConnId::from_bits(frame.head.conn);
+        if ReturnedRequest::is(frame) {
+            return table.on_returned(core, id, frame);
+        }
         let Some(conn) = live(&mut table.conns, id) else { return };
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
-        if conn.out.len() + session.parked_bytes() > MOST_OUTPUT {
-            tracing::warn!(client = session.client().id, "closed a client that requests more than it reads");
-            conn.kind = ConnectionKind::Refused;
-            return self.ring.close(id);
-        }
         let state = &mut *core.state.borrow_mut();
         let mut backplane = CoreBackplane {
             core,
@@ -480,11 +497,15 @@ impl Connections {
             client: &conn.client,
             level: 0,
             watch: None,
+            clients: &table.clients,
+            memory: &mut conn.memory,
+            is_sending: conn.sending > 0,
+            granted: 0,
         };
         if !shielded(&mut backplane, &mut conn.out, |backplane, out| {
             if frame.status() != ReplyStatus::Values {
                 let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
-                return session.answer(frame.head.slot, frame.head.index, &answer, backplane, out);
+                return session.answer(frame.head.slot, returns::index_of(&frame.head), &answer, backplane, out);
             }
             for value in frame.values() {
                 let (slot, value) = value.expect("batches inside a node are whole");
@@ -616,12 +637,12 @@ impl ConnectionTable {
             RingEvent::Data { conn, bytes } => self.on_data(core, port, conn, bytes),
             RingEvent::Sent { conn, mut buf } => {
                 let Some(conn) = live(&mut self.conns, conn) else { return };
-                if buf.capacity() > KEEP_BUFFER {
+                if buf.capacity() > KEEP_BUFFER || buf.capacity() > FREE_BYTES && self.budget.is_tight() {
                     buf = Vec::new();
                 }
                 conn.spare = buf;
                 conn.taken += conn.sending as u64;
-                conn.sending = 0;
+                (conn.sending, conn.sending_held) = (0, 0);
                 if let ConnectionKind::Http(page) = &mut conn.kind {
                     next_page(core, &mut self.questions, conn.id, page, &mut conn.out);
                 }
@@ -637,7 +658,13 @@ impl ConnectionTable {
                 conn.eof = true;
                 mark(&mut self.marked, conn);
             }
-            RingEvent::Closed { conn, error } => self.on_closed(core, conn, error),
+            RingEvent::Closed { conn, error } => {
+                if let Some(conn) = live(&mut self.conns, conn) {
+                    conn.returned.iter().for_each(|returned| returned::abandon(core, returned));
+                    self.clients.note_names(&mut conn.names, 0);
+                }
+                self.on_closed(core, conn, error);
+            }
             RingEvent::FileRead { tag, bytes } => {
                 let state = &mut *core.state.borrow_mut();
                 if let Some(kept) = &mut state.kept {
@@ -650,13 +677,15 @@ impl ConnectionTable {
 
     #[inline]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
-        let limits = if self.is_crowded(2) { &self.tight } else { &self.limits };
+        let limits = if self.budget.is_tight() { &self.tight } else { &self.limits };
         let Some(conn) = live(&mut self.conns, id) else { return };
         let state = &mut *core.state.borrow_mut();
         state.metrics.bytes_in += bytes.len() as u64;
         match &mut conn.kind {
             ConnectionKind::Resp(session) => {
                 conn.client.last_active = state.now;
+                conn.given += bytes.len() as u64;
+                conn.memory.retry();
                 let before = session.client().commands;
                 conn.read_at = *self.times.turn.get_or_insert_with(Instant::now);
                 let mut backplane = CoreBackplane {
@@ -668,6 +697,10 @@ impl ConnectionTable {
                     client: &conn.client,
                     level: 0,
                     watch: None,
+                    clients: &self.clients,
+                    memory: &mut conn.memory,
+                    is_sending: conn.sending > 0,
+                    granted: 0,
                 };
                 if !shielded(&mut backplane, &mut conn.out, |backplane, out| session.feed(bytes, backplane, out)) {
                     conn.kind = ConnectionKind::Refused;
@@ -703,7 +736,7 @@ impl ConnectionTable {
             port.pause_reads(id);
             self.held_back.push(id);
         }
-        if conn.stalled {
+        if conn.stalled || conn.paused {
             let now = state.now;
             self.regulate(port, id, now);
         }
@@ -712,10 +745,24 @@ impl ConnectionTable {
     /// Lets a stalled session continue if it can.
     #[inline]
     fn try_again(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
-        let limits = if self.is_crowded(2) { &self.tight } else { &self.limits };
+        let limits = if self.budget.is_tight() { &self.tight } else { &self.limits };
         let Some(conn) = live(&mut self.conns, id) else { return };
-        if !conn.stalled || conn.listed {
+        if !conn.stalled && conn.returned.is_empty() || conn.listed {
             return;
+        }
+        let now = core.state.borrow().now;
+        let is_ahead = conn.has_output() || conn.open > 0 && conn.returned.is_empty();
+        let may_retry = conn.memory.may_retry(is_ahead, now);
+        if !may_retry || !conn.returned.is_empty() {
+            if may_retry {
+                returned::send_again(core, conn);
+                settle(&mut self.held, conn);
+            }
+            if conn.memory.waits_for_others() {
+                conn.listed = true;
+                self.stalled.push(id);
+            }
+            return self.regulate(port, id, now);
         }
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let state = &mut *core.state.borrow_mut();
@@ -729,6 +776,10 @@ impl ConnectionTable {
             client: &conn.client,
             level: 0,
             watch: None,
+            clients: &self.clients,
+            memory: &mut conn.memory,
+            is_sending: conn.sending > 0,
+            granted: 0,
         };
         if !shielded(&mut backplane, &mut conn.out, |backplane, out| session.resume(backplane, out)) {
             (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);
@@ -736,13 +787,14 @@ impl ConnectionTable {
         }
         let (begun, open) = (session.client().commands - before, session.open_replies());
         conn.stalled = session.is_stalled();
-        if conn.stalled && !session.is_waiting() && !session.waits_for_client(conn.out.len(), limits.output_high_water)
-        {
+        let waits_for_lane =
+            !session.is_waiting() && !session.waits_for_client(conn.out.len(), limits.output_high_water);
+        if conn.stalled && if conn.memory.lacks() { conn.memory.waits_for_others() } else { waits_for_lane } {
             // No event will wake it: it waits for room that others use.
             conn.listed = true;
             self.stalled.push(id);
         }
-        let (finished, now) = (session.is_finished(), state.now);
+        let finished = session.is_finished();
         self.times.note(conn, begun, open);
         settle(&mut self.held, conn);
         if !conn.out.is_empty() || finished {
@@ -768,6 +820,10 @@ impl ConnectionTable {
                     client: &conn.client,
                     level: 0,
                     watch: None,
+                    clients: &self.clients,
+                    memory: &mut conn.memory,
+                    is_sending: conn.sending > 0,
+                    granted: 0,
                 };
                 if !shielded(&mut backplane, &mut conn.out, |backplane, out| {
                     session.answer(slot, 0, &answer, backplane, out)
@@ -821,6 +877,7 @@ impl ConnectionTable {
         if ring.is_sending(id) {
             return;
         }
+        let may_wait = may_wait && conn.returned.is_empty() && !conn.memory.lacks();
         if may_wait && conn.open > 0 && !held && (1..=FEW_REPLIES).contains(&conn.out.len()) {
             if !std::mem::replace(&mut conn.early, true) {
                 if self.early.is_empty() {
@@ -844,7 +901,7 @@ impl ConnectionTable {
             conn.out.truncate(leaves);
             let out = std::mem::replace(&mut conn.out, rest);
             core.state.borrow_mut().metrics.bytes_out += out.len() as u64;
-            conn.sending = out.len();
+            (conn.sending, conn.sending_held) = (out.len(), buffer_bytes(&out));
             if let Err(unsent) = ring.send(id, out) {
                 drop(unsent);
                 ring.close(id);
@@ -856,7 +913,9 @@ impl ConnectionTable {
                 if conn.eof && !conn.stalled {
                     session.close();
                 }
-                conn.client.name.clone_from(&session.client().name);
+                let Client { name, lib_name, lib_ver, .. } = session.client();
+                conn.client.name.clone_from(name);
+                self.clients.note_names(&mut conn.names, name.len() + lib_name.len() + lib_ver.len());
                 let refusing = session.is_refusing() && !conn.eof;
                 if refusing && !conn.refusing {
                     conn.refusing = true;
@@ -884,6 +943,7 @@ impl ConnectionTable {
         if self.conns.len() <= id.index() {
             self.conns.resize_with(id.index() + 1, || None);
         }
+        let is_primary = matches!(&kind, ConnectionKind::Resp(session) if session.client().is_primary);
         let conn = ClientConnection {
             id,
             kind,
@@ -896,6 +956,12 @@ impl ConnectionTable {
             spare: Vec::new(),
             marked: false,
             sending: 0,
+            sending_held: 0,
+            memory: ConnectionMemory::new(self.budget.clone(), is_primary),
+            returned: Vec::new(),
+            returned_bytes: 0,
+            names: 0,
+            given: 0,
             held: 0,
             stalled: false,
             listed: false,

@@ -94,6 +94,10 @@ impl Uring {
     pub(super) unsafe fn start(&mut self, operation: KernelOperation, operands: Operands<'_>) {
         let fd = types::Fd(operands.fd(operation).as_raw_fd());
         let entry = match operation {
+            KernelOperation::Recv(conn) if operands.reads_once(conn) => {
+                let receive = opcode::Recv::new(fd, std::ptr::null_mut(), 0).buf_group(0);
+                receive.build().flags(io_uring::squeue::Flags::BUFFER_SELECT)
+            }
             KernelOperation::Recv(_) => opcode::RecvMulti::new(fd, 0).build(),
             KernelOperation::Send(conn) => {
                 let part = operands.part_to_send(conn);

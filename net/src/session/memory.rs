@@ -1,0 +1,291 @@
+//! The memory of a session: what it holds, and how it asks for more.
+//!
+//! A request that gets no room waits, or is refused before anything of it runs; its core decides which
+//! ([`Backplane::reserve`]). The room for a long argument is asked for when its length is known. A request that is
+//! refused while it still arrives is skipped, and the connection goes on.
+//!
+//! Not here: the limit ([`crate::budget`]).
+
+use gridkv_engine::command::Spec;
+
+use super::replies::Loudness;
+use super::{Backplane, Blame, CommandOutcome, ReplyMode, Session};
+use crate::budget::{FREE_BYTES, MemoryNeed};
+use crate::resp::ArgumentSpan;
+
+/// The answer to a session that asks for memory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemoryVerdict {
+    /// The bytes are reserved.
+    Granted,
+    /// Not now: the request waits.
+    Later,
+    /// The request must be refused with this error.
+    Refused(Box<str>),
+}
+
+/// Bytes that the tables of a command take for each argument while it runs.
+pub(super) const PER_ARGUMENT: usize = 64;
+/// Capacity that the input keeps when it is empty.
+const KEPT_INPUT: usize = 64 << 10;
+/// Room behind a long argument: for the options of its command, and the rest of the last read.
+const INPUT_SLACK: usize = 16 << 10;
+/// The most by which input grows beyond what has arrived, unless its command needs it.
+const MOST_GROWTH: usize = 4 << 20;
+/// Spans that are kept between two commands.
+const KEPT_SPANS: usize = 256;
+/// The replies of `COMMAND`: for all commands, and for one that is named.
+const ALL_DESCRIPTIONS: usize = 64 << 10;
+const ONE_DESCRIPTION: usize = 2 << 10;
+
+impl Session {
+    /// Bytes that the session holds, or has reserved for a reply that is being made.
+    #[inline]
+    pub fn held_bytes(&self) -> usize {
+        let queued = self.multi.as_ref().map_or(0, |multi| multi.bytes) + self.running_bytes + self.watched_bytes;
+        let tables = self.spans.capacity() * size_of::<ArgumentSpan>() + self.claims.held_bytes();
+        self.input.capacity() + queued + tables + self.replies.held_bytes()
+    }
+
+    /// Frees buffers that hold nothing.
+    pub fn trim(&mut self) {
+        if self.input.is_empty() {
+            (self.input, self.spans) = (Vec::new(), Vec::new());
+        }
+        self.replies.trim();
+        self.claims.trim();
+    }
+
+    /// The slot of the oldest outstanding reply.
+    pub fn first_open(&self) -> Option<u32> {
+        self.replies.first_open()
+    }
+
+    /// Holds these bytes until the oldest outstanding reply has come.
+    pub fn promise(&mut self, bytes: usize) {
+        self.replies.promise(bytes);
+    }
+
+    /// Begins no further request until all outstanding ones are answered; see [`crate::returns`].
+    pub fn drain(&mut self) {
+        if self.is_waiting() {
+            self.window = 0;
+        }
+    }
+
+    /// Whether the client has earlier replies to read.
+    #[inline]
+    pub(super) fn is_ahead(&self, out: &[u8]) -> bool {
+        !out.is_empty() || self.is_waiting()
+    }
+
+    /// Asks for the memory of a command. `None` if the command may run; otherwise it has to wait, or was refused.
+    #[inline]
+    pub(super) fn lacks(
+        &mut self,
+        need: MemoryNeed,
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<CommandOutcome> {
+        if need.bytes <= FREE_BYTES {
+            return None;
+        }
+        let verdict = back.reserve(need, self.is_ahead(out));
+        self.follow(verdict, loudness, back, out)
+    }
+
+    /// As [`Session::lacks`], for a copy of a request.
+    pub(super) fn lacks_for_copy(
+        &mut self,
+        need: MemoryNeed,
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<CommandOutcome> {
+        let verdict =
+            if need.bytes == 0 { MemoryVerdict::Granted } else { back.reserve_input(need, self.is_ahead(out)) };
+        self.follow(verdict, loudness, back, out)
+    }
+
+    /// As [`Session::lacks`], when the core has answered.
+    #[inline]
+    pub(super) fn follow(
+        &mut self,
+        verdict: MemoryVerdict,
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<CommandOutcome> {
+        match verdict {
+            MemoryVerdict::Granted => None,
+            MemoryVerdict::Later => Some(CommandOutcome::Later),
+            MemoryVerdict::Refused(text) => {
+                self.refuse(&text, loudness, back, out);
+                Some(CommandOutcome::Done)
+            }
+        }
+    }
+
+    /// Asks for the tables of a command with many arguments.
+    pub(super) fn lacks_tables(
+        &mut self,
+        arguments: usize,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<CommandOutcome> {
+        let need = MemoryNeed::of(arguments * PER_ARGUMENT);
+        // The tables of a usual command are gone at once, and there is one command at a time on a core.
+        if need.bytes <= KEPT_INPUT {
+            return None;
+        }
+        match back.reserve(need, self.is_ahead(out)) {
+            MemoryVerdict::Granted => None,
+            MemoryVerdict::Later => Some(CommandOutcome::Later),
+            MemoryVerdict::Refused(text) => {
+                self.refuse_unread(&text, back, out);
+                Some(CommandOutcome::Done)
+            }
+        }
+    }
+
+    /// Refuses a command whose name was not looked at.
+    #[cold]
+    fn refuse_unread(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        let loudness = if self.reply_mode == ReplyMode::On { Loudness::Heard } else { Loudness::Quiet };
+        self.blame = Blame::Counted;
+        self.refuse(text, loudness, back, out);
+        self.after_skip(true);
+    }
+
+    /// Keeps input that cannot run yet.
+    pub(super) fn keep(&mut self, bytes: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if self.input_bytes() + bytes.len() > back.limits().query_buffer {
+            return self.cut_off("ERR Protocol error: the query buffer is full", back, out);
+        }
+        let (least, had) = (self.input.len() + bytes.len(), self.input.capacity());
+        if least > had && least > FREE_BYTES {
+            let mut grow_to = |size: usize| back.reserve_arrived(MemoryNeed::of(size - had)).map(|()| size);
+            match grow_to(least + (had / 2).min(MOST_GROWTH)).or_else(|_| grow_to(least + had / 16)) {
+                Ok(size) => self.input.reserve_exact(size - self.input.len()),
+                Err(text) => return self.refuse_input(&text, bytes, back, out),
+            }
+        }
+        self.input.extend_from_slice(bytes);
+    }
+
+    /// Drops the input that has run, and the memory that the rest does not need.
+    pub(super) fn consume(&mut self, consumed: usize) {
+        self.input_at += consumed;
+        if self.input_at == self.input.len() || self.closing {
+            self.input_at = 0;
+            self.input.clear();
+            if self.input.capacity() > KEPT_INPUT {
+                self.input = Vec::new();
+            }
+        } else if self.input_at > self.input.len() / 2 {
+            self.input.drain(..self.input_at);
+            self.input_at = 0;
+            let needed = (self.input.len().max(self.awaited) + INPUT_SLACK).max(KEPT_INPUT);
+            if self.input.capacity() > 2 * needed {
+                self.input.shrink_to(needed);
+            }
+        }
+        self.forget_spans();
+    }
+
+    /// Frees the spans of a long command that has run.
+    #[inline]
+    pub(super) fn forget_spans(&mut self) {
+        if self.spans.capacity() > KEPT_SPANS && self.input.is_empty() {
+            self.spans = Vec::new();
+        }
+    }
+
+    /// Makes room for the rest of an unfinished command, before it arrives.
+    #[inline]
+    pub(super) fn await_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if self.awaited > INPUT_SLACK && !self.closing {
+            self.make_room_for_rest(back, out);
+        }
+    }
+
+    #[cold]
+    fn make_room_for_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        let (had, before) = (self.input.capacity(), self.decoder.position());
+        // If arguments are short, the next read is what must fit.
+        let least = if self.awaited - before > INPUT_SLACK { self.awaited } else { self.awaited + INPUT_SLACK };
+        if self.input_at + least <= had || self.awaited > back.limits().query_buffer {
+            return;
+        }
+        self.input.drain(..std::mem::take(&mut self.input_at));
+        if least <= had {
+            return;
+        }
+        // A command with many arguments grows by a part of its size, or copying it would take quadratic time.
+        let size = (least + 2 * INPUT_SLACK).max(before + before / 4);
+        let need = MemoryNeed { bytes: size - had, is_one_value: before <= back.limits().max_key + INPUT_SLACK };
+        match back.reserve_input(need, self.is_ahead(out)) {
+            MemoryVerdict::Granted => self.input.reserve_exact(size - self.input.len()),
+            MemoryVerdict::Later => self.stalled = true,
+            MemoryVerdict::Refused(text) => self.refuse_input(&text, b"", back, out),
+        }
+    }
+
+    /// Refuses the unfinished command, of which `arrived` is the latest part. If whole commands wait instead, they
+    /// cannot be answered without being kept, and the connection ends.
+    #[cold]
+    fn refuse_input(&mut self, text: &str, arrived: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
+        let is_unfinished = std::mem::take(&mut self.awaited) > 0;
+        let (input, at) = (std::mem::take(&mut self.input), std::mem::take(&mut self.input_at));
+        let Some((skipped, from)) = self.decoder.give_up().filter(|_| is_unfinished) else {
+            // The client reads the error only after it has sent everything.
+            (self.closing, self.unread) = (true, usize::MAX);
+            return self.error(text, back, out);
+        };
+        (self.skipped, self.stalled, self.spans) = (Some(skipped), false, Vec::new());
+        self.refuse_unread(text, back, out);
+        // The decoder has seen `arrived` already if nothing was kept before.
+        let (kept, arrived) = match input[at..].split_at_checked(from) {
+            Some((_, kept)) => (kept, arrived),
+            None => (&[][..], &arrived[from - (input.len() - at)..]),
+        };
+        self.feed(kept, back, out);
+        self.feed(arrived, back, out);
+    }
+
+    /// Drops bytes of a refused command. Returns those behind it.
+    #[cold]
+    pub(super) fn skip<'a>(&mut self, bytes: &'a [u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> &'a [u8] {
+        let Some(skipped) = &mut self.skipped else { return bytes };
+        let rest = match skipped.skip(bytes) {
+            Ok(None) => return b"",
+            Ok(Some(rest)) => rest,
+            Err(error) => {
+                self.cut_off(&error.to_string(), back, out);
+                b""
+            }
+        };
+        self.skipped = None;
+        rest
+    }
+}
+
+/// The memory for the reply to a command that the session runs itself. Most replies are no longer than their requests,
+/// whose memory they take over.
+pub(super) fn of_own(spec: &Spec, args: &[&[u8]]) -> MemoryNeed {
+    MemoryNeed::of(match spec.name {
+        "command|info" | "command|docs" if args.len() > 2 => args.len().min(1 << 10) * ONE_DESCRIPTION,
+        "command" | "command|info" | "command|docs" => ALL_DESCRIPTIONS,
+        _ => 0,
+    })
+}
+
+/// The memory to ask for when a session that holds `held` bytes of queued commands or watched keys copies `args` to
+/// them. A long argument takes over the memory of the input, and short ones are asked for in steps.
+pub(super) fn of_copy(held: usize, args: &[&[u8]]) -> MemoryNeed {
+    let bytes: usize = args.iter().map(|arg| arg.len().min(INPUT_SLACK) + PER_ARGUMENT).sum();
+    let is_step = (held + bytes) / FREE_BYTES > held / FREE_BYTES;
+    MemoryNeed::of(if is_step { bytes.max(FREE_BYTES) } else { 0 })
+}
