@@ -261,8 +261,8 @@ pub struct RequestLimits {
     /// Bytes held for a client that writes and does not read: replies and waiting requests. Above it the socket is
     /// not read. The client is disconnected after ten seconds in which it reads nothing. Default: 64 MiB.
     pub client_output_buffer_limit: usize,
-    /// The same for all clients of the node together. Above it each client may still hold an equal share. Default:
-    /// 512 MiB.
+    /// Bytes of requests, transactions and replies of all clients together. A request without room waits, or is refused
+    /// without effect. Default: 512 MiB.
     pub maxmemory_clients: usize,
     /// Requests of a connection that may wait for other cores at once. Above it the connection is not read.
     /// Default: 512.

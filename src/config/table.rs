@@ -598,9 +598,10 @@ pub static SETTINGS: &[Setting] = &[
         name: "maxmemory_clients",
         group: LIMITS,
         at: Running("maxmemory-clients", |c| Size(&mut c.limits.maxmemory_clients)),
-        help: "The same for all clients together; above it, those that hold most and do not read are closed",
-        more: "It comes on top of `maxmemory`. Above it, each client may hold only an equal share. A client that holds \
-               more and takes nothing for a second is closed, with a line in the log; others notice nothing.",
+        help: "Memory for the requests and replies of all clients together; a request without room waits or is refused",
+        more: "It comes on top of `maxmemory`. One request and its reply may take three quarters of it; without \
+               `maxmemory` a single value may be longer. Clients that hold much of it and stall are closed, with a \
+               line in the log.",
     },
     Setting {
         name: "max_pending",
