@@ -278,7 +278,7 @@ fn clients_that_read_take_turns() {
     assert_bounded(&node, before);
 }
 
-/// Together they send much more than the limit, faster than the node can take it. It reads no more than it has room for.
+/// Together they send much more than the limit, faster than the node can take it. It reads only what has room.
 #[test]
 fn clients_that_load_data_take_turns() {
     let node = limited(2, &[]);

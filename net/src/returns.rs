@@ -18,7 +18,6 @@
 
 use crate::budget::MemoryNeed;
 use crate::frame::{Batch, Frame, FrameHead, FrameKind, ReplyStatus};
-use crate::mesh::CoreId;
 
 /// The bit of [`FrameHead::index`] that marks a request that comes again. Its `aux` is the reserved room.
 const AGAIN: u32 = 1 << 31;
@@ -39,10 +38,10 @@ pub fn index_of(head: &FrameHead) -> u32 {
 
 /// The payload of the reply, with the status [`ReplyStatus::Nil`], by which `owner` returns a request.
 #[cold]
-pub fn payload(owner: CoreId, request: &Frame<'_>, need: MemoryNeed) -> Vec<u8> {
+pub fn payload(owner: u16, request: &Frame<'_>, need: MemoryNeed) -> Vec<u8> {
     let mut batch = Batch::new();
     batch.push(request.head, request.kind, &[request.payload]);
-    let (bytes, owner) = ((need.bytes as u64).to_le_bytes(), owner.0.to_le_bytes());
+    let (bytes, owner) = ((need.bytes as u64).to_le_bytes(), owner.to_le_bytes());
     [&bytes[..], &owner, &[need.is_one_value.into(), 0, 0, 0, 0, 0], batch.bytes()].concat()
 }
 
@@ -50,8 +49,8 @@ pub fn payload(owner: CoreId, request: &Frame<'_>, need: MemoryNeed) -> Vec<u8> 
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct ReturnedRequest {
-    /// The core that returned it.
-    pub owner: CoreId,
+    /// The number of the core that returned it.
+    pub owner: u16,
     /// The room that it lacked there.
     pub need: MemoryNeed,
     /// The slot that waits for its reply.
@@ -72,7 +71,7 @@ impl ReturnedRequest {
         let (prefix, request) = reply.payload.split_first_chunk::<PREFIX>().filter(|_| ReturnedRequest::is(reply))?;
         let bytes = u64::from_le_bytes(*prefix.first_chunk()?) as usize;
         Some(ReturnedRequest {
-            owner: CoreId(u16::from_le_bytes([prefix[8], prefix[9]])),
+            owner: u16::from_le_bytes([prefix[8], prefix[9]]),
             need: MemoryNeed { bytes, is_one_value: prefix[10] != 0 },
             slot: reply.head.slot,
             request: Batch::from_bytes(request).ok().filter(|batch| batch.len() == 1)?,
@@ -98,24 +97,24 @@ impl ReturnedRequest {
     }
 }
 
-/// The connections whose requests a core returns at the moment, each with its core.
+/// The connections whose requests a core returns at the moment, each with the number of its core.
 #[derive(Debug, Default)]
-pub struct Returning(std::collections::BTreeSet<(CoreId, u64)>);
+pub struct Returning(std::collections::BTreeSet<(u16, u64)>);
 
 impl Returning {
     /// Begins to return the requests of a connection.
-    pub fn begin(&mut self, from: CoreId, conn: u64) {
+    pub fn begin(&mut self, from: u16, conn: u64) {
         self.0.insert((from, conn));
     }
 
     /// Whether a request must be returned because an earlier one was. One that comes again ends that.
     #[inline]
-    pub fn returns(&mut self, from: CoreId, head: &FrameHead) -> bool {
+    pub fn returns(&mut self, from: u16, head: &FrameHead) -> bool {
         !self.0.is_empty() && self.returns_known(from, head)
     }
 
     #[cold]
-    fn returns_known(&mut self, from: CoreId, head: &FrameHead) -> bool {
+    fn returns_known(&mut self, from: u16, head: &FrameHead) -> bool {
         // The index of a group is the slot of its first key.
         if head.kind != FrameKind::Group as u8 && reserved_for(head).is_some() {
             self.0.remove(&(from, head.conn));
@@ -136,16 +135,16 @@ mod tests {
             let (mut requests, mut replies, mut returning) = (Batch::new(), Batch::new(), Returning::default());
             request.write(head, &mut requests);
             let (first, need) = (requests.frames().next().unwrap().unwrap(), MemoryNeed::of_value(500));
-            replies.push_reply(&head, ReplyStatus::Nil, 0, &payload(CoreId(4), &first, need));
-            returning.begin(CoreId(1), 7);
-            assert!(returning.returns(CoreId(1), &first.head) && !returning.returns(CoreId(2), &first.head));
+            replies.push_reply(&head, ReplyStatus::Nil, 0, &payload(4, &first, need));
+            returning.begin(1, 7);
+            assert!(returning.returns(1, &first.head) && !returning.returns(2, &first.head));
 
             let returned = ReturnedRequest::read(&replies.frames().next().unwrap().unwrap()).unwrap();
-            assert_eq!((returned.owner, returned.need, returned.slot), (CoreId(4), need, 3));
+            assert_eq!((returned.owner, returned.need, returned.slot), (4, need, 3));
             let again = returned.again(500);
             assert_eq!(format!("{:?}", Request::read(&again, &mut Vec::new()).unwrap()), format!("{request:?}"));
             assert_eq!((reserved_for(&again.head), index_of(&again.head)), (Some(reserved), 2));
-            assert!(!returning.returns(CoreId(1), &again.head) && !returning.returns(CoreId(1), &first.head));
+            assert!(!returning.returns(1, &again.head) && !returning.returns(1, &first.head));
         }
     }
 }

@@ -204,7 +204,7 @@ pub(crate) struct Requests {
     /// Commands that wait for an orderer, and when to try them again.
     again: Vec<(Millis, u32)>,
     timeout: Millis,
-    /// What the coordinator holds beyond the reservations: values of other nodes, for commands that still wait for more.
+    /// What the coordinator holds beyond the reservations: values of other nodes, for commands that wait for more.
     unforeseen: Reservation,
 }
 
@@ -329,7 +329,7 @@ impl Requests {
 
     #[cold]
     fn return_frame(&mut self, lent: &mut RequestContext<'_>, origin: Origin, frame: &Frame<'_>, need: MemoryNeed) {
-        let (bytes, _reserved) = (returns::payload(lent.room.here, frame, need), Reservation::default());
+        let (bytes, _reserved) = (returns::payload(lent.room.here.0, frame, need), Reservation::default());
         self.route(lent, origin, RoutedReply { head: frame.head, status: ReplyStatus::Nil, aux: 0, bytes, _reserved });
     }
 
@@ -392,7 +392,7 @@ impl Requests {
             Origin::Foreign(..) | Origin::Peer(..) => None,
         };
         let from = from.filter(|_| room::is_limited(&frame.head));
-        if from.is_some_and(|from| lent.room.returning.returns(from, &frame.head)) {
+        if from.is_some_and(|from| lent.room.returning.returns(from.0, &frame.head)) {
             self.return_frame(lent, origin, frame, MemoryNeed::default());
             return Ok(());
         }

@@ -46,7 +46,7 @@ impl Serving<'_> {
     #[inline]
     fn follows_returned(&mut self, head: &FrameHead) -> bool {
         let (Some(room), Some(from)) = (&mut self.room, self.from) else { return false };
-        room.returning.returns(from, head)
+        room.returning.returns(from.0, head)
     }
 
     /// Gets the memory for a client's request: with the `replies`, or with the batch in which it is `kept`. Returns
@@ -75,9 +75,9 @@ impl Serving<'_> {
             None => need.bytes <= SHORT_REPLY || replies.make_room(room.budget, need.bytes),
         };
         if !has_room {
-            room.returning.begin(from, frame.head.conn);
+            room.returning.begin(from.0, frame.head.conn);
             let here = room.here;
-            replies.push_reply(&frame.head, ReplyStatus::Nil, 0, &returns::payload(here, frame, need));
+            replies.push_reply(&frame.head, ReplyStatus::Nil, 0, &returns::payload(here.0, frame, need));
         }
         has_room
     }
@@ -398,7 +398,8 @@ mod tests {
                 cold.keep(&mut store, CoreId(1), head, Request::Get(key.as_bytes()));
             }
             let runner = Runner { store: &mut store, metrics: &mut metrics, now: NOW, own: None };
-            let mut serving = Serving { runner, buffer: &mut buffer, from: Some(CoreId(1)), cold: Some(&mut cold), room: None };
+            let from = Some(CoreId(1));
+            let mut serving = Serving { runner, buffer: &mut buffer, from, cold: Some(&mut cold), room: None };
             let mut requests = Batch::new();
             let (mut expected, mut kept) = (Vec::new(), Vec::new());
             for (at, &(slot, number, grouped)) in asks.iter().enumerate() {

@@ -13,8 +13,8 @@ use crate::data::run::{Asker, Runner};
 /// Runs a packed transaction and writes EXEC's reply. The reply is only a null if a watched key has changed, and an
 /// error if one of the commands may need memory and none is left. Both are checked before the first command runs.
 ///
-/// A command that panics, or whose reply has no `room`, gets an error as its reply; the commands behind it still run, as
-/// after any other error.
+/// A command that panics, or whose reply has no `room`, gets an error as its reply; the commands behind it still run,
+/// as after any other error.
 pub(crate) fn run(
     on: &mut Runner<'_>,
     room: Option<TransactionRoom<'_>>,

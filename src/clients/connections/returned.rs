@@ -51,7 +51,7 @@ pub(super) fn send_again(core: &CoreParts<'_>, conn: &mut ClientConnection) {
         session.promise(reserved);
         let returned = conn.returned.remove(at);
         conn.returned_bytes -= returned.bytes();
-        send(core, returned.owner, &returned.again(reserved), |request| request);
+        send(core, CoreId(returned.owner), &returned.again(reserved), |request| request);
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn send_again(core: &CoreParts<'_>, conn: &mut ClientConnection) {
 /// the owner only has to learn that it came again.
 #[cold]
 pub(super) fn abandon(core: &CoreParts<'_>, returned: &ReturnedRequest) {
-    send(core, returned.owner, &returned.again(0), |request| match request {
+    send(core, CoreId(returned.owner), &returned.again(0), |request| match request {
         Request::Get(key) => Request::Version(key),
         Request::Command(spec, args, _) if !spec.flags.contains(Flags::WRITE) && spec.first_key != 0 => {
             Request::Version(spec.keys(args).next().map_or(b"", |at| args[at]))
