@@ -172,6 +172,7 @@ fn is_written_to_without_end(cores: usize, flags: &str) {
     assert!(node.number("refused_writes") + node.number("evicted_keys") > 0 || flags.contains("tiered"));
     node.flood(200, 100_000, GROUP);
     node.flood(2, 7 * MIB, GROUP);
+    node.flood(48, 4 * MIB, GROUP);
     let sparse: Vec<u8> = (0..40).flat_map(|n| encode(&["SETRANGE", &n.to_string(), "7000000", "v"])).collect();
     let mut client = Client::connect(node.resp);
     client.send_raw(&sparse);
