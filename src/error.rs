@@ -217,6 +217,17 @@ pub enum StartError {
         /// Which switch is off, and how to turn it on.
         hint: String,
     },
+    /// The node cannot listen on its Unix socket.
+    #[error("cannot listen on the Unix socket {path:?}: {cause}")]
+    #[non_exhaustive]
+    UnixSocket {
+        /// Its path.
+        path: std::path::PathBuf,
+        /// The reason, in words.
+        cause: String,
+        /// Whether another process listens there.
+        is_in_use: bool,
+    },
     /// The limit on locked memory is too low.
     #[error(
         "the limit on locked memory is {} KiB and this process may not raise it; a core needs {} KiB",
@@ -358,7 +369,12 @@ impl StartError {
 
     /// Whether another process holds a resource that the node needs, and may release it.
     pub(crate) fn is_held(&self) -> bool {
-        matches!(self, StartError::AddressInUse { .. } | StartError::DirectoryInUse { .. })
+        matches!(
+            self,
+            StartError::AddressInUse { .. }
+                | StartError::DirectoryInUse { .. }
+                | StartError::UnixSocket { is_in_use: true, .. }
+        )
     }
 
     /// What to do about the error, if there is advice.
@@ -366,6 +382,10 @@ impl StartError {
         Some(match self {
             StartError::KernelTooOld { .. } => "set `io` to `auto`, or run it on a newer kernel; a container uses the kernel of its host".into(),
             StartError::IoUringForbidden { hint, .. } => hint.as_str().into(),
+            StartError::UnixSocket { is_in_use: true, .. } => "stop that process, or choose another `unixsocket`".into(),
+            StartError::UnixSocket { .. } => {
+                "set `unixsocket` to a free name in a directory that the node may write; a path has 100 bytes at most".into()
+            }
             StartError::Cluster { hint, .. } => hint.as_deref()?.into(),
             StartError::LockedMemory { needed, .. } => format!(
                 "set `io` to `auto`, or raise it: `ulimit -l {0}` as root, `LimitMEMLOCK={0}K` in a systemd unit, `--ulimit memlock={1}` for \

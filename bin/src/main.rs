@@ -30,6 +30,7 @@ mod systemd;
 use std::cmp::Ordering;
 use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -98,7 +99,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         ..settings.config
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
-    let core_ports = config.core_ports;
+    let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
     // A node may wait a minute for its cluster. A signal ends the wait; nothing is lost, because the node has no
     // clients yet.
     let starter = sender.clone();
@@ -114,7 +115,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         }
         End::Stopped => unreachable!("nobody watches for it yet"),
     };
-    announce(&db, &backend, shards, limit, core_ports);
+    announce(&db, &backend, shards, limit, core_ports, unixsocket.as_deref());
     systemd::tell_when_ready(&db);
 
     let watched = db.clone();
@@ -175,7 +176,7 @@ fn name_of(signal: i32) -> &'static str {
 }
 
 /// Logs the node's resources, its addresses, and a command to try.
-fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16) {
+fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16, unixsocket: Option<&Path>) {
     let cores = db.cores();
     let cpus = std::thread::available_parallelism().map_or(cores, |cpus| cpus.get());
     let place = match cores.cmp(&cpus) {
@@ -199,11 +200,15 @@ fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16
             format!("ready: redis-cli -p {}", addr.port())
         }
         Some(addr) => format!("ready: redis-cli -h {} -p {}", addr.ip(), addr.port()),
-        None => "ready, without a port for Redis clients".to_owned(),
+        None => match unixsocket {
+            Some(path) => format!("ready: redis-cli -s {path:?}"),
+            None => "ready, without a port for Redis clients".to_owned(),
+        },
     };
     tracing::info!(
         listen = address(db.resp_addr()),
         core_ports = (core_ports > 0).then(|| format!("{core_ports}-{}", usize::from(core_ports) + cores - 1)),
+        unixsocket = unixsocket.map(tracing::field::debug),
         http = address(db.http_addr()),
         peers = address(db.peer_addr()),
         "{ready}"

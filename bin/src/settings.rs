@@ -561,6 +561,8 @@ mod tests {
             ("http", "none"),
             ("cores", "0-3,6"),
             ("io", "poll"),
+            ("unixsocket", "/run/gridkv.sock"),
+            ("unixsocketperm", "770"),
             ("shards", "512"),
             ("backend", "memory"),
             ("maxmemory", "4gb"),

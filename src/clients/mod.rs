@@ -21,7 +21,7 @@ use gridkv_engine::database::Database;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::peer::LinkProtection;
 use gridkv_net::resp::Protocol;
-use gridkv_net::ring::{ConnId, Encryption};
+use gridkv_net::ring::{ConnId, Encryption, LocalSocket};
 use gridkv_net::session::SessionUser;
 use gridkv_net::trust::TlsKeys;
 
@@ -32,6 +32,7 @@ use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
 use crate::users::DEFAULT_USER;
+use crate::users::address::ClientAddress;
 
 /// The parts of a core that its connections borrow.
 pub(crate) struct CoreParts<'a> {
@@ -105,7 +106,7 @@ impl ConnectionKeys {
 }
 
 /// The addresses where a core listens for clients.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ClientAddresses {
     /// For RESP, shared by all cores.
     pub(crate) resp: Option<SocketAddr>,
@@ -113,14 +114,16 @@ pub(crate) struct ClientAddresses {
     pub(crate) own: Option<SocketAddr>,
     /// For HTTP, shared by all cores.
     pub(crate) http: Option<SocketAddr>,
+    /// For RESP on this machine, shared by all cores.
+    pub(crate) local: Option<Arc<LocalSocket>>,
 }
 
 /// One connection, as its core described it on request.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientView {
     pub(crate) id: u64,
-    pub(crate) addr: SocketAddr,
-    pub(crate) laddr: SocketAddr,
+    pub(crate) addr: ClientAddress,
+    pub(crate) laddr: ClientAddress,
     /// Set by `CLIENT SETNAME`; otherwise empty.
     pub(crate) name: String,
     pub(crate) user: String,
@@ -192,8 +195,8 @@ impl Clients {
 
     /// Warns once in the life of a node, if the client is on another machine.
     #[cold]
-    fn note_plain_login(&self, client: SocketAddr) {
-        if !client.ip().to_canonical().is_loopback() && !self.met_plain_login.swap(true, Ordering::Relaxed) {
+    fn note_plain_login(&self, client: &ClientAddress) {
+        if !client.is_on_this_machine() && !self.met_plain_login.swap(true, Ordering::Relaxed) {
             let hint = "let clients use TLS, then set `tls` = `required`";
             tracing::warn!(%client, hint, "a client logged in without TLS: its password can be read on the network");
         }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self};
@@ -16,6 +15,7 @@ use crate::commands::{Answered, Refused, SYNTAX, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::users::NodeUsers;
+use crate::users::address::ClientAddress;
 
 impl ClientView {
     /// The line of `CLIENT LIST`, with the fields of Redis 7.2 in their order, followed by our own.
@@ -49,9 +49,15 @@ impl ClientView {
         line
     }
 
-    /// Redis's flags: `x` in a transaction, `e` excluded from eviction, `T` does not touch keys, `N` none of these.
+    /// Redis's flags: `x` in a transaction, `U` on a Unix socket, `e` excluded from eviction, `T` does not touch keys,
+    /// `N` none of these.
     fn flags(&self) -> String {
-        let letters = [(self.multi >= 0, 'x'), (self.no_evict, 'e'), (self.no_touch, 'T')];
+        let letters = [
+            (self.multi >= 0, 'x'),
+            (matches!(self.addr, ClientAddress::Unix(_)), 'U'),
+            (self.no_evict, 'e'),
+            (self.no_touch, 'T'),
+        ];
         let flags: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
         if flags.is_empty() { "N".to_owned() } else { flags }
     }
@@ -74,7 +80,7 @@ struct Filter {
 
 impl Filter {
     fn means(&self, view: &ClientView, now: Millis) -> bool {
-        let same = |wanted: &Option<String>, addr: &SocketAddr| {
+        let same = |wanted: &Option<String>, addr: &ClientAddress| {
             wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
         };
         !self.none
@@ -249,8 +255,8 @@ mod tests {
     fn view(id: u64) -> ClientView {
         ClientView {
             id,
-            addr: SocketAddr::from(([127, 0, 0, 1], 50_000 + id as u16)),
-            laddr: SocketAddr::from(([127, 0, 0, 1], 7379)),
+            addr: ClientAddress::Tcp(([127, 0, 0, 1], 50_000 + id as u16).into()),
+            laddr: ClientAddress::Tcp(([127, 0, 0, 1], 7379).into()),
             name: String::new(),
             user: "default".to_owned(),
             created: 1_000,

@@ -42,6 +42,10 @@ pub struct Config {
     /// Listening address for `/metrics`, `/healthz` and `/readyz`; port 0 picks a free port, `None` disables them.
     /// Default: 127.0.0.1:9379.
     pub http: Option<SocketAddr>,
+    /// Path of a Unix socket for RESP clients on this machine. They speak no TLS. Default: `None`.
+    pub unixsocket: Option<PathBuf>,
+    /// Permissions of that socket's file; whoever may write it may connect. Default: `0o700`.
+    pub unixsocketperm: u32,
     /// First of the extra ports, one per core, on the address of `listen`. Clients of Redis Cluster are sent to
     /// the core that owns a key. 0 opens none. Default: 0.
     pub core_ports: u16,
@@ -316,6 +320,8 @@ impl Default for Config {
         Config {
             listen: Some(SocketAddr::from(([127, 0, 0, 1], 7379))),
             http: Some(SocketAddr::from(([127, 0, 0, 1], 9379))),
+            unixsocket: None,
+            unixsocketperm: 0o700,
             core_ports: 0,
             advertise_client: None,
             cores: CoreSet::Half,
@@ -519,6 +525,12 @@ impl Config {
             return Err(ConfigError::new("advertise_client", format!("{addr} is not an address to connect to"))
                 .with_hint("give the address and port at which clients reach this node"));
         }
+        if self.unixsocketperm > 0o777 {
+            let problem = format!("{:o} is not a set of permissions", self.unixsocketperm);
+            return Err(
+                ConfigError::new("unixsocketperm", problem).with_hint("write three octal digits, such as `770`")
+            );
+        }
         if self.core_ports == 0 {
             return Ok(());
         }
@@ -607,9 +619,14 @@ impl Config {
         if self.cluster.is_some() { MAX_REPLICATED_VALUE } else { MAX_VALUE_LEN }
     }
 
+    /// Whether RESP clients can connect.
+    pub(crate) fn serves_clients(&self) -> bool {
+        self.listen.is_some() || self.unixsocket.is_some()
+    }
+
     /// Whether the cores have sockets, or read values from disk.
     pub(crate) fn needs_ring(&self) -> bool {
-        self.listen.is_some() || self.http.is_some() || self.cluster.is_some() || self.is_tiered()
+        self.serves_clients() || self.http.is_some() || self.cluster.is_some() || self.is_tiered()
     }
 
     /// Whether the backend keeps only a part of the values in memory.

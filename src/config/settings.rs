@@ -270,6 +270,10 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     }),
     word("replicaof", "", "", |_| String::new()),
     word("save", "backend", ": `file` keeps data on disk, in `dir`", |_| String::new()),
+    word("unixsocket", "unixsocket", "", |s| {
+        s.config.unixsocket.as_ref().map_or(String::new(), |path| path.display().to_string())
+    }),
+    word("unixsocketperm", "unixsocketperm", "", |s| format!("{:o}", s.config.unixsocketperm)),
 ];
 
 fn yes(is_so: bool) -> String {

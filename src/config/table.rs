@@ -35,8 +35,8 @@ use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Policy,
-    Port, Seconds, Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
+    Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
+    Policy, Port, Seconds, Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -131,6 +131,8 @@ pub(crate) enum SettingValue<'a> {
     Path(&'a mut Option<PathBuf>),
     /// `secure` or `either`.
     Peers(&'a mut LinkProtection),
+    /// Of a file, in octal: `770`.
+    Permissions(&'a mut u32),
     /// An eviction policy, by its Redis name.
     Policy(&'a mut EvictionPolicy),
     /// The number of a port.
@@ -195,6 +197,23 @@ pub static SETTINGS: &[Setting] = &[
                to start. An address that other machines can reach needs a password (`requirepass_file`), or \
                `insecure`. In a cluster, other nodes send clients to this address (see \
                `advertise_client`), so `127.0.0.1` works only for clients on the same machine.",
+    },
+    Setting {
+        name: "unixsocket",
+        group: ADDRESSES,
+        at: Node(|c| Path(&mut c.unixsocket)),
+        help: "Path of a Unix socket for Redis clients on this machine, besides or instead of `listen`",
+        more: "Passwords, users and limits apply as on a port; TLS does not, whatever `tls` and `tls_clients` say. The \
+               node removes the file when it stops, and replaces one that a killed node has left. It refuses to start \
+               if another process listens there, or if the path is another kind of file. Clients that connect before \
+               the node is ready wait.",
+    },
+    Setting {
+        name: "unixsocketperm",
+        group: ADDRESSES,
+        at: Node(|c| Permissions(&mut c.unixsocketperm)),
+        help: "Permissions of the Unix socket, in octal: `700` for the node's user alone, `770` for its group, too",
+        more: "Whoever may write the file may connect. In the file of settings, write `770` or `\"770\"`, not `0o770`.",
     },
     Setting {
         name: "core_ports",
@@ -722,6 +741,7 @@ impl Setting {
             Password(_) => "PASSWORD",
             Path(_) => "PATH",
             Peers(_) => "secure|either",
+            Permissions(_) => "OCTAL",
             Policy(_) => "POLICY",
             Port(_) => "PORT",
             Seed(_) => "SEED",
@@ -806,6 +826,12 @@ impl SettingValue<'_> {
                         .with_hint(format!("the policies are {known}"))
                 })?;
             }
+            Permissions(place) => {
+                *place = u32::from_str_radix(text.trim(), 8).map_err(|_| {
+                    ConfigError::new(name, format!("{text:?} is not a set of permissions"))
+                        .with_hint("write three octal digits, such as `770`")
+                })?;
+            }
             Port(place) => Count(place).read(name, text)?,
             Seed(place) => {
                 *place = None;
@@ -874,6 +900,7 @@ impl SettingValue<'_> {
             Path(place) => place.as_ref().map(|path| path.display().to_string()),
             Peers(LinkProtection::Secure) => Some("secure".to_owned()),
             Peers(LinkProtection::Either) => Some("either".to_owned()),
+            Permissions(place) => Some(format!("{place:o}")),
             Policy(place) => Some(place.to_string()),
             Port(place) => Some(place.to_string()),
             Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),

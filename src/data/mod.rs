@@ -16,7 +16,6 @@ pub(crate) mod transaction;
 pub(crate) mod values;
 pub(crate) mod waiters;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cold::{ColdRequests, ReplyWay};
@@ -190,7 +189,7 @@ impl CoreState {
     }
 
     /// Logs that a connection was closed because it speaks another protocol than its port, or lacks the secret.
-    pub(crate) fn log_stranger(&mut self, from: &SocketAddr, why: &str) {
+    pub(crate) fn log_stranger(&mut self, from: &dyn std::fmt::Display, why: &str) {
         if let Some(left_out) = self.strangers.due(self.now) {
             tracing::warn!(%from, why, left_out, "closed a connection that does not belong on this port");
         }

@@ -9,7 +9,6 @@
 //!
 //! Not here: frames ([`crate::data::serve`]), and what a command does (the engine).
 
-use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -33,6 +32,7 @@ use crate::data::transaction;
 use crate::error::PANIC_REPLY;
 use crate::metrics::notes::Notes;
 use crate::metrics::{CoreMetrics, Watch, slowlog};
+use crate::users::address::ClientAddress;
 
 /// If the threshold of the slow log or the latency monitor is below this many microseconds, every command is timed.
 const FINE_THRESHOLD_US: u128 = 1000;
@@ -80,7 +80,7 @@ pub(crate) struct Asker<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AskingClient<'a> {
     /// A client of this core, with its address and name.
-    Here(&'a SocketAddr, &'a str),
+    Here(&'a ClientAddress, &'a str),
     /// A client of a sibling, with its connection there. Its session counts the errors that it forwards.
     There(CoreId, u64),
 }

@@ -118,6 +118,12 @@ impl Builder {
         self
     }
 
+    /// Also serves RESP clients on a Unix socket, whose file gets the permissions `mode`, such as `0o700`.
+    pub fn unixsocket(mut self, path: impl Into<std::path::PathBuf>, mode: u32) -> Builder {
+        (self.config.unixsocket, self.config.unixsocketperm) = (Some(path.into()), mode);
+        self
+    }
+
     /// Password that RESP clients must give (`AUTH`).
     pub fn requirepass(mut self, password: &str) -> Builder {
         self.config.requirepass = Some(Secret::new(password));

@@ -21,7 +21,7 @@ use gridkv_cluster::control::ClusterEvent;
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::mesh::Mesh;
-use gridkv_net::ring::{Io, PortClaim};
+use gridkv_net::ring::{Io, LocalSocket, PortClaim};
 use gridkv_net::signal::Signal;
 use gridkv_net::system::{AlarmEnds, alarm};
 
@@ -69,7 +69,8 @@ pub(crate) struct RunningNode {
     pub(crate) ended: flume::Receiver<()>,
     /// Taken by the first caller that joins. Only the control path locks it, never a core.
     threads: Mutex<Vec<JoinHandle<()>>>,
-    ports: Mutex<Vec<PortClaim>>,
+    /// What keeps others from the node's addresses, until its cores have ended.
+    addresses: Mutex<(Vec<PortClaim>, Option<Arc<LocalSocket>>)>,
 }
 
 impl RunningNode {
@@ -82,7 +83,7 @@ impl RunningNode {
                 result = Err(Error::Panicked);
             }
         }
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        *self.addresses.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
         match self.topology.lifecycle.failure() {
             Some(why) => result.and(Err(Error::Failed(why))),
             None => result,
@@ -123,6 +124,8 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let patience = Patience::new();
     let resp = config.listen.map(|addr| patience.port(addr)).transpose()?;
     let http = config.http.map(|addr| patience.port(addr)).transpose()?;
+    let local = config.unixsocket.as_ref().map(|path| patience.local_socket(path, config.unixsocketperm));
+    let local = local.transpose()?.map(Arc::new);
     let peer = config.cluster.as_ref().map(|cluster| cluster.peer_listen);
     let taken: Vec<SocketAddr> = [resp, http, peer].into_iter().flatten().collect();
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
@@ -141,7 +144,8 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let (verdict, events) = cluster.as_ref().map(|c| (c.verdict.clone(), c.events.clone())).unzip();
     let mut opening = cluster.take().map(|cluster| cluster.opening);
 
-    let addresses = |core: usize| ClientAddresses { resp, own: core_addresses.get(core).copied(), http };
+    let addresses =
+        |core: usize| ClientAddresses { resp, own: core_addresses.get(core).copied(), http, local: local.clone() };
 
     let mut alarms = Vec::new();
     let mut inboxes = Vec::new();
@@ -173,7 +177,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
         events,
         ended,
         threads: Mutex::new(Vec::new()),
-        ports: Mutex::new(patience.into_claims()),
+        addresses: Mutex::new((patience.into_claims(), local.clone())),
     };
 
     let mut pulses = Vec::with_capacity(cpus.len());

@@ -11,9 +11,10 @@
 use std::cell::RefCell;
 use std::fs;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gridkv_net::ring::{PortClaim, probe_peer_port, probe_port};
+use gridkv_net::ring::{LocalSocket, PortClaim, probe_peer_port, probe_port};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Error;
@@ -63,7 +64,7 @@ pub(crate) fn prepare(config: &mut Config) -> Result<Vec<Option<usize>>, Error> 
         );
     }
 
-    let serves = config.listen.is_some() || config.http.is_some();
+    let serves = config.serves_clients() || config.http.is_some();
     let wanted = if serves { u64::from(config.limits.max_connections) } else { 0 };
     let own = FILES_OF_PROCESS + FILES_PER_CORE * cpus.len() as u64;
     let pages = if config.http.is_some() { u64::from(MOST_PAGES) } else { 0 };
@@ -121,6 +122,19 @@ impl Patience {
     /// [`StartError::AddressInUse`], [`StartError::Listen`].
     pub(crate) fn port(&self, addr: SocketAddr) -> Result<SocketAddr, Error> {
         self.wait_for(|| self.claim(probe_port(addr)?))
+    }
+
+    /// Listens on a Unix socket, as soon as no other process does.
+    ///
+    /// # Errors
+    /// [`StartError::UnixSocket`].
+    pub(crate) fn local_socket(&self, path: &Path, mode: u32) -> Result<LocalSocket, Error> {
+        self.wait_for(|| {
+            LocalSocket::bind(path, mode).map_err(|error| {
+                let is_in_use = error.kind() == std::io::ErrorKind::AddrInUse;
+                StartError::UnixSocket { path: path.to_owned(), cause: error.to_string(), is_in_use }.into()
+            })
+        })
     }
 
     fn claim(&self, found: SocketAddr) -> Result<SocketAddr, Error> {

@@ -72,7 +72,7 @@ impl NodeUsers {
         let loaded = users.loaded(path, &text, password).map_err(|problem| {
             wrong(problem).with_hint("each line is `user <name> <rules>`, as ACL LIST shows it; see docs/USERS.md")
         })?;
-        if config.listen.is_some() && !loaded.can_log_in(config.client_certificates() != TlsMode::Off) {
+        if config.serves_clients() && !loaded.can_log_in(config.client_certificates() != TlsMode::Off) {
             let hint = "give `requirepass` for the first login as `default`, or describe a user in the file";
             return Err(wrong("nobody could log in: the file has no user who is on".to_owned()).with_hint(hint));
         }

@@ -8,6 +8,7 @@
 //!
 //! Not here: what rights mean ([`gridkv_engine::command::rights`]), and where they are checked (the session).
 
+pub(crate) mod address;
 pub(crate) mod file;
 pub(crate) mod refusals;
 

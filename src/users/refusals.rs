@@ -4,13 +4,13 @@
 //! entry with a count. Everything that a client can make longer or more frequent has a limit.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::{AccessRefusal, RefusalKind};
 
 use crate::metrics::seldom::Seldom;
+use crate::users::address::ClientAddress;
 
 /// Refusals of the same kind within this time are one entry.
 const SAME_WITHIN_MS: Millis = 60_000;
@@ -105,7 +105,7 @@ impl Refusals {
         &mut self,
         now: Millis,
         refusal: AccessRefusal<'_>,
-        (id, from, name): (u64, &SocketAddr, &str),
+        (id, from, name): (u64, &ClientAddress, &str),
         most: usize,
     ) {
         let cut = |text: &[u8]| text[..text.len().min(LONGEST)].to_vec();
@@ -165,7 +165,7 @@ mod tests {
     fn record(log: &mut Refusals, at: Millis, object: &str) {
         let refusal =
             AccessRefusal { kind: RefusalKind::Key, in_transaction: false, object: object.as_bytes(), user: b"ann" };
-        log.record(at, refusal, (7, &SocketAddr::from(([127, 0, 0, 1], 5)), "me"), 5);
+        log.record(at, refusal, (7, &ClientAddress::Tcp(([127, 0, 0, 1], 5).into()), "me"), 5);
     }
 
     fn counts(entries: &[RefusalEntry]) -> Vec<(String, u64)> {

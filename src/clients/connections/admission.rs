@@ -25,6 +25,7 @@ use crate::clients::http::{self, connection::Http};
 use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{ClientAddresses, Clients, CoreParts};
 use crate::config::RequestLimits;
+use crate::users::address::ClientAddress;
 
 /// Connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
@@ -48,10 +49,10 @@ pub(crate) fn ring_config(limits: &RequestLimits) -> RingConfig {
 }
 
 /// A listener for RESP clients.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ClientListener {
     pub(super) id: ListenerId,
-    addr: SocketAddr,
+    addr: ClientAddress,
     /// Whether its port belongs to this core alone.
     is_at_core: bool,
 }
@@ -77,12 +78,16 @@ impl ClientConnection {
 
 impl Connections {
     /// Starts to listen for clients.
-    pub(crate) fn listen(&mut self, ClientAddresses { resp, own, http }: ClientAddresses) -> Result<(), Error> {
+    pub(crate) fn listen(&mut self, ClientAddresses { resp, own, http, local }: ClientAddresses) -> Result<(), Error> {
         for (addr, is_at_core) in [(resp, false), (own, true)] {
             let Some(addr) = addr else { continue };
             let (listener, addr) = self.ring.listen(addr, BACKLOG)?;
             self.ring.guard(listener, self.keys.door(Some(TLS_ONLY)));
-            self.table.resp.push(ClientListener { id: listener, addr, is_at_core });
+            self.table.resp.push(ClientListener { id: listener, addr: addr.into(), is_at_core });
+        }
+        if let Some(local) = local {
+            let (id, path) = (self.ring.listen_locally(&local)?, local.path().to_string_lossy());
+            self.table.resp.push(ClientListener { id, addr: ClientAddress::Unix(path.into()), is_at_core: false });
         }
         if let Some(addr) = http {
             let (listener, _) = self.ring.listen(addr, BACKLOG)?;
@@ -101,7 +106,7 @@ impl Connections {
         state.metrics.connections_total += 1;
         let number = table.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
         // It has no address, and CLIENT LIST does not show it.
-        let addr = SocketAddr::from(([0, 0, 0, 0], 0));
+        let addr = SocketAddr::from(([0, 0, 0, 0], 0)).into();
         let name = "primary".to_owned();
         let client = ConnectedClient { addr, came_to: None, name, created: state.now, last_active: state.now };
         table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false);
@@ -192,7 +197,7 @@ impl Connections {
         let open = table.conns.iter().flatten().map(|conn| (conn.id, conn.client.created));
         let revoked = table.revocation.revoked(keys, &ring.port(), open);
         if let Some(conn) = revoked.first().and_then(|id| live(&mut table.conns, *id)) {
-            let (first, count) = (conn.client.addr, revoked.len());
+            let (first, count) = (&conn.client.addr, revoked.len());
             tracing::warn!(%first, count, "closed clients whose certificates are no longer accepted");
         }
         revoked.iter().for_each(|id| ring.close(*id));
@@ -214,7 +219,7 @@ impl ConnectionTable {
         let now = core.state.borrow().now;
         if !self.tls_keys.as_ref().is_some_and(|keys| port.is_certified_by(id, keys, Duration::from_millis(now))) {
             if let Some(left_out) = self.failed_tls.due(now) {
-                let client = conn.client.addr;
+                let client = &conn.client.addr;
                 tracing::warn!(%client, left_out, "closed a client whose certificate has expired or lost its authority");
             }
             return port.close(id);
@@ -233,7 +238,7 @@ impl ConnectionTable {
                 mark(&mut self.marked, conn);
             }
             None if state.users.need_login() && !self.clients.met_nameless.swap(true, Ordering::Relaxed) => {
-                let client = conn.client.addr;
+                let client = &conn.client.addr;
                 tracing::warn!(%client, ?names, "a certificate names no user of this node: its client needs a password");
             }
             None => {}
@@ -246,12 +251,14 @@ impl ConnectionTable {
         port: &mut RingPort<'_>,
         id: ConnId,
         listener: ListenerId,
-        addr: SocketAddr,
+        peer: Option<SocketAddr>,
         over_limit: bool,
     ) {
         let state = &mut *core.state.borrow_mut();
-        let door = self.resp.iter().find(|known| known.id == listener).copied();
-        let (came_to, is_resp) = (door.map(|door| door.addr), door.is_some());
+        let door = self.resp.iter().find(|known| known.id == listener);
+        let (is_resp, is_at_core) = (door.is_some(), door.is_some_and(|door| door.is_at_core));
+        let came_to = door.map(|door| door.addr.clone());
+        let addr = peer.map(ClientAddress::Tcp).or(came_to.clone()).expect("a Unix socket is for RESP clients");
         if is_resp && !over_limit && state.gate.is_congested() {
             // Clients that give up and connect again would each add their requests.
             port.pause_reads(id);
@@ -271,7 +278,6 @@ impl ConnectionTable {
             ConnectionKind::Surplus
         } else if is_resp {
             let id = self.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
-            let is_at_core = door.is_some_and(|door| door.is_at_core);
             ConnectionKind::Resp(Box::new(Session::new(id, state.users.need_login()).at_core(is_at_core)))
         } else {
             ConnectionKind::Http(Http::default())
@@ -280,7 +286,7 @@ impl ConnectionTable {
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
         // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
-        if full && !(self.tls_keys.is_some() && self.refusing.len() < MOST_SURPLUS) {
+        if full && !(self.tls_keys.is_some() && peer.is_some() && self.refusing.len() < MOST_SURPLUS) {
             conn.refuse();
             mark(&mut self.marked, conn);
             return port.pause_reads(id);

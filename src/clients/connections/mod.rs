@@ -55,6 +55,7 @@ use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
 use crate::error::PANIC_REPLY;
 use crate::metrics::seldom::Seldom;
+use crate::users::address::ClientAddress;
 use crate::{Error, config};
 
 use admission::ClientListener;
@@ -69,9 +70,9 @@ const FEW_REPLIES: usize = 16 << 10;
 const WAIT_FOR_MORE_MS: Millis = 1;
 /// Facts about a client that its session does not need.
 pub(crate) struct ConnectedClient {
-    pub(crate) addr: SocketAddr,
+    pub(crate) addr: ClientAddress,
     /// The listening address that it connected to; none for HTTP.
-    came_to: Option<SocketAddr>,
+    came_to: Option<ClientAddress>,
     /// The name that the client set, for the slow log.
     pub(crate) name: String,
     created: Millis,
@@ -548,8 +549,8 @@ impl Connections {
             let client = session.client();
             Some(ClientView {
                 id: client.id,
-                addr: conn.client.addr,
-                laddr: conn.client.came_to?,
+                addr: conn.client.addr.clone(),
+                laddr: conn.client.came_to.clone()?,
                 name: client.name.clone(),
                 user: client.user_name().to_owned(),
                 created: conn.client.created,
@@ -650,7 +651,10 @@ impl ConnectionTable {
                 mark(&mut self.marked, conn);
             }
             RingEvent::Accepted { conn, listener, peer, over_limit } => {
-                self.on_accepted(core, port, conn, listener, peer, over_limit);
+                self.on_accepted(core, port, conn, listener, Some(peer), over_limit);
+            }
+            RingEvent::AcceptedLocal { conn, listener, over_limit } => {
+                self.on_accepted(core, port, conn, listener, None, over_limit);
             }
             RingEvent::Certified { conn, certificate } => self.on_certificate(core, port, conn, certificate),
             RingEvent::Eof { conn } => {
@@ -712,7 +716,7 @@ impl ConnectionTable {
                 if conn.stranger.is_some() && session.is_authenticated() {
                     conn.make_known(&mut self.strangers, &self.clients);
                     if !port.is_encrypted(id) {
-                        self.clients.note_plain_login(conn.client.addr);
+                        self.clients.note_plain_login(&conn.client.addr);
                     }
                 }
                 self.times.note(conn, begun, open);
