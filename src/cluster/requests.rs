@@ -210,7 +210,7 @@ pub(crate) struct Requests {
 
 /// Copies of a request while it is replicated: in the coordinator, and on the links to two other nodes.
 const REQUEST_COPIES: usize = 3;
-/// Copies of a value that is read, and of a reply.
+/// Copies of the value of a GET: as it was read, and as the reply.
 const VALUE_COPIES: usize = 2;
 /// The step in which the coordinator's bytes are counted.
 const COUNTED_STEP: usize = 1 << 20;
@@ -241,7 +241,7 @@ fn need_of_values(
     let request = Request::read(frame, &mut args);
     let reply = request.map_or(values, |request| room::need_of(store, now, KeyHash(frame.head.hash), &request));
     let is_one_value = values.is_one_value && (reply.is_one_value || reply.bytes <= FREE_BYTES);
-    let bytes = (values.bytes + reply.bytes) * VALUE_COPIES;
+    let bytes = values.bytes + reply.bytes;
     if is_one_value { MemoryNeed::of_value(bytes) } else { MemoryNeed::of(bytes) }
 }
 
@@ -304,7 +304,9 @@ impl Requests {
         let reserved = if is_client { returns::reserved_for(&request.head) } else { Some(0) };
         match reserved.map(|reserved| reserved.saturating_sub(request.for_values)) {
             Some(reserved) => {
-                if let Err(text) = room::insist(budget, &mut request.reserved, missing, reserved) {
+                // Its connection holds the reserved part until the reply comes.
+                let more = missing.with(missing.bytes.saturating_sub(reserved));
+                if let Err(text) = room::insist(budget, &mut request.reserved, more, 0) {
                     let text = if request.kind == FrameKind::Exec { discarded(&text) } else { text };
                     self.reply(token, ReplyStatus::Error, 0, text.into_bytes(), lent);
                     return false;
