@@ -15,12 +15,14 @@ use gridkv_engine::system::unpin_thread;
 /// Most threads of one ring, and so most of its reads that the disk sees at once.
 const MOST_READERS: usize = 8;
 
+/// A read and its tag.
+type WaitingRead = (FileRead, u64);
 /// A read that has ended, its tag, and whether it succeeded.
 type FinishedRead = (FileRead, u64, io::Result<()>);
 
 /// The threads that read files for one ring.
 pub(super) struct FileReaders {
-    waiting: (flume::Sender<(FileRead, u64)>, flume::Receiver<(FileRead, u64)>),
+    waiting: (flume::Sender<WaitingRead>, flume::Receiver<WaitingRead>),
     done: (flume::Sender<FinishedRead>, flume::Receiver<FinishedRead>),
     /// Tells the ring that `done` has more.
     waker: Arc<mio::Waker>,
