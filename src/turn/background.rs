@@ -28,14 +28,18 @@ pub(crate) fn start(core: &CoreRc) {
     let queue = BackgroundQueue::new();
     let core = std::rc::Rc::downgrade(core);
     queue.spawn_later(async move {
-        let (mut asked, mut refused) = (Instant::now(), 0);
+        let (mut asked, mut refused, mut most_held) = (Instant::now(), 0, 0);
         loop {
             executor::sleep(REST).await;
             let Some(awake) = core.upgrade() else { return };
             close_clients(&awake);
             report_refused(&awake, &mut refused);
-            if limit_memory(&awake) && asked.elapsed() >= BETWEEN_RETURNS {
-                asked = Instant::now();
+            let held = awake.state.borrow().store.held_bytes();
+            most_held = held.max(most_held);
+            // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
+            let has_shrunk = held < most_held / 2;
+            if (limit_memory(&awake) || has_shrunk) && asked.elapsed() >= BETWEEN_RETURNS {
+                (asked, most_held) = (Instant::now(), held);
                 let give_back = awake.state.borrow().settings.config.give_memory_back;
                 give_back();
             }
