@@ -64,12 +64,11 @@ fn map(size: usize) -> *mut u8 {
 unsafe impl GlobalAlloc for NodeAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on.
         if self.is_mapped(layout.size(), layout.align()) {
-            map(layout.size())
-        } else {
-            unsafe { MiMalloc.alloc(layout) }
+            return map(layout.size());
         }
+        // SAFETY: the caller's promises are passed on.
+        unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
