@@ -114,7 +114,8 @@ fn a_reply_that_is_too_large_is_refused_and_a_long_pipeline_is_served() {
         let before = peak(&node);
         ask_for_too_much(&mut client);
         run_a_long_pipeline(&mut client);
-        assert_bounded(&node, before);
+        // Outside of a control group the allocator keeps large blocks for a while that another core has freed.
+        assert_bounded(&node, before + (cores - 1) * 4 * LIMIT);
         until_all_is_back(&node);
     }
 }
