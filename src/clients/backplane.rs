@@ -25,6 +25,7 @@ use crate::clients::{About, Caller, Clients, CoreParts, Question};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
+use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
@@ -44,6 +45,7 @@ pub(crate) struct CoreBackplane<'a> {
     pub(crate) watch: Option<Watch>,
     pub(crate) clients: &'a Clients,
     pub(crate) memory: &'a mut ConnectionMemory,
+    pub(crate) pace: &'a mut TurnPace,
     /// Whether earlier replies are on their way to the client.
     pub(crate) is_sending: bool,
     /// Bytes of the last grant for a reply.
@@ -280,6 +282,11 @@ impl Backplane for CoreBackplane<'_> {
 
     fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
         self.state.store.version(hash, key, self.state.now)
+    }
+
+    #[inline]
+    fn has_time(&mut self, spec: &'static Spec, args: &[&[u8]]) -> bool {
+        self.pace.allows(may_take_long(spec, args))
     }
 
     fn set_level(&mut self, level: u32) {

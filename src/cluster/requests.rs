@@ -597,7 +597,7 @@ impl Requests {
         self.scratch.take_reads();
         self.scratch.refuse_as(lent.store);
         let runner = Runner { store: &mut self.scratch, metrics: lent.metrics, now: wall, own: None };
-        let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None, room: None };
+        let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None, room: None, pace: None };
         if kind == FrameKind::Exec && room::is_limited(&head) && !matches!(origin, Origin::Foreign(..)) {
             let (room, protocol) = (TransactionRoom::new(lent.room.budget, need.bytes), Protocol::from_flag(head.flag));
             let answer = &mut FrameReply::new(&head, &mut replies, serving.buffer);

@@ -8,6 +8,7 @@ pub(crate) mod gate;
 pub(crate) mod keep;
 pub(crate) mod lifecycle;
 pub(crate) mod owners;
+pub(crate) mod pace;
 pub(crate) mod replies;
 pub(crate) mod room;
 pub(crate) mod run;
@@ -15,6 +16,7 @@ pub(crate) mod serve;
 pub(crate) mod transaction;
 pub(crate) mod values;
 pub(crate) mod waiters;
+mod work;
 
 use std::sync::Arc;
 
@@ -71,7 +73,8 @@ pub(crate) struct CoreState {
     pub(crate) metrics: CoreMetrics,
     /// Reused for RESP replies to siblings.
     pub(crate) buffer: Vec<u8>,
-    /// Per sibling: a batch that was served only in part because its replies grew large, and where to continue.
+    /// Per sibling: a batch that was served only in part because its replies grew large or it took long, and where to
+    /// continue.
     pub(crate) unfinished: Vec<Option<(Batch, Mark)>>,
     /// Wall clock in unix milliseconds, read once per turn.
     pub(crate) now: Millis,
@@ -155,7 +158,7 @@ impl CoreState {
         let room = from.map(|_| ReplyRoom { budget, returning, here });
         let notes = Notes { settings, now: *now, slowlog, latency };
         let own = Some(OwnShards { flushes, solo: *solo, notes, slow });
-        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold, room }
+        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold, room, pace: None }
     }
 
     /// Applies the settings to the store.

@@ -71,7 +71,7 @@ pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[
 }
 
 /// The most bytes that `GETRANGE` answers, if that does not depend on the value.
-fn longest_range(args: &[&[u8]]) -> Option<usize> {
+pub(super) fn longest_range(args: &[&[u8]]) -> Option<usize> {
     let (start, end) = (parse_i64(args.get(2)?)?, parse_i64(args.get(3)?)?);
     let span = match (start < 0, end < 0) {
         (false, true) => return None,

@@ -3,7 +3,7 @@
 //! Batches are read in windows, so that the cache misses of several keys overlap. Not here: running, counting and
 //! timing a request ([`crate::data::run`]), and how much memory it needs ([`crate::data::room`]).
 
-use gridkv_engine::command::CommandId;
+use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
@@ -14,6 +14,7 @@ use gridkv_net::returns;
 use gridkv_net::session::transaction::discarded;
 
 use crate::data::cold::{ColdRequests, ReplyWay};
+use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{FrameReply, ReplySink};
 use crate::data::room::{self, ReplyRoom, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Runner, time_of};
@@ -31,6 +32,8 @@ pub(crate) struct Serving<'a> {
     pub(crate) cold: Option<&'a mut ColdRequests>,
     /// The memory for replies, if the frames are a core's.
     pub(crate) room: Option<ReplyRoom<'a>>,
+    /// The time for commands; `None` if a batch must be served to its end.
+    pub(crate) pace: Option<&'a mut TurnPace>,
 }
 
 /// Replies of up to this size are made without room: the lanes limit their number.
@@ -40,6 +43,17 @@ impl Serving<'_> {
     /// Whether the frames have waited for the disk. Later requests may have been served, so they cannot be returned.
     fn have_waited(&self) -> bool {
         self.cold.is_none() && self.runner.store.is_tiered()
+    }
+
+    /// Whether a request has to wait for the next turn.
+    #[inline]
+    fn is_out_of_time(&mut self, frame: &Frame<'_>) -> bool {
+        let is_long = || {
+            let spec = command::by_id(CommandId(frame.head.spec)).filter(|_| frame.kind == FrameKind::Command);
+            spec.is_none_or(|spec| may_take_long(spec, &[frame.payload]))
+        };
+        matches!(frame.kind, FrameKind::Command | FrameKind::Exec)
+            && self.pace.as_mut().is_some_and(|pace| !pace.allows(is_long()))
     }
 
     /// Whether a request of a connection must be returned because an earlier one was.
@@ -127,8 +141,8 @@ fn single<'k>(group: &FrameHead, key: &GroupKey<'k>) -> Frame<'k> {
     Frame { kind, head, payload: key.bytes, payload_at: HEAD_LEN }
 }
 
-/// Answers `requests` from `mark` on, in order, into `replies`. If the replies reach `stop_at` bytes, returns the
-/// position of the first request not served.
+/// Answers `requests` from `mark` on, in order, into `replies`. If the replies reach `stop_at` bytes, or the time is
+/// over, returns the position of the first request not served.
 pub(crate) fn batch(
     serving: &mut Serving<'_>,
     requests: &Batch,
@@ -168,7 +182,7 @@ pub(crate) fn batch(
             window.iter().for_each(|frame| serving.runner.store.prefetch_entry(KeyHash(frame.head.hash)));
         }
         for frame in &window {
-            if replies.bytes().len() >= stop_at {
+            if replies.bytes().len() >= stop_at || serving.is_out_of_time(frame) {
                 return Some(Mark { at: frame.at(), keys: 0 });
             }
             one_of(serving, frame, requests.reserved_bytes(), &mut args, replies);
@@ -399,7 +413,8 @@ mod tests {
             }
             let runner = Runner { store: &mut store, metrics: &mut metrics, now: NOW, own: None };
             let from = Some(CoreId(1));
-            let mut serving = Serving { runner, buffer: &mut buffer, from, cold: Some(&mut cold), room: None };
+            let mut serving =
+                Serving { runner, buffer: &mut buffer, from, cold: Some(&mut cold), room: None, pace: None };
             let mut requests = Batch::new();
             let (mut expected, mut kept) = (Vec::new(), Vec::new());
             for (at, &(slot, number, grouped)) in asks.iter().enumerate() {

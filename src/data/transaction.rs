@@ -9,9 +9,11 @@ use gridkv_net::session::transaction::{MalformedTransaction, Transaction, Transa
 use crate::data::replies::RespReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, Runner};
+use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// Runs a packed transaction and writes EXEC's reply. The reply is only a null if a watched key has changed, and an
-/// error if one of the commands may need memory and none is left. Both are checked before the first command runs.
+/// error if one of the commands may need memory and none is left, or if a client's commands (those with a `room`) are
+/// too much [`work`]. All that is checked before the first command runs.
 ///
 /// A command that panics, or whose reply has no `room`, gets an error as its reply; the commands behind it still run,
 /// as after any other error.
@@ -35,6 +37,10 @@ pub(crate) fn run(
         && takes_memory(transaction.clone())?
     {
         Writer::new(protocol, out).error(&discarded(&why.to_string()));
+        return Ok(());
+    }
+    if room.is_some() && work::is_too_much(on.store, on.now, transaction.clone())? {
+        Writer::new(protocol, out).error(&discarded(TOO_MUCH_WORK));
         return Ok(());
     }
     // A later command must still find what an earlier one has written or read.

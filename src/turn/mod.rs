@@ -37,6 +37,7 @@ use crate::commands::{self, pages};
 use crate::cores::Core;
 use crate::cores::inbox::{CoreMessage, Listen};
 use crate::data::cold::ReplyWay;
+use crate::data::pace::TurnPace;
 use crate::data::serve::Serving;
 use crate::data::{LOCAL, buffers, serve};
 use crate::executor;
@@ -240,6 +241,7 @@ impl Core {
         let mut any = false;
         let state = &mut *self.state.borrow_mut();
         for from in (0..self.topology.cores() as u16).map(CoreId).filter(|&c| c != self.id) {
+            let mut pace = TurnPace::default();
             for _ in 0..BATCHES_PER_TURN {
                 if state.mesh.waiting_replies(from) >= REPLIES_PER_TURN || state.waits_for_disk() {
                     break;
@@ -264,8 +266,8 @@ impl Core {
                 }
                 // Taken out while it is written, so that the rest of the state can be borrowed.
                 let mut replies = std::mem::take(state.mesh.replies(from));
-                let left =
-                    serve::batch(&mut state.serving(Some(from)), &requests, mark, REPLIES_PER_TURN, &mut replies);
+                let mut serving = Serving { pace: Some(&mut pace), ..state.serving(Some(from)) };
+                let left = serve::batch(&mut serving, &requests, mark, REPLIES_PER_TURN, &mut replies);
                 *state.mesh.replies(from) = replies;
                 if let Some(mark) = left {
                     state.unfinished[from.index()] = Some((requests, mark));

@@ -193,6 +193,12 @@ impl Spec {
         }
     }
 
+    /// Whether the command's purpose is to go through whole values or all keys, so that a short request may take long.
+    #[inline]
+    pub fn scans(&self) -> bool {
+        matches!(self.name, "bitcount" | "bitpos" | "bitop" | "lcs" | "digest" | "copy" | "keys")
+    }
+
     /// The name without its container: `id` of `client|id`.
     pub fn last_name(&self) -> &'static str {
         self.name.rsplit('|').next().unwrap_or(self.name)

@@ -17,6 +17,8 @@
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
+//! - A pipeline does not keep a core: it stalls when its time is over ([`Backplane::has_time`]), and has few commands
+//!   that scan under way elsewhere.
 //! - What is large is asked for before it is allocated (`memory`). A request that gets no room has no effect.
 //! - A client may write all its requests before it reads a reply. While it does not read, a request runs as long
 //!   as the waiting replies have fewer bytes than the waiting requests. So the smaller of the two limits the
@@ -209,6 +211,12 @@ pub trait Backplane {
     /// The error for the client.
     fn reserve_arrived(&mut self, _need: MemoryNeed) -> Result<(), Box<str>> {
         Ok(())
+    }
+
+    /// Whether this command may begin now, or others get the core first. A plain GET or SET does not ask.
+    #[inline]
+    fn has_time(&mut self, _spec: &'static Spec, _args: &[&[u8]]) -> bool {
+        true
     }
 
     /// Sets how many replicas must answer the requests of this call; see [`Client::level`].
@@ -415,6 +423,8 @@ pub struct Session {
     /// Most outstanding replies at the moment. It grows with small replies, and shrinks with large ones. 0 while
     /// the session [drains](Session::drain).
     window: usize,
+    /// Commands that [scan](Spec::scans) and were sent away, since one of them found no reply outstanding.
+    scans: u8,
     authenticated: bool,
     /// The user whom the client's certificate names.
     certified: Option<Arc<SessionUser>>,
@@ -462,6 +472,7 @@ impl Session {
             replies: ReplyQueue::default(),
             claims: Claims::default(),
             window: FIRST_WINDOW,
+            scans: 0,
             authenticated: !needs_password,
             certified: None,
             checks: UserChecks::default(),
@@ -957,6 +968,9 @@ impl Session {
                 return CommandOutcome::Done;
             }
         };
+        if !back.has_time(spec, args) {
+            return CommandOutcome::Later;
+        }
         self.blame = Blame::Refused(spec.id);
         let step = self.checked(spec, args, loudness, back, out);
         if step == CommandOutcome::Done {
@@ -1133,7 +1147,7 @@ impl Session {
         }
         let request = Request::Command(spec, args, Some(protocol));
         let is_call = back.runs(owner) && !back.waits(hash, &request);
-        if !is_call && !back.has_room(owner) {
+        if !is_call && (!back.has_room(owner) || !self.may_send(spec)) {
             return CommandOutcome::Later;
         }
         let need = back.need_of(owner, hash, &request);
@@ -1239,7 +1253,7 @@ impl Session {
         if (writes || back.may_overtake() || back.may_linger()) && self.replies.open() > 0 {
             return CommandOutcome::Later;
         }
-        if !others.clone().all(|core| back.has_room(core)) {
+        if !others.clone().all(|core| back.has_room(core)) || !self.may_send(spec) {
             return CommandOutcome::Later;
         }
         let protocol = self.client.protocol;
@@ -1269,6 +1283,16 @@ impl Session {
             back.send(core, KeyHash(0), slot, u32::from(core.0), Request::Command(spec, args, Some(protocol)));
         }
         CommandOutcome::Done
+    }
+
+    /// Whether a command may be sent away now. Requests of other clients wait behind it, so few of those that scan may.
+    #[inline]
+    fn may_send(&mut self, spec: &Spec) -> bool {
+        if !spec.scans() {
+            return true;
+        }
+        self.scans = if self.is_waiting() { self.scans.saturating_add(1) } else { 1 };
+        self.scans <= MOST_SCANS
     }
 
     /// Whether a command with these keys has to wait for a pending request.
@@ -1361,6 +1385,8 @@ fn touch_of(spec: &Spec) -> Touch {
 /// requests large values from other cores gets only about [`SessionLimits::output_high_water`] of them at once.
 const FIRST_WINDOW: usize = 16;
 const SMALL_ANSWER: usize = 4 << 10;
+/// Most commands that scan, of one connection, on their way to other cores or nodes.
+const MOST_SCANS: u8 = 16;
 
 /// Redis's texts; clients know the first word.
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";

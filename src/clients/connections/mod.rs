@@ -9,7 +9,8 @@
 //! Replies of a turn leave together.
 //!
 //! A stalled session is tried again when something that it waits for has changed: after output was sent, after an
-//! answer came, and every turn if it needs room in a lane or the memory of other clients.
+//! answer came, and every turn if it needs room in a lane or the memory of other clients. One whose time is over
+//! ([`TurnPace`]) goes on in the next turn.
 //!
 //! The core's [`Gate`] decides which replies may leave. The rest stays in `out`, counts as output, and is checked
 //! again when the gate has moved. So a closing connection still gets its waiting replies; if the client is gone,
@@ -53,6 +54,7 @@ use crate::clients::{ClientView, Clients, ConnectionKeys, CoreParts, Question};
 use crate::config::TlsMode;
 use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
+use crate::data::pace::TurnPace;
 use crate::error::PANIC_REPLY;
 use crate::metrics::seldom::Seldom;
 use crate::users::address::ClientAddress;
@@ -110,6 +112,7 @@ struct ClientConnection {
     /// The memory of that buffer.
     sending_held: usize,
     memory: ConnectionMemory,
+    pace: TurnPace,
     /// Requests that other cores had no room for, and their bytes.
     returned: Vec<ReturnedRequest>,
     returned_bytes: usize,
@@ -204,6 +207,8 @@ struct ConnectionTable {
     marked: Vec<ConnId>,
     /// Sessions that wait for room in a lane.
     stalled: Vec<ConnId>,
+    /// Connections whose time in this turn is over.
+    out_of_time: Vec<ConnId>,
     /// Connections whose output waits for the gate.
     waiting: Vec<ConnId>,
     /// Connections that are not read until the disk has caught up with the log.
@@ -263,6 +268,7 @@ impl Connections {
             conns: Vec::new(),
             marked: Vec::new(),
             stalled: Vec::new(),
+            out_of_time: Vec::new(),
             waiting: Vec::new(),
             held_back: Vec::new(),
             early: Vec::new(),
@@ -336,6 +342,12 @@ impl Connections {
     ) -> bool {
         let Connections { ring, table, links, .. } = self;
         table.follow_limits(&core.state.borrow());
+        while let Some(id) = table.out_of_time.pop() {
+            if let Some(conn) = live(&mut table.conns, id) {
+                conn.pace = TurnPace::default();
+                mark(&mut table.marked, conn);
+            }
+        }
         ring.read_sparingly(table.must_spare());
         let handled = ring.turn(&mut |port, event| match links {
             Some(links) if links.owns(&event) || matches!(event, RingEvent::Readable { .. }) => {
@@ -500,6 +512,7 @@ impl Connections {
             watch: None,
             clients: &table.clients,
             memory: &mut conn.memory,
+            pace: &mut conn.pace,
             is_sending: conn.sending > 0,
             granted: 0,
         };
@@ -534,6 +547,7 @@ impl Connections {
         self.ring.has_work()
             || !self.table.made.is_empty()
             || !self.table.marked.is_empty()
+            || !self.table.out_of_time.is_empty()
             || self.links.as_ref().is_some_and(Links::has_work)
     }
 
@@ -703,6 +717,7 @@ impl ConnectionTable {
                     watch: None,
                     clients: &self.clients,
                     memory: &mut conn.memory,
+                    pace: &mut conn.pace,
                     is_sending: conn.sending > 0,
                     granted: 0,
                 };
@@ -713,6 +728,9 @@ impl ConnectionTable {
                 }
                 let (begun, open) = (session.client().commands - before, session.open_replies());
                 conn.stalled = session.is_stalled();
+                if conn.pace.pause() {
+                    self.out_of_time.push(id);
+                }
                 if conn.stranger.is_some() && session.is_authenticated() {
                     conn.make_known(&mut self.strangers, &self.clients);
                     if !port.is_encrypted(id) {
@@ -782,6 +800,7 @@ impl ConnectionTable {
             watch: None,
             clients: &self.clients,
             memory: &mut conn.memory,
+            pace: &mut conn.pace,
             is_sending: conn.sending > 0,
             granted: 0,
         };
@@ -791,6 +810,9 @@ impl ConnectionTable {
         }
         let (begun, open) = (session.client().commands - before, session.open_replies());
         conn.stalled = session.is_stalled();
+        if conn.pace.pause() {
+            self.out_of_time.push(id);
+        }
         let waits_for_lane =
             !session.is_waiting() && !session.waits_for_client(conn.out.len(), limits.output_high_water);
         if conn.stalled && if conn.memory.lacks() { conn.memory.waits_for_others() } else { waits_for_lane } {
@@ -826,6 +848,7 @@ impl ConnectionTable {
                     watch: None,
                     clients: &self.clients,
                     memory: &mut conn.memory,
+                    pace: &mut conn.pace,
                     is_sending: conn.sending > 0,
                     granted: 0,
                 };
@@ -962,6 +985,7 @@ impl ConnectionTable {
             sending: 0,
             sending_held: 0,
             memory: ConnectionMemory::new(self.budget.clone(), is_primary),
+            pace: TurnPace::default(),
             returned: Vec::new(),
             returned_bytes: 0,
             names: 0,

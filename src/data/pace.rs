@@ -1,0 +1,57 @@
+//! When a pipeline has had the core long enough, so that the rest of it waits for the next turn.
+//!
+//! The clock is read before each command that may take long, and before every sixteenth of the others: those are slow
+//! only on large values. Plain GETs and SETs never come here; their time follows from the bytes that they move.
+//!
+//! Not here: the limit of a transaction, which cannot be interrupted ([`crate::data::work`]).
+
+use std::time::{Duration, Instant};
+
+use gridkv_engine::command::Spec;
+
+use crate::data::run::is_heavy;
+
+/// How long one connection, or one sibling, may run commands in a turn. A command that has begun runs to its end.
+const SLICE: Duration = Duration::from_millis(1);
+/// Short commands between two readings of the clock.
+const UNSEEN: u8 = 16;
+
+/// Whether the clock is read before this command.
+#[inline]
+pub(crate) fn may_take_long(spec: &Spec, args: &[&[u8]]) -> bool {
+    is_heavy(spec, args) || spec.scans()
+}
+
+/// The time of one pipeline in one turn.
+#[derive(Debug, Default)]
+pub(crate) struct TurnPace {
+    /// The first reading of the clock since the last pause.
+    began: Option<Instant>,
+    unseen: u8,
+    is_over: bool,
+}
+
+impl TurnPace {
+    /// Whether a further command may begin. The first one always may.
+    #[inline]
+    pub(crate) fn allows(&mut self, may_take_long: bool) -> bool {
+        if self.is_over {
+            return false;
+        }
+        self.unseen += 1;
+        if may_take_long || self.unseen == UNSEEN {
+            let now = Instant::now();
+            (self.unseen, self.is_over) = (0, now - *self.began.get_or_insert(now) > SLICE);
+        }
+        !self.is_over
+    }
+
+    /// The core goes on to other work. Returns whether the time has run out since the last pause; a later turn must
+    /// then begin with a new `TurnPace`.
+    #[inline]
+    pub(crate) fn pause(&mut self) -> bool {
+        let Some(began) = self.began.take() else { return false };
+        self.is_over |= began.elapsed() > SLICE;
+        self.is_over
+    }
+}
