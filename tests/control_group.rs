@@ -4,6 +4,7 @@
 
 mod support;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -171,9 +172,11 @@ fn is_written_to_without_end(cores: usize, flags: &str) {
     assert!(node.number("used_memory") > node.number("maxmemory") / 10 * 8, "the limit is used");
     assert!(node.number("refused_writes") + node.number("evicted_keys") > 0 || flags.contains("tiered"));
     node.flood(200, 100_000, GROUP);
-    node.flood(2, 7 * MIB, GROUP);
+    let longest = if flags.contains("--peer-listen none") { 7 * MIB } else { 5 * MIB };
+    node.flood(2, longest, GROUP);
     node.flood(48, 4 * MIB, GROUP);
-    let sparse: Vec<u8> = (0..40).flat_map(|n| encode(&["SETRANGE", &n.to_string(), "7000000", "v"])).collect();
+    let last = (longest - 1).to_string();
+    let sparse: Vec<u8> = (0..40).flat_map(|n| encode(&["SETRANGE", &n.to_string(), &last, "v"])).collect();
     let mut client = Client::connect(node.resp);
     client.send_raw(&sparse);
     assert!((0..40).all(|_| client.try_receive().is_some()), "small requests that make large values");
@@ -215,4 +218,53 @@ fn the_automatic_limit_evicts_nothing_that_was_read_from_disk() {
     assert_eq!((node.call("DBSIZE"), node.number("evicted_keys")), (keys, 0));
     assert_eq!(node.call("CONFIG SET maxmemory 100mb"), Reply::ok());
     support::until("a limit that was chosen evicts", || (node.number("used_memory") <= 100 * MIB).then_some(()));
+}
+
+#[test]
+fn three_nodes_carry_a_value_of_the_automatic_max_value() {
+    let Some(groups) = (0..3).map(|_| MemoryGroup::new(GROUP)).collect::<Option<Vec<_>>>() else { return };
+    let peers = [(); 3].map(|()| support::free_peer_address());
+    let start = |(n, group): (usize, &MemoryGroup)| {
+        let seed = if n == 0 { String::new() } else { format!("--seed {}", peers[0]) };
+        group.start(&format!("--cores 1 --shards 32 --cluster-timeout 20s --dir . --peer-listen {} {seed}", peers[n]))
+    };
+    let nodes: Vec<Contained> = groups.iter().enumerate().map(start).collect();
+    for node in &nodes {
+        support::until("three copies of every shard", || {
+            let status: serde_json::Value = serde_json::from_slice(node.call("CLUSTER GRIDKV STATUS").bytes()).ok()?;
+            let is_whole = status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0;
+            (is_whole && status["members"]["alive"] == 3).then_some(())
+        });
+    }
+    let longest = nodes[0].call("CONFIG GET proto-max-bulk-len").elements()[1].bytes().to_vec();
+    let longest: usize = String::from_utf8_lossy(&longest).parse().expect("a number");
+    assert!(longest >= 4 * MIB, "{longest}");
+    for (n, writer) in nodes.iter().enumerate() {
+        let value = vec![b'a' + n as u8; longest];
+        assert_eq!(Client::connect(writer.resp).call(&[&b"SET"[..], b"k", &value]), Reply::ok());
+        assert!(nodes.iter().all(|reader| reader.call("GET k").bytes() == value));
+    }
+}
+
+#[test]
+fn data_on_disk_that_is_larger_than_the_group_ends_the_start_with_advice() {
+    let (Some(large), Some(small)) = (MemoryGroup::new(GROUP), MemoryGroup::new(GROUP / 2)) else { return };
+    let flags = format!("--cores 1 --dir {} --peer-listen none", large.dir.display());
+    let mut node = large.start(&format!("{flags} --backend file"));
+    node.flood(1, 60_000, 135 * MIB);
+    let keys = node.call("DBSIZE");
+    drop(node);
+    let files = || {
+        let entries = fs::read_dir(large.dir.join("data")).expect("the data").map(|entry| entry.expect("a file"));
+        let facts = |about: fs::Metadata| (about.len(), about.modified().expect("a time"));
+        entries.map(|entry| (entry.file_name(), facts(entry.metadata().expect("a file")))).collect::<BTreeMap<_, _>>()
+    };
+    let before = files();
+    let listen = format!("--listen {} --http none", support::free_address());
+    let ended = small.command(&format!("{flags} --backend file {listen}")).output().expect("it runs");
+    let log = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(1), "{log}");
+    assert!(["128mb", "more memory", "tiered"].iter().all(|words| log.contains(words)), "{log}");
+    assert_eq!(files(), before);
+    assert_eq!(small.start(&format!("{flags} --backend tiered")).call("DBSIZE"), keys);
 }

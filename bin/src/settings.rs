@@ -263,6 +263,7 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     if origin("read_quorum").is_none() {
         told.cluster.read_quorum = majority;
     }
+    add_cluster(&mut told)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
     let fitted = fitted.unwrap_or_default();
     let wanted = told.node.limits.max_value;
@@ -297,8 +298,8 @@ fn describe_fitted(told: &ProcessConfig, group: u64, names: &[&str]) -> Option<S
     (!values.is_empty()).then(|| format!("the control group limits memory to {group}, so this node takes {values}"))
 }
 
-/// Adds the cluster and the data on disk to the node's configuration.
-fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
+/// Adds the cluster to the node's configuration.
+fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
     told.cluster.dir = told.cluster.dir.take().filter(|dir| !dir.as_os_str().is_empty());
     match told.peer_listen {
         Some(peer_listen) => {
@@ -311,6 +312,11 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
                 .with_hint("leave `seed` or `peer_listen` out"));
         }
     }
+    Ok(())
+}
+
+/// Adds the data on disk to the node's configuration, and what follows from other settings.
+fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
     told.node.data = data(told)?;
     let lasting = told.node.data.as_ref().filter(|_| told.node.backend != SCRATCH_BACKEND);
     told.fsync = lasting.map(|data| data.fsync);

@@ -10,7 +10,9 @@
 //!
 //! Not here: how the limit of the group is found (`system.rs`), and who enforces each part.
 
-use super::{Config, CoreSet, MIN_MEMORY, SystemMemory, format_size, is_on_disk, parse_ranges};
+use super::{
+    Config, CoreSet, MAX_REPLICATED_VALUE, MIN_MEMORY, SystemMemory, format_size, is_on_disk, parse_ranges, system,
+};
 
 const MIB: u64 = 1 << 20;
 /// The program, its threads' stacks, and what the kernel holds for it.
@@ -27,15 +29,23 @@ const GROUP_PER_CORE: u64 = 128 * MIB;
 /// What data may take above `maxmemory`, as a divisor: its headroom of a sixteenth, and the ninth of its memory that
 /// may lie idle between records.
 const BESIDE_DATA: u64 = 5;
+/// What must stay free while data is read from disk: once for the kernel, and once for each core, which needs buffers
+/// and takes memory between two checks.
+const LOADING_SPARE: u64 = 4 * MIB;
 /// Parts of the group, as divisors.
+const PAGE_TABLES: u64 = 128;
 const CLIENTS: u64 = 8;
 const COPIES: u64 = 16;
 const LONGEST_VALUE: u64 = 32;
 const LEAST_DATA: u64 = 8;
+/// How many times `maxmemory_clients` must hold a value that is replicated: a write has it four times, and may take
+/// three quarters of the limit.
+pub(super) const CLIENTS_PER_REPLICATED: usize = 6;
 
 impl Config {
     /// Fits a process that only runs this node into a control group of `group` bytes ([`SystemMemory::group`]).
-    /// Returns the names of the settings that it has changed. Call it before [`Config::complete`].
+    /// Returns the names of the settings that it has changed. Call it with [`Config::cluster`] set, and before
+    /// [`Config::complete`].
     ///
     /// `is_given` tells by the name of a setting whether the user has chosen its value. Without `maxmemory` the node
     /// gets the largest one that fits, and `cores`, `maxmemory_clients` and `max_value` are lowered to match. With a
@@ -72,7 +82,7 @@ impl Config {
         let mut lower = |name: &'static str, setting: &mut usize, to: u64| {
             if !is_given(name) && whole_mib(to) < *setting as u64 {
                 *setting = whole_mib(to) as usize;
-                changed.push(name);
+                changed.extend(Some(name).filter(|name| !changed.contains(name)));
             }
         };
         let limits = &mut self.limits;
@@ -83,12 +93,37 @@ impl Config {
         }
         lower("max_value", &mut limits.max_value, group / LONGEST_VALUE);
         // A request with the longest value must fit.
-        let clients = (group / CLIENTS).max(2 * limits.max_value as u64);
+        let is_replicated = self.cluster.as_ref().is_some_and(|cluster| cluster.replicas > 1);
+        let longest = limits.max_value.min(MAX_REPLICATED_VALUE);
+        let mut clients = (group / CLIENTS).max(2 * limits.max_value as u64);
+        if is_replicated && is_given("max_value") {
+            clients = clients.max((group / 2).min((CLIENTS_PER_REPLICATED * longest) as u64));
+        }
         lower("maxmemory_clients", &mut limits.maxmemory_clients, clients);
+        let carried = limits.maxmemory_clients / CLIENTS_PER_REPLICATED;
+        if is_replicated && carried < longest {
+            lower("max_value", &mut limits.max_value, carried as u64);
+        }
         let data = shared.saturating_sub(limits.maxmemory_clients as u64) / (BESIDE_DATA + 1) * BESIDE_DATA;
         (self.max_memory, self.is_memory_automatic) = (whole_mib(data.max(group / LEAST_DATA)), true);
         changed.push("maxmemory");
         changed
+    }
+
+    /// Checks, while a core reads its data from disk, that the process can take `more` bytes and still start its
+    /// `cores`. With a `maxmemory` of 0 it always can.
+    ///
+    /// # Errors
+    /// The limit that it would pass, in words.
+    pub(crate) fn check_loading(&self, cores: usize, more: usize) -> Result<(), String> {
+        let Some(group) = SystemMemory::read().group.filter(|_| self.max_memory != 0) else { return Ok(()) };
+        let spare = LOADING_SPARE * (1 + cores as u64) + group / PAGE_TABLES;
+        match system::own_memory() {
+            Some(own) if own + more as u64 + spare > group => {
+                Err(format!("the data does not fit into the {} of this control group", format_size(whole_mib(group))))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A warning for the log if the system may end the process before the node reaches its memory limit.
@@ -115,6 +150,7 @@ fn whole_mib(bytes: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{ClusterConfig, RequestLimits};
 
     fn fitted(mut config: Config, mib: u64, cores: usize, given: &[&str]) -> (Config, Vec<&'static str>) {
         let changed = config.fit_with_cores(mib * MIB, cores, &|name| given.contains(&name));
@@ -146,6 +182,20 @@ mod tests {
         generous.limits.maxmemory_clients = 100 << 20;
         let (config, changed) = fitted(generous, 256, 1, &["maxmemory_clients"]);
         assert_eq!((config.max_memory / MIB, changed), (93, vec!["max_value", "maxmemory"]));
+    }
+
+    #[test]
+    fn the_memory_for_clients_carries_the_longest_replicated_value() {
+        let limits = |mib, given: &[&str], change: fn(&mut RequestLimits)| {
+            let mut config = Config { cluster: Some(ClusterConfig::default()), ..Config::default() };
+            change(&mut config.limits);
+            config.fit_with_cores(mib * MIB, 1, &|name| given.contains(&name));
+            config.complete();
+            (config.limits.max_value >> 20, config.limits.maxmemory_clients >> 20)
+        };
+        assert_eq!([256, 1024, 65_536].map(|mib| limits(mib, &[], |_| {})), [(5, 32), (21, 128), (64, 512)]);
+        assert_eq!(limits(256, &["max_value"], |limits| limits.max_value = 10 << 20), (10, 60));
+        assert_eq!(limits(256, &["maxmemory_clients"], |limits| limits.maxmemory_clients = 12 << 20), (2, 12));
     }
 
     #[test]

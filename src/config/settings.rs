@@ -206,7 +206,9 @@ impl Settings {
     pub(crate) fn longest_write(&self) -> usize {
         let limits = &self.config.limits;
         match self.config.is_memory_automatic {
-            true if self.copies > 1 => limits.max_value.min(limits.maxmemory_clients / 6),
+            true if self.copies > 1 => {
+                limits.max_value.min(limits.maxmemory_clients / super::budget::CLIENTS_PER_REPLICATED)
+            }
             true => limits.max_value,
             false => usize::MAX,
         }

@@ -52,6 +52,12 @@ impl SystemMemory {
     }
 }
 
+/// Bytes of this process that the kernel cannot drop and read again from a file; `None` if that is not known.
+pub(super) fn own_memory() -> Option<u64> {
+    let status = read_text(Path::new("/proc/self/status"))?;
+    field(&status, "RssAnon:").or_else(|| field(&status, "VmRSS:")).map(|kib| kib << 10)
+}
+
 fn read_text(path: &Path) -> Option<String> {
     fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -104,14 +104,16 @@ impl WantedCut {
 }
 
 impl CoreLog {
-    /// Reads the core's data into its empty store, and starts to record changes.
+    /// Reads the core's data into its empty store, and starts to record changes. For `room` see
+    /// [`Log::open_within`].
     pub(crate) fn open(
         place: &Arc<DataDirectory>,
         config: &DataConfig,
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
+        room: &dyn Fn(usize) -> Result<(), String>,
     ) -> Result<(CoreLog, Restored), Error> {
-        let (log, restored) = Log::open(place, store, wake)?;
+        let (log, restored) = Log::open_within(place, store, wake, room)?;
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
         let Some(journal) = store.journal() else {

@@ -115,7 +115,8 @@ fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -
     let Some(config) = &start.config.data else { unreachable!("a place is where the configuration says") };
     let (signal, began) = (start.signal.clone(), Instant::now());
     tracing::info!(core = start.id.0, "reading data from disk");
-    let (kept, restored) = CoreLog::open(place, config, store, move || signal.post())?;
+    let room = |more| start.config.check_loading(start.facts.cores, more);
+    let (kept, restored) = CoreLog::open(place, config, store, move || signal.post(), &room)?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(

@@ -96,6 +96,20 @@ impl Log {
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
     ) -> Result<(Log, Restored), DiskError> {
+        Log::open_within(place, store, wake, &|_| Ok(()))
+    }
+
+    /// As [`Log::open`]. Whenever the data has grown by about a MiB, it asks `room` whether the process may take so
+    /// many further bytes.
+    ///
+    /// # Errors
+    /// As [`Log::open`]. A refusal of `room` becomes [`DiskError::Io`] of the kind `OutOfMemory`, with its text.
+    pub fn open_within(
+        place: &Arc<DataDirectory>,
+        store: &mut Store,
+        wake: impl Fn() + Send + Sync + 'static,
+        room: &dyn Fn(usize) -> Result<(), String>,
+    ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
         let writers = LogWriters::start(place.writer_cpus(), owned.start, &wake)
             .map_err(DiskError::io("starting a thread for", place.dir()))?;
@@ -108,7 +122,7 @@ impl Log {
             let why = "it has cold files, which only the backend `tiered` reads".to_owned();
             return Err(DiskError::Layout { path: place.dir().to_owned(), why });
         }
-        let restored = read::read(place, store, cold.as_deref())?;
+        let restored = read::read(place, store, cold.as_deref(), room)?;
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };

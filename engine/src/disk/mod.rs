@@ -146,6 +146,11 @@ impl DiskError {
             DiskError::Io { source, .. } if source.kind() == ErrorKind::StorageFull => {
                 "free some space on that disk and start again; no stored data is lost".into()
             }
+            DiskError::Io { source, .. } if source.kind() == ErrorKind::OutOfMemory => {
+                "give the node more memory, or start it with the backend `tiered`, which keeps only keys in memory if \
+                 it must; no stored data is lost"
+                    .into()
+            }
             DiskError::Io { .. } => "check the disk and start again".into(),
             DiskError::Locked(_) => "stop the other node, or give this one another directory".into(),
             DiskError::Layout { .. } => {

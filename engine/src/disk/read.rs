@@ -21,6 +21,8 @@ use crate::store::Store;
 
 /// Bytes read at once.
 const BUFFER: usize = 1 << 20;
+/// Bytes by which the data may grow between two questions for room.
+const UNASKED: usize = 1 << 20;
 
 /// What a core has read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,14 +39,21 @@ pub struct Restored {
     pub torn: Vec<(PathBuf, u64)>,
 }
 
-/// Reads the store's shards from the directory into the store, which must be empty.
+/// Reads the store's shards from the directory into the store, which must be empty. For `room` see
+/// [`super::Log::open_within`].
 pub(super) fn read(
     place: &DataDirectory,
     store: &mut Store,
     cold: Option<&RefCell<ColdFiles>>,
+    room: &dyn Fn(usize) -> Result<(), String>,
 ) -> Result<Restored, DiskError> {
     let names = place.names()?;
+    let room = &|bytes| {
+        room(bytes).map_err(|why| DiskError::io("reading", place.dir())(io::Error::new(ErrorKind::OutOfMemory, why)))
+    };
     let mut reading = DiskReading {
+        room,
+        granted: store.memory_bytes() + UNASKED,
         place,
         newest: Newest::new(&names),
         store,
@@ -62,6 +71,9 @@ pub(super) fn read(
 }
 
 struct DiskReading<'a> {
+    room: &'a dyn Fn(usize) -> Result<(), DiskError>,
+    /// The bytes that the store may reach before `room` is asked again.
+    granted: usize,
     place: &'a DataDirectory,
     newest: Newest<'a>,
     store: &'a mut Store,
@@ -87,7 +99,7 @@ impl DiskReading<'_> {
         let mut is_first = true;
         let (mut vouched, mut closed) = (HEAD as u64, false);
         self.lengths.insert((name.age(), name.first), HEAD as u64);
-        while let Some((frame, records)) = frames.next()? {
+        while let Some((frame, records)) = frames.next_within(self.room)? {
             self.hlc = self.hlc.max(frame.hlc);
             vouched = vouched.max(frame.synced);
             closed = frame.len == 0 && frame.synced == frame.position;
@@ -113,6 +125,7 @@ impl DiskReading<'_> {
                     if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, self.cold) {
                         cold.borrow().require(place, key, len as usize)?;
                     }
+                    self.ask_for_room(&change)?;
                     self.store
                         .restore(change)
                         .map_err(|error| damaged(format!("a record cannot be applied: {error}")))?;
@@ -131,6 +144,21 @@ impl DiskReading<'_> {
         }
         if frames.position < frames.len || end != Some(entries) {
             return Err(DiskError::damaged(&path, frames.position, "the snapshot is incomplete"));
+        }
+        Ok(())
+    }
+
+    /// Asks for the memory that a change may take, unless it is granted.
+    fn ask_for_room(&mut self, change: &JournalChange<'_>) -> Result<(), DiskError> {
+        let more = match change {
+            JournalChange::Put { value, .. } => value.len(),
+            JournalChange::Patch { at, bytes, .. } => *at as usize + bytes.len(),
+            _ => 0,
+        };
+        let needed = self.store.memory_bytes() + more;
+        if needed > self.granted {
+            (self.room)(more)?;
+            self.granted = needed + UNASKED;
         }
         Ok(())
     }
@@ -240,6 +268,14 @@ impl LogFrames {
 
     /// The next frame; `None` if there is no complete one.
     pub(super) fn next(&mut self) -> Result<Option<(JournalFrame, &[u8])>, DiskError> {
+        self.next_within(&|_| Ok(()))
+    }
+
+    /// The same; it asks `room` before its buffer grows much.
+    fn next_within(
+        &mut self,
+        room: &dyn Fn(usize) -> Result<(), DiskError>,
+    ) -> Result<Option<(JournalFrame, &[u8])>, DiskError> {
         let left = self.len - self.position;
         if left < FRAME_HEAD as u64 {
             return Ok(None);
@@ -253,6 +289,11 @@ impl LogFrames {
         let Some(frame) = JournalFrame::from_bytes(&head, self.position) else { return Ok(None) };
         if u64::from(frame.len) > left - FRAME_HEAD as u64 {
             return Ok(None);
+        }
+        if frame.len as usize > self.records.capacity() + UNASKED {
+            self.records = Vec::new();
+            room(frame.len as usize)?;
+            self.records.reserve_exact(frame.len as usize);
         }
         self.records.clear();
         let records = (&mut self.file).take(frame.len.into()).read_to_end(&mut self.records);
