@@ -26,7 +26,7 @@ const MOST_PAGES: usize = 256;
 
 /// A question for the value of a key.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct WaitingRead {
+pub(crate) struct WaitingPeerRead {
     ask: Ask,
     hash: KeyHash,
     key: Box<[u8]>,
@@ -34,7 +34,7 @@ pub(crate) struct WaitingRead {
     until: Millis,
 }
 
-impl WaitingRead {
+impl WaitingPeerRead {
     pub(crate) fn message(&self) -> Message<'_> {
         Message::Read(self.ask, self.hash, &self.key, true)
     }
@@ -45,7 +45,7 @@ impl WaitingRead {
 pub(crate) struct Backlog {
     pages: VecDeque<(NodeNo, Message<'static>)>,
     /// No queue is empty.
-    reads: BTreeMap<NodeNo, VecDeque<WaitingRead>>,
+    reads: BTreeMap<NodeNo, VecDeque<WaitingPeerRead>>,
     /// Asker, operation and epoch of each read. An asker that waits repeats its question, and needs one answer.
     known: BTreeSet<(NodeNo, u64, u64)>,
     key_bytes: usize,
@@ -70,7 +70,7 @@ impl Backlog {
                 let fits = self.known.len() < MOST_READS && self.key_bytes < MOST_KEY_BYTES;
                 if fits && self.known.insert((from, ask.op, ask.epoch)) {
                     self.key_bytes += key.len();
-                    let read = WaitingRead { ask, hash, key: key.into(), until: now + Millis::from(ask.left_ms) };
+                    let read = WaitingPeerRead { ask, hash, key: key.into(), until: now + Millis::from(ask.left_ms) };
                     self.reads.entry(from).or_default().push_back(read);
                 }
             }
@@ -94,7 +94,7 @@ impl Backlog {
         &mut self,
         now: Millis,
         has_room: impl Fn(NodeNo, ShardId) -> bool,
-    ) -> Option<(NodeNo, WaitingRead)> {
+    ) -> Option<(NodeNo, WaitingPeerRead)> {
         loop {
             let firsts = self.reads.iter().filter_map(|(from, reads)| Some((*from, reads.front()?)));
             let due = firsts.filter(|(from, read)| read.until < now || has_room(*from, read.ask.shard));

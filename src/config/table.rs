@@ -617,7 +617,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "maxmemory_clients",
         group: LIMITS,
         at: Running("maxmemory-clients", |c| Size(&mut c.limits.maxmemory_clients)),
-        help: "Memory for the requests and replies of all clients together; a request without room waits or is refused",
+        help: "Memory for the requests and replies of all clients; a request without room waits or is refused",
         more: "It comes on top of `maxmemory`. One request and its reply may take three quarters of it; without \
                `maxmemory` a single value may be longer. Clients that hold much of it and stall are closed, with a \
                line in the log.",
