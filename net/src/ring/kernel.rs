@@ -130,7 +130,7 @@ pub(super) enum Completion<'a> {
     },
     Read {
         tag: u64,
-        read: FileRead,
+        read: Box<FileRead>,
         result: io::Result<()>,
     },
     /// Nothing that the ring must know.
@@ -210,7 +210,7 @@ impl Kernel {
     /// # Safety
     ///
     /// The buffer of a send and the target of a connect must stay unchanged and in place until the last completion.
-    #[inline]
+    #[inline(always)]
     pub(super) unsafe fn start(&mut self, operation: KernelOperation, operands: Operands<'_>) {
         match self {
             #[cfg(target_os = "linux")]
@@ -273,8 +273,8 @@ impl Kernel {
         by_driver!(self, uring => uring.queues.reapable(), poller => poller.reapable())
     }
 
-    /// Takes one completion.
-    #[inline]
+    /// Takes one completion. Inlined, so that it never goes through memory.
+    #[inline(always)]
     pub(super) fn reap<'a>(
         &mut self,
         buffers: &'a mut ReceiveBuffers,

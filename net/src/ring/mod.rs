@@ -995,7 +995,7 @@ impl RingState {
         (kernel, Operands { places, listeners, watches, is_sparing: *is_sparing })
     }
 
-    #[inline]
+    #[inline(always)]
     fn start(&mut self, operation: KernelOperation) {
         let (kernel, operands) = self.driver();
         // SAFETY: the bytes of a send are the heap memory of `place.buf`, which is neither changed, moved out nor

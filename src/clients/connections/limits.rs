@@ -162,7 +162,7 @@ pub(super) fn buffer_bytes(buffer: &Vec<u8>) -> usize {
 
 /// Updates the bytes held for a connection: all of them for the node's budget, and for its own limit the replies and
 /// the requests behind them.
-#[inline]
+#[inline(always)]
 pub(super) fn settle(held: &mut usize, conn: &mut ClientConnection) {
     let (behind, of_session) = match &conn.kind {
         ConnectionKind::Resp(session) if conn.stalled => {

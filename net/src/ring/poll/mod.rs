@@ -253,7 +253,7 @@ impl Poller {
     #[inline]
     pub(super) fn reap<'a>(&mut self, buffer: &'a mut [u8], operands: Operands<'_>) -> Option<Completion<'a>> {
         if let Some((read, tag, result)) = self.files.take() {
-            return Some(Completion::Read { tag, read, result });
+            return Some(Completion::Read { tag, read: Box::new(read), result });
         }
         Some(match self.steps.pop_front()? {
             PollStep::Read(conn) => self.receive(conn, buffer, operands),

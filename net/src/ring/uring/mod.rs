@@ -90,7 +90,7 @@ impl Uring {
     /// # Safety
     ///
     /// The buffer of a send and the target of a connect must stay unchanged and in place until the last completion.
-    #[inline]
+    #[inline(always)]
     pub(super) unsafe fn start(&mut self, operation: KernelOperation, operands: Operands<'_>) {
         let fd = types::Fd(operands.fd(operation).as_raw_fd());
         let entry = match operation {
@@ -155,7 +155,7 @@ impl Uring {
     }
 
     /// Takes one completion.
-    #[inline]
+    #[inline(always)]
     pub(super) fn reap<'a>(&mut self, buffers: &'a mut Buffers) -> Option<Completion<'a>> {
         let entry = self.queues.reap()?;
         let (result, flags, bits) = (entry.result(), entry.flags(), entry.user_data() >> 8);
@@ -192,7 +192,7 @@ impl Uring {
         let (read, tag) = self.reads.remove(index);
         Completion::Read {
             tag,
-            read,
+            read: Box::new(read),
             result: if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(()) },
         }
     }
