@@ -3,6 +3,8 @@
 #   export GRIDKV_PASSWORD=...                              # or a line of deploy/.env
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   REDISCLI_AUTH=$GRIDKV_PASSWORD redis-cli -p 7001        # or 7002, or 7003
+#
+# After a change, `up` replaces all three at once, and the data is gone. To keep it: `up --no-deps --wait node1`, and so on.
 
 name: gridkv
 

@@ -77,6 +77,8 @@ fn the_file_goes_with_its_node_and_that_of_a_killed_one_is_replaced() {
         node
     };
     let mut first = start();
+    let status = refused(&["admin", "status", "--node", path.to_str().unwrap()]);
+    assert!(status.output.contains("stands alone"), "{}", status.output);
     assert!(refused(&flags).output.contains("another process listens there"));
     assert_eq!(LocalClient::connect(&path).call("PING"), "+PONG");
     first.signal(libc::SIGKILL);
@@ -84,6 +86,37 @@ fn the_file_goes_with_its_node_and_that_of_a_killed_one_is_replaced() {
     let mut second = start();
     second.signal(libc::SIGTERM);
     assert!(second.wait().success() && !path.exists());
+}
+
+/// The kernel's buffers count against the node's control group. By default each socket may hold some 200 kB.
+#[test]
+fn the_kernel_holds_little_for_many_clients_that_do_not_read() {
+    let path = path("deaf");
+    let node = Node::start(&["--unixsocket", path.to_str().unwrap(), "--maxmemory-clients", "32mb", "--cores", "1"]);
+    node.connect().call(&["SET", "k", &"v".repeat(40_000)]);
+    let deaf: Vec<LocalClient> = (0..300).map(|_| LocalClient::connect(&path)).collect();
+    let unread = |client: &LocalClient| rustix::io::ioctl_fionread(client.0.get_ref()).unwrap();
+    for client in &deaf {
+        client.0.get_ref().write_all(b"GET k\r\n").unwrap();
+        until("the reply begins", || (unread(client) > 0).then_some(()));
+    }
+    let held: u64 = deaf.iter().map(unread).sum();
+    assert!(held < 6 << 20, "{held}");
+    assert!(deaf.into_iter().all(|mut client| client.call("PING").len() == 40_000));
+}
+
+/// TOML makes 432 of `0o660`, and as permissions that would let everybody in.
+#[test]
+fn permissions_in_a_file_of_settings_are_text() {
+    let file = path("toml");
+    let printed = |line: &str| {
+        std::fs::write(&file, line).unwrap();
+        refused(&["--config", file.to_str().unwrap(), "--print-config"]).output
+    };
+    assert!(printed("unixsocketperm = 0o660").contains("in quotes"));
+    assert!(printed("unixsocketperm = \"660\"").contains("unixsocketperm = \"660\""));
+    assert!(!printed("unixsocket = \"none\"").contains("\"none\""));
+    std::fs::remove_file(file).unwrap();
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 use std::io::{self, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(crate) const GIVE_PASSWORD: &str = "give the password with --password-file, 
 /// How a tool reaches a node and logs in there.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeAccess {
-    /// Host and port for Redis clients.
+    /// Host and port for Redis clients, or the path of a Unix socket, which has a `/`.
     pub(crate) node: String,
     pub(crate) user: String,
     pub(crate) password: Option<String>,
@@ -42,7 +43,7 @@ pub(crate) fn options(node: &'static str) -> [Arg; 7] {
         Arg::new(name).long(name).value_name(value).help(help)
     };
     [
-        option(node, "HOST:PORT", "Address for Redis clients of the node")
+        option(node, "HOST:PORT", "Address for Redis clients of the node, or the path of its Unix socket (with a `/`)")
             .default_value("127.0.0.1:7379")
             .env("GRIDKV_NODE"),
         option("user", "NAME", "User whose password it is").default_value("default"),
@@ -101,10 +102,14 @@ impl NodeAccess {
     /// The node cannot be reached, is not trusted, or refuses the login.
     pub(crate) fn connect(&self) -> Result<BufReader<NodeStream>, Refusal> {
         let password = self.password()?;
-        let stream = connect(&self.node).map_err(|error| self.unreachable(error))?;
-        let mut node = BufReader::new(match &self.tls {
-            None => NodeStream::Plain(stream),
-            Some(authority) => NodeStream::Tls(Box::new(self.encrypt(authority, stream)?)),
+        let unreachable = |error| self.unreachable(error);
+        let mut node = BufReader::new(match (&self.tls, self.node.contains('/')) {
+            (None, true) => NodeStream::Local(connect_locally(&self.node).map_err(unreachable)?),
+            (Some(_), true) => return Err(Refusal::new("a Unix socket speaks no TLS").with_hint("leave --tls out")),
+            (None, false) => NodeStream::Plain(connect(&self.node).map_err(unreachable)?),
+            (Some(authority), false) => {
+                NodeStream::Tls(Box::new(self.encrypt(authority, connect(&self.node).map_err(unreachable)?)?))
+            }
         });
         if let Some(password) = password {
             let answer = ask(&mut node, &["AUTH", &self.user, &password]).map_err(|error| self.unreachable(error))?;
@@ -171,9 +176,17 @@ fn connect(node: &str) -> io::Result<TcpStream> {
     Err(last)
 }
 
+fn connect_locally(path: &str) -> io::Result<UnixStream> {
+    let stream = UnixStream::connect(path)?;
+    stream.set_read_timeout(Some(ANSWER_PATIENCE))?;
+    stream.set_write_timeout(Some(ANSWER_PATIENCE))?;
+    Ok(stream)
+}
+
 /// A connection, encrypted or not.
 pub(crate) enum NodeStream {
     Plain(TcpStream),
+    Local(UnixStream),
     Tls(Box<TlsStream>),
 }
 
@@ -182,6 +195,10 @@ impl NodeStream {
     pub(crate) fn split(self) -> io::Result<(Box<dyn Write + Send>, Box<dyn Read + Send>)> {
         match self {
             NodeStream::Plain(stream) => {
+                stream.set_read_timeout(None)?;
+                Ok((Box::new(stream.try_clone()?), Box::new(stream)))
+            }
+            NodeStream::Local(stream) => {
                 stream.set_read_timeout(None)?;
                 Ok((Box::new(stream.try_clone()?), Box::new(stream)))
             }
@@ -197,6 +214,7 @@ impl Read for NodeStream {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         match self {
             NodeStream::Plain(stream) => stream.read(buf),
+            NodeStream::Local(stream) => stream.read(buf),
             NodeStream::Tls(stream) => stream.read(buf),
         }
     }
@@ -206,6 +224,7 @@ impl Write for NodeStream {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         match self {
             NodeStream::Plain(stream) => stream.write(buf),
+            NodeStream::Local(stream) => stream.write(buf),
             NodeStream::Tls(stream) => stream.write(buf),
         }
     }
@@ -213,6 +232,7 @@ impl Write for NodeStream {
     fn flush(&mut self) -> io::Result<()> {
         match self {
             NodeStream::Plain(stream) => stream.flush(),
+            NodeStream::Local(stream) => stream.flush(),
             NodeStream::Tls(stream) => stream.flush(),
         }
     }

@@ -309,7 +309,7 @@ fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
         None if told.cluster.seeds.is_empty() => told.node.cluster = None,
         None => {
             return Err(Refusal::new("seed: a node with `peer_listen = none` stands alone and cannot join a cluster")
-                .with_hint("leave `seed` or `peer_listen` out"));
+                .with_hint("set `peer_listen` to an address, such as `0.0.0.0:7380`, or leave `seed` out"));
         }
     }
     Ok(())
@@ -417,6 +417,10 @@ fn parse_file(path: &str, text: &str) -> Result<HashMap<&'static str, String>, R
         };
         let text = match value {
             Value::String(text) => text,
+            Value::Integer(_) if setting.is_octal() => {
+                return Err(Refusal::new(format!("{path}: the value of {key} is a number, whose base is unknown"))
+                    .with_hint("write its octal digits in quotes: \"770\""));
+            }
             Value::Integer(number) => number.to_string(),
             Value::Boolean(is_so) if setting.is_switch() => is_so.to_string(),
             Value::Array(list) if setting.is_list() && list.iter().all(Value::is_str) => {
@@ -445,7 +449,7 @@ fn closest(word: &str, written: impl Fn(&Setting) -> String) -> String {
 /// Prints the settings as a file, with the source of each value.
 fn print(told: &ProcessConfig, source: impl Fn(&str) -> String) -> String {
     let line = |setting: &Setting| match setting.show(told) {
-        Some(text) => format!("{} = {}", setting.name, toml_value(text)),
+        Some(text) => format!("{} = {}", setting.name, toml_value(setting, text)),
         None if setting.name == "requirepass" && told.node.requirepass.is_some() => {
             "# requirepass = \"***\"".to_owned()
         }
@@ -457,9 +461,9 @@ fn print(told: &ProcessConfig, source: impl Fn(&str) -> String) -> String {
 }
 
 /// A text as a value in the file: in quotes, unless it is a whole number.
-fn toml_value(text: String) -> Value {
+fn toml_value(setting: &Setting, text: String) -> Value {
     match text.parse::<i64>() {
-        Ok(number) if number.to_string() == text => Value::Integer(number),
+        Ok(number) if number.to_string() == text && !setting.is_octal() => Value::Integer(number),
         _ => Value::String(text),
     }
 }
@@ -811,7 +815,7 @@ mod tests {
                 text += &format!("\n\n# --- {group} ---\n");
             }
             let value = setting.show(&defaults).unwrap_or_else(|| setting.placeholder().to_owned());
-            text += &format!("\n# {}\n#{} = {}\n", setting.help, setting.name, toml_value(value));
+            text += &format!("\n# {}\n#{} = {}\n", setting.help, setting.name, toml_value(setting, value));
         }
         follow("gridkv.example.toml", |_| text.clone());
         let open: String =

@@ -247,7 +247,7 @@ impl ClientBudget {
         let (total, limit) = (holder.bytes.saturating_add(need.bytes), self.limit());
         let (why, cure) = match self.could_grant(holder, need) {
             true => ("and other clients hold too much", "try again later"),
-            false => ("more than one client may have", "send or ask for less at once"),
+            false => ("copies included, and one client may have only three quarters", "send or ask for less at once"),
         };
         format!(
             "{NO_ROOM} {total} bytes, {why} of maxmemory_clients ({limit} bytes); \

@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 pub use this::alarm;
-pub(crate) use this::{TakenName, keep_alarm_working, take_name};
+pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, take_name};
 
 #[cfg(target_os = "linux")]
 use linux as this;
@@ -50,6 +50,10 @@ mod linux {
     /// An eventfd reports each write and never fills up, so nobody needs to read it.
     pub(crate) fn keep_alarm_working(_heard: BorrowedFd<'_>) {}
 
+    pub(crate) fn limit_tcp_unsent(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
+        socket.set_tcp_notsent_lowat(bytes.min(i32::MAX as usize) as u32)
+    }
+
     pub(crate) type TakenName = UnixDatagram;
 
     /// Abstract names belong to a network namespace, as ports do, and vanish with their process.
@@ -81,6 +85,12 @@ mod portable {
     /// A pipe that is full takes no further write, and wakes nobody.
     pub(crate) fn keep_alarm_working(heard: BorrowedFd<'_>) {
         super::silence_alarm(heard);
+    }
+
+    /// Does nothing: no control group counts that memory.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn limit_tcp_unsent(_: &socket2::Socket, _: usize) -> io::Result<()> {
+        Ok(())
     }
 
     pub(crate) type TakenName = File;

@@ -14,7 +14,7 @@ use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 /// Most addresses that one line names.
 const NAMED: usize = 5;
 
-const FULL: &str = "this node's memory is full, and it refuses writes: raise maxmemory, delete keys, or add nodes";
+const FULL: &str = "this node's memory is full, and it refuses writes: raise maxmemory (in a container: its memory limit), delete keys, or add nodes";
 
 /// The next step; none if there is nothing to do but to wait.
 pub(crate) fn advice(view: &ClusterView) -> Option<String> {

@@ -137,6 +137,10 @@ impl Config {
             limit if limit > total => {
                 Some(format!("maxmemory {} is more than {has}: {risk}; lower maxmemory", format_size(limit)))
             }
+            limit if !self.is_memory_automatic && limit + limit / BESIDE_DATA + PROCESS > total => {
+                let limit = format_size(limit);
+                Some(format!("maxmemory {limit} leaves too little of {has} for the rest of the node: {risk}; lower it"))
+            }
             _ => None,
         }
     }
@@ -218,6 +222,7 @@ mod tests {
         };
         assert!(warning(300, Some(1024), Some(256)).contains("300mb is more than the 256mb of this control group"));
         assert!(warning(2048, Some(1024), None).contains("2gb is more than the 1gb of this machine"));
+        assert!(warning(256, None, Some(256)).contains("leaves too little"));
         assert!(warning(0, None, Some(256)).contains("no maxmemory"));
         for fits in [warning(200, Some(1024), Some(256)), warning(0, Some(1024), None), warning(9999, None, None)] {
             assert_eq!(fits, "");

@@ -36,7 +36,7 @@ use crate::error::ConfigError;
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
     Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Seconds, Seed, Shards, Size, Text, Threshold, Time, TlsUse, YesNo,
+    Policy, Port, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -145,6 +145,8 @@ pub(crate) enum SettingValue<'a> {
     Shards(&'a mut ShardCount),
     /// A number of bytes: `512mb`.
     Size(&'a mut dyn Unsigned),
+    /// A file to listen at, or `none`.
+    SocketPath(&'a mut Option<PathBuf>),
     /// A word.
     Text(&'a mut String),
     /// A time, or `off`. For Redis a number of microseconds, or -1.
@@ -201,8 +203,8 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "unixsocket",
         group: ADDRESSES,
-        at: Node(|c| Path(&mut c.unixsocket)),
-        help: "Path of a Unix socket for Redis clients on this machine, besides or instead of `listen`",
+        at: Node(|c| SocketPath(&mut c.unixsocket)),
+        help: "Path of a Unix socket for Redis clients on this machine, besides or instead of `listen`; or `none`",
         more: "Passwords, users and limits apply as on a port; TLS does not, whatever `tls` and `tls_clients` say. The \
                node removes the file when it stops, and replaces one that a killed node has left. It refuses to start \
                if another process listens there, or if the path is another kind of file. Clients that connect before \
@@ -213,7 +215,7 @@ pub static SETTINGS: &[Setting] = &[
         group: ADDRESSES,
         at: Node(|c| Permissions(&mut c.unixsocketperm)),
         help: "Permissions of the Unix socket, in octal: `700` for the node's user alone, `770` for its group, too",
-        more: "Whoever may write the file may connect. In the file of settings, write `770` or `\"770\"`, not `0o770`.",
+        more: "Whoever may write the file may connect. In the file of settings, write it in quotes: `\"770\"`.",
     },
     Setting {
         name: "core_ports",
@@ -739,7 +741,7 @@ impl Setting {
             Names(_) => "NAME",
             Nodes(_) => "HOST:PORT",
             Password(_) => "PASSWORD",
-            Path(_) => "PATH",
+            Path(_) | SocketPath(_) => "PATH",
             Peers(_) => "secure|either",
             Permissions(_) => "OCTAL",
             Policy(_) => "POLICY",
@@ -761,6 +763,11 @@ impl Setting {
     /// Whether the flag may stand without a value, which then is `yes`.
     pub fn is_switch(&self) -> bool {
         matches!(self.value(&mut ProcessConfig::default()), YesNo(_))
+    }
+
+    /// Whether its digits are octal. A file must have them as text: a number there may be written in any base.
+    pub fn is_octal(&self) -> bool {
+        matches!(self.value(&mut ProcessConfig::default()), Permissions(_))
     }
 
     /// Redis's name of the setting, if `CONFIG SET` can change it while the node runs.
@@ -851,6 +858,7 @@ impl SettingValue<'_> {
                     return Err(ConfigError::new(name, format!("{text} is too large")));
                 }
             }
+            SocketPath(place) => *place = (!["none", ""].contains(&text)).then(|| text.into()),
             Text(place) => *place = text.to_owned(),
             Threshold(place) => *place = if text == "off" { None } else { Some(time(name, text)?) },
             Millis(place) | Seconds(place) | Time(place) => *place = time(name, text)?,
@@ -897,7 +905,7 @@ impl SettingValue<'_> {
             Names(place) | Nodes(place) => (!place.is_empty()).then(|| place.join(",")),
             OtherAddress(place) => place.map(|address| address.to_string()),
             Password(_) => None,
-            Path(place) => place.as_ref().map(|path| path.display().to_string()),
+            Path(place) | SocketPath(place) => place.as_ref().map(|path| path.display().to_string()),
             Peers(LinkProtection::Secure) => Some("secure".to_owned()),
             Peers(LinkProtection::Either) => Some("either".to_owned()),
             Permissions(place) => Some(format!("{place:o}")),
@@ -987,6 +995,7 @@ fn address(name: &'static str, text: &str) -> Result<Option<SocketAddr>, ConfigE
             Ok(port) => {
                 format!("write `127.0.0.1:{port}` for this machine alone, `0.0.0.0:{port}` for all networks")
             }
+            Err(_) if text.contains('/') => "a path for Redis clients is set by `unixsocket`".to_owned(),
             Err(_) => "write an address and a port such as `127.0.0.1:7379` or `[::1]:7379`, or `none`".to_owned(),
         };
         ConfigError::new(name, format!("{text:?} is not an address")).with_hint(hint)

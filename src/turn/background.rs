@@ -146,9 +146,11 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
     let refused = state.store.stats().refused;
     if refused > std::mem::replace(before, refused) && state.settings.facts.note_refused_write(unix_ms()) {
         let limit = state.settings.config.max_memory;
+        let raise =
+            if state.settings.config.is_memory_automatic { "the container's memory limit" } else { "maxmemory" };
         tracing::warn!(
             maxmemory = format_size(limit),
-            "memory is full: writes are refused; raise maxmemory, delete keys, or set maxmemory-policy where it is in force"
+            "memory is full: writes are refused; raise {raise}, delete keys, or set maxmemory-policy where it is in force"
         );
     }
 }

@@ -151,6 +151,9 @@ impl DiskError {
                  it must; no stored data is lost"
                     .into()
             }
+            DiskError::Io { source, .. } if source.kind() == ErrorKind::ReadOnlyFilesystem => {
+                "choose a directory that can be written; in a container, mount a volume there".into()
+            }
             DiskError::Io { .. } => "check the disk and start again".into(),
             DiskError::Locked(_) => "stop the other node, or give this one another directory".into(),
             DiskError::Layout { .. } => {

@@ -3,15 +3,18 @@
 //! Whoever may write the file may connect. Nobody can before the file has its permissions, because the socket listens
 //! only afterwards. A file that is in the way is removed only if it is a socket on which nobody listens.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
 /// Connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
+/// How long to wait for another process that makes a socket in the same directory.
+const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A listening Unix socket. Its file is removed when this is dropped.
 #[derive(Debug)]
@@ -30,6 +33,7 @@ impl LocalSocket {
     /// name. Otherwise the system's error.
     pub fn bind(path: &Path, mode: u32) -> io::Result<LocalSocket> {
         let (addr, socket) = (SockAddr::unix(path)?, Socket::new(Domain::UNIX, Type::STREAM, None)?);
+        let _alone = lock_directory(path);
         if let Ok(found) = fs::symlink_metadata(path) {
             if !found.file_type().is_socket() {
                 return Err(io::Error::new(ErrorKind::AlreadyExists, "it exists, and is not a socket"));
@@ -64,6 +68,17 @@ impl Drop for LocalSocket {
     }
 }
 
+/// A socket that is bound and does not listen yet looks stale, so nodes that start together take turns. Without the
+/// lock it goes on all the same: anybody who may read the directory could hold it.
+fn lock_directory(path: &Path) -> Option<File> {
+    let directory = File::open(std::path::absolute(path).ok()?.parent()?).ok()?;
+    let until = Instant::now() + LOCK_PATIENCE;
+    while matches!(directory.try_lock(), Err(TryLockError::WouldBlock)) && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Some(directory)
+}
+
 fn identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
 }
@@ -85,6 +100,21 @@ mod tests {
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use super::*;
+
+    #[test]
+    fn of_those_that_start_together_one_gets_the_path() {
+        let path = std::env::temp_dir().join(format!("gridkv-race-{}", std::process::id()));
+        let start = std::sync::Barrier::new(4);
+        for round in 0..2000 {
+            let bind = || {
+                start.wait();
+                LocalSocket::bind(&path, 0o700)
+            };
+            let made =
+                std::thread::scope(|threads| [(); 4].map(|()| threads.spawn(bind)).map(|one| one.join().unwrap()));
+            assert_eq!(made.iter().flatten().count(), 1, "round {round}: {made:?}");
+        }
+    }
 
     #[test]
     fn only_a_socket_that_nobody_listens_on_is_replaced() {

@@ -723,6 +723,15 @@ impl RingPort<'_> {
         }
     }
 
+    /// Lets the kernel hold about so many bytes that the peer has no room for, instead of its default: a fifth of a
+    /// megabyte on a Unix socket, and several megabytes with TCP. Control groups count that memory.
+    pub fn limit_unsent(&mut self, conn: ConnId, bytes: usize) {
+        if let Some(fd) = self.inner.places.get(conn).and_then(|place| place.fd.as_ref()) {
+            // It fails for a connection that has ended, which holds nothing.
+            let _ = socket::limit_unsent(&SockRef::from(fd), bytes);
+        }
+    }
+
     /// Whether a send is in progress.
     pub fn is_sending(&self, conn: ConnId) -> bool {
         self.inner.places.get(conn).is_some_and(RingConnection::has_buffer)

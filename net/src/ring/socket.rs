@@ -10,7 +10,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
 
 use super::error::RingError;
-use crate::system::{TakenName, take_name};
+use crate::system::{TakenName, limit_tcp_unsent, take_name};
 
 /// Keep-alive: the silence before the first probe, the time between probes, and how many unanswered probes end the
 /// connection. A vanished peer frees its place within ten minutes.
@@ -95,6 +95,16 @@ pub(super) fn connector(addr: SocketAddr) -> Result<Socket, RingError> {
         Ok(socket)
     };
     made().map_err(|source| RingError::Socket { addr, source })
+}
+
+/// See [`super::RingPort::limit_unsent`].
+pub(super) fn limit_unsent(socket: &Socket, bytes: usize) -> io::Result<()> {
+    if !socket.local_addr()?.is_unix() {
+        // A smaller buffer would also limit what is on its way, and so the rate to a distant client.
+        return limit_tcp_unsent(socket, bytes);
+    }
+    // Linux doubles the size, for its own bookkeeping.
+    if bytes < socket.send_buffer_size()? { socket.set_send_buffer_size(bytes / 2) } else { Ok(()) }
 }
 
 fn stream(addr: SocketAddr) -> io::Result<Socket> {

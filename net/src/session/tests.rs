@@ -323,13 +323,13 @@ fn bounds_have_their_own_errors() {
     let mut session = Session::new(1, false);
     let mut out = Vec::new();
     session.feed(b"*2\r\n$3\r\nGET\r\n$100000\r\n", &mut cores, &mut out);
-    let limit = "invalid bulk length: 100000 bytes, where proto-max-bulk-len is 65536";
+    let limit = "invalid bulk length: 100000 bytes, where proto-max-bulk-len is 65536; send less, or raise max_value";
     assert_eq!(out, format!("-ERR Protocol error: {limit}\r\n").as_bytes());
     assert!(session.is_finished() && session.is_refusing());
     // The rest of the refused request is not parsed.
     session.feed(b"PING\r\n", &mut cores, &mut out);
     session.feed(&[b'x'; 99_996], &mut cores, &mut out);
-    assert!(out.ends_with(b"65536\r\n") && !session.is_refusing());
+    assert!(out.ends_with(b"max_value\r\n") && !session.is_refusing());
 }
 
 #[test]

@@ -36,6 +36,8 @@ const REST_OF_REFUSED_MS: Millis = 500;
 pub(crate) const MOST_PAGES: u32 = 64;
 /// Connections per core that may wait to be refused inside TLS. Others are refused at once, in plain text.
 const MOST_SURPLUS: usize = 4;
+/// The least that the kernel may hold of a client's replies.
+const LEAST_UNSENT: usize = 4 << 10;
 const PAGE_IDLE_MS: Millis = 300_000;
 const LOOK_AT_STRANGERS_MS: Millis = 500;
 /// Error for a client without TLS on a port that demands it.
@@ -46,6 +48,12 @@ const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 /// The size of a core's ring. It has places for HTTP when the limit of clients is reached.
 pub(crate) fn ring_config(limits: &RequestLimits) -> RingConfig {
     RingConfig { max_connections: limits.max_connections + MOST_PAGES, ..RingConfig::default() }
+}
+
+/// Bytes of replies that the kernel may hold for a new client while `open` others are there. The oldest n clients got
+/// at most 1, 1/2 … 1/n of the first one's share, so thousands of them together have less than a third of `limit`.
+fn kernel_share(limit: usize, open: u64) -> usize {
+    (limit / 32 / (open as usize + 1)).max(LEAST_UNSENT)
 }
 
 /// A listener for RESP clients.
@@ -268,6 +276,10 @@ impl ConnectionTable {
             let open = self.clients.open.fetch_add(1, Ordering::Relaxed);
             state.metrics.connections += 1;
             state.metrics.connections_total += 1;
+            let config = &state.settings.config;
+            if peer.is_none() || config.is_memory_automatic {
+                port.limit_unsent(id, kernel_share(config.limits.maxmemory_clients, open));
+            }
             let is_full = over_limit || open >= u64::from(state.settings.config.limits.max_connections);
             is_full && !(state.users.need_login() && self.close_a_stranger(port))
         } else {
