@@ -28,11 +28,13 @@ pub struct Limits {
     pub age_ms: Millis,
     /// Hints that are on their way to one replica at once.
     pub under_way: usize,
+    /// Bytes of those, from which on no further one is sent.
+    pub bytes_under_way: usize,
 }
 
 impl Default for Limits {
     fn default() -> Limits {
-        Limits { bytes: 16 << 20, age_ms: 600_000, under_way: 256 }
+        Limits { bytes: 16 << 20, age_ms: 600_000, under_way: 256, bytes_under_way: usize::MAX }
     }
 }
 
@@ -163,11 +165,16 @@ impl Hints {
                 continue;
             }
             self.look_at = now + TICK_MS;
-            let under_way = queue.values().filter(|hint| hint.op != 0).count();
-            let room = self.limits.under_way.saturating_sub(under_way);
+            let under_way = || queue.iter().filter(|(_, hint)| hint.op != 0);
+            let room = self.limits.under_way.saturating_sub(under_way().count());
+            let mut bytes: usize = under_way().map(|((_, key), hint)| hint.cost(key)).sum();
             // One that is being filled gets all this from its sources, and does not know yet what is too old for it.
             let waits = |hint: &Hint| hint.op == 0 && !cx.view.map.placement(hint.shard).is_filling(node);
             for ((hash, key), hint) in queue.iter_mut().filter(|(_, hint)| waits(hint)).take(room) {
+                if bytes >= self.limits.bytes_under_way {
+                    break;
+                }
+                bytes += hint.cost(key);
                 self.next_op += 1;
                 hint.op = HINT | self.next_op;
                 let epoch = cx.view.map.placement(hint.shard).epoch;

@@ -46,12 +46,14 @@ pub struct Pages {
     pub compared: usize,
     /// Writes under way to the peer of a conversation, at most.
     pub window: usize,
+    /// Bytes of such writes from which on a comparison pauses.
+    pub pushed_bytes: usize,
 }
 
 impl Default for Pages {
     fn default() -> Pages {
         let entries = ANSWER_ENTRIES;
-        Pages { bytes: ANSWER_BYTES, entries, fetched: 512, compared: 512, window: 64 }
+        Pages { bytes: ANSWER_BYTES, entries, fetched: 512, compared: 512, window: 64, pushed_bytes: usize::MAX }
     }
 }
 

@@ -195,6 +195,7 @@ impl Node {
                         fetched: page,
                         compared: page,
                         window: page,
+                        ..limits.pages
                     };
                 }
                 // The shards are small, but must still take several steps.

@@ -436,6 +436,28 @@ fn what_somebody_has_is_kept_for_those_that_are_away() {
     assert_eq!(node.hints(), 1);
 }
 
+#[test]
+fn long_hints_leave_a_few_at_a_time() {
+    let mut limits = Limits::default();
+    limits.hints.bytes_under_way = 25_000;
+    let mut node = Node::within(three(), limits);
+    node.alive(&[1, 2]);
+    for key in 0..10 {
+        node.set(&[key], &[7; 10_000]);
+        let (to, ask) = node.writes()[0];
+        node.hear(to, &Message::Wrote(ask));
+    }
+    node.shards.on_alive(node.now, &mut node.store, [1, 2, 3].map(NodeNo).into(), &mut node.out);
+    for expected in [3, 3, 3, 1] {
+        node.wait(100);
+        node.wait(100);
+        let sent = node.writes();
+        assert_eq!(sent.len(), expected);
+        sent.into_iter().for_each(|(to, ask)| node.hear(to, &Message::Wrote(ask)));
+    }
+    assert_eq!(node.shards.stats().hints.delivered, 10);
+}
+
 /// One that may have stored it went away: that the other has no room does not make it a refusal.
 #[test]
 fn a_write_that_one_replica_has_no_room_for_and_another_may_have_is_unknown() {

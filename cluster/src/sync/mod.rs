@@ -551,11 +551,18 @@ impl Session {
             (next, end) => next.or(end),
         };
         let listed = until.map_or(self.items.len(), |until| self.items.partition_point(|item| item.hash < until));
-        let there: Vec<Item> = self.items.drain(..listed).collect();
         own.sort_unstable();
-        for (only_here, only_there) in differences(&own, &there) {
+        let before = cx.out.bytes();
+        for (only_here, only_there) in differences(&own, &self.items[..listed]) {
+            // Each difference may put a whole value into the outbox.
+            if cx.out.bytes() - before > cx.pages.pushed_bytes {
+                let hash = only_here.first().or(only_there.first()).expect("one of them holds something").hash;
+                self.items.drain(..self.items.partition_point(|item| item.hash < hash));
+                return Some(hash);
+            }
             self.judge(cx, shared, &only_here, &only_there);
         }
+        self.items.drain(..listed);
         next.filter(|next| end.is_none_or(|end| *next < end))
     }
 

@@ -39,6 +39,8 @@ struct World {
     bytes: u64,
     /// Bytes of the largest message.
     largest: usize,
+    /// Most bytes that one input has put into an outbox.
+    fullest: usize,
     limits: Limits,
     planted: Planted,
 }
@@ -61,6 +63,7 @@ impl World {
             done: Vec::new(),
             bytes: 0,
             largest: 0,
+            fullest: 0,
             limits,
             planted,
         };
@@ -101,6 +104,7 @@ impl World {
     }
 
     fn drain(&mut self, no: NodeNo, out: &mut Outbox) {
+        self.fullest = self.fullest.max(out.bytes());
         for (send, bytes) in out.sends() {
             let mut copy = AlignedVec::new();
             copy.extend_from_slice(bytes);
@@ -520,6 +524,22 @@ fn what_is_shed_goes_in_slices_from_one_conversation_to_the_next() {
     world.run(500);
     assert!(world.all_filled(4));
     assert_eq!((world.raw(4, "{t}late0"), world.nodes[&NodeNo(4)].store.len()), (None, 200));
+}
+
+#[test]
+fn repair_sends_long_values_a_few_at_a_time_and_each_once() {
+    let limits = Limits { pages: Pages { pushed_bytes: 100_000, ..Pages::default() }, ..Limits::default() };
+    let mut world = World::with(37, three(), limits, Planted::default());
+    let value = vec![7; 50_000];
+    // One shard, of which each copy lacks a third.
+    for n in 0..150 {
+        let holders = [[1, 2], [2, 3], [1, 3]][usize::from(n) % 3];
+        world.put(&holders, &format!("{{t}}{n}"), Some(&value), world.version(10_000, n));
+    }
+    world.run(70_000);
+    assert!(world.nodes.values().all(|node| node.store.len() == 150));
+    assert!(world.fullest < 400_000, "{}", world.fullest);
+    assert!(world.bytes < 200 * 50_000, "{}", world.bytes);
 }
 
 /// The map makes the copy serve before that: a loss was accepted. What is left goes in that step, and no read meets it.
