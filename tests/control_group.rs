@@ -97,6 +97,19 @@ impl Contained {
         assert_eq!(self.child.try_wait().expect("our own child"), None, "the node has ended");
     }
 
+    fn signal(&self, name: &str) {
+        let mut kill = Command::new("/bin/sh");
+        assert!(kill.args(["-c", &format!("kill -{name} {}", self.child.id())]).status().expect("a shell").success());
+    }
+
+    /// The most that was resident, without the pages of the program's file, which the kernel can drop.
+    fn peak_of_own_memory(&self) -> usize {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("the node runs");
+        let kib = |name| status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
+        let bytes = |name| kib(name).and_then(|kib| kib.parse::<usize>().ok()).expect("a number") << 10;
+        bytes("VmHWM:") - bytes("RssFile:")
+    }
+
     fn call(&self, line: &str) -> Reply {
         Client::connect(self.resp).call(&line.split(' ').collect::<Vec<_>>())
     }
@@ -145,7 +158,7 @@ fn the_program_takes_the_limit_that_fits_and_tells_it_everywhere() {
     let Some(group) = MemoryGroup::new(GROUP) else { return };
     let node = group.start("--cores 1");
     let limit = node.number("maxmemory");
-    assert!((GROUP / 2..GROUP / 4 * 3).contains(&limit), "{limit}");
+    assert!((120 * MIB..GROUP / 4 * 3).contains(&limit), "{limit}");
     assert_eq!((node.number("total_system_memory"), node.number("maxmemory_automatic")), (GROUP, 1));
     assert_eq!(node.call("CONFIG GET maxmemory").elements()[1], Reply::bulk(limit.to_string()));
     let (mib, log) = (limit / MIB, node.output());
@@ -220,9 +233,8 @@ fn the_automatic_limit_evicts_nothing_that_was_read_from_disk() {
     support::until("a limit that was chosen evicts", || (node.number("used_memory") <= 100 * MIB).then_some(()));
 }
 
-#[test]
-fn three_nodes_carry_a_value_of_the_automatic_max_value() {
-    let Some(groups) = (0..3).map(|_| MemoryGroup::new(GROUP)).collect::<Option<Vec<_>>>() else { return };
+/// Starts a node in each of three groups, and waits until each has a copy of every shard.
+fn start_cluster(groups: &[MemoryGroup]) -> Vec<Contained> {
     let peers = [(); 3].map(|()| support::free_peer_address());
     let start = |(n, group): (usize, &MemoryGroup)| {
         let seed = if n == 0 { String::new() } else { format!("--seed {}", peers[0]) };
@@ -236,6 +248,13 @@ fn three_nodes_carry_a_value_of_the_automatic_max_value() {
             (is_whole && status["members"]["alive"] == 3).then_some(())
         });
     }
+    nodes
+}
+
+#[test]
+fn three_nodes_carry_a_value_of_the_automatic_max_value() {
+    let Some(groups) = (0..3).map(|_| MemoryGroup::new(GROUP)).collect::<Option<Vec<_>>>() else { return };
+    let nodes = start_cluster(&groups);
     let longest = nodes[0].call("CONFIG GET proto-max-bulk-len").elements()[1].bytes().to_vec();
     let longest: usize = String::from_utf8_lossy(&longest).parse().expect("a number");
     assert!(longest >= 4 * MIB, "{longest}");
@@ -244,6 +263,64 @@ fn three_nodes_carry_a_value_of_the_automatic_max_value() {
         assert_eq!(Client::connect(writer.resp).call(&[&b"SET"[..], b"k", &value]), Reply::ok());
         assert!(nodes.iter().all(|reader| reader.call("GET k").bytes() == value));
     }
+}
+
+#[test]
+fn what_nodes_hold_for_one_that_stands_still_fits_their_groups_and_it_is_repaired() {
+    const LEN: usize = 50_000;
+    let Some(groups) = (0..3).map(|_| MemoryGroup::new(GROUP / 2)).collect::<Option<Vec<_>>>() else { return };
+    let mut nodes = start_cluster(&groups);
+    let keys = nodes[0].number("maxmemory") / 4 * 3 / LEN;
+    let write_all = |node: &Contained, byte: u8| {
+        let mut client = Client::connect(node.resp);
+        for key in 0..keys {
+            assert_eq!(client.call(&[&b"SET"[..], key.to_string().as_bytes(), &[byte; LEN]]), Reply::ok());
+        }
+    };
+    write_all(&nodes[0], b'a');
+    nodes[2].signal("STOP");
+    for node in &nodes[..2] {
+        support::until("the others miss it", || node.output().contains("a node cannot be reached").then_some(()));
+    }
+    write_all(&nodes[0], b'b');
+    write_all(&nodes[1], b'c');
+    nodes[2].signal("CONT");
+    // Far more than the hints hold. At this level a node answers from its own copy, and repairs nothing.
+    let mut client = Client::connect(nodes[2].resp);
+    assert_eq!(client.call(&["CLIENT", "CONSISTENCY", "one"]), Reply::ok());
+    for key in 0..keys {
+        support::until("the copy is repaired", || {
+            nodes.iter_mut().for_each(Contained::assert_alive);
+            (client.call(&["GET", &key.to_string()]) == Reply::bulk([b'c'; LEN])).then_some(())
+        });
+    }
+    for node in &nodes {
+        let peak = node.peak_of_own_memory();
+        assert!(peak < GROUP / 2 - GROUP / 16, "{} MiB leave no room for clients", peak / MIB);
+    }
+}
+
+#[test]
+fn a_full_node_takes_only_the_connections_that_its_group_carries() {
+    let Some(group) = MemoryGroup::new(GROUP / 4) else { return };
+    let mut node = group.start("--cores 1");
+    let most = node.number("maxclients");
+    assert!((500..1000).contains(&most) && node.output().contains(&format!("max_connections {most}")), "{most}");
+    node.flood(1, 1000, GROUP / 4);
+    support::until("the earlier clients are gone", || (node.number("connected_clients") == 1).then_some(()));
+    let mut clients = Vec::new();
+    while clients.len() < most {
+        support::until("a client within the limit is served", || {
+            let mut client = Client::connect(node.resp);
+            client.try_call(&[&b"ECHO"[..], &[b'e'; 3000]]).filter(|reply| !reply.is_error())?;
+            clients.push(client);
+            Some(())
+        });
+    }
+    assert!(Client::connect(node.resp).receive().is_error());
+    node.assert_alive();
+    drop(node);
+    assert_eq!(group.start("--cores 1 --max-connections 900").number("maxclients"), 900);
 }
 
 #[test]

@@ -101,6 +101,12 @@ const MAX_WAITING: usize = 16 << 10;
 const ROOM_MS: Millis = 200;
 /// Shortest time between two checks of the operations' deadlines.
 const LOOK_MS: Millis = 5;
+/// Parts of [`Config::memory_for_peers`], as divisors. Beside the hints it holds four queues: one for each of two other
+/// replicas, one for answers, and one for answers that wait for the log.
+const HINTS_PART: usize = 3;
+const QUEUE_PART: usize = 6;
+/// A shorter queue would refuse the pages of a fill, and the writes of an ordinary turn.
+const LEAST_QUEUE: usize = 1 << 20;
 
 impl ClusterPart {
     /// The part of a core with this `store`. Requests take at most `timeout`.
@@ -112,14 +118,20 @@ impl ClusterPart {
     ) -> Result<ClusterPart, Error> {
         let scratch = scratch(store)?;
         let timeout_ms = timeout.as_millis() as Millis;
-        let limits = Limits {
+        let mut limits = Limits {
             coordinator: coordinator::Limits { timeout_ms, ..coordinator::Limits::default() },
             ..Limits::default()
         };
+        if let Some(memory) = config.memory_for_peers {
+            limits.hints.bytes = limits.hints.bytes.min(memory / HINTS_PART);
+            // Both may fill half of a link's queue. What they send beyond that is only copied and lost.
+            limits.hints.bytes_under_way = link_queue(memory) / 4;
+            limits.pages.pushed_bytes = link_queue(memory) / 4;
+        }
         Ok(ClusterPart {
             shards: Shards::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
             out: Outbox::new(),
-            unlogged: Unlogged::default(),
+            unlogged: Unlogged::new(config.memory_for_peers.map(link_queue)),
             waiting_map: None,
             times_full: 0,
             look_for_room_at: 0,
@@ -600,8 +612,15 @@ fn version_at(us: u64) -> Version {
 }
 
 /// Limits and timeouts of a core's links.
-pub(crate) fn link_config(core: usize) -> LinkConfig {
-    LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, ..LinkConfig::default() }
+pub(crate) fn link_config(core: usize, config: &Config) -> LinkConfig {
+    let most = LinkConfig::default();
+    let max_queued_bytes = config.memory_for_peers.map_or(usize::MAX, link_queue).min(most.max_queued_bytes);
+    LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, max_queued_bytes, ..most }
+}
+
+/// Bytes of one queue of a core that has so much `memory` for other nodes.
+fn link_queue(memory: usize) -> usize {
+    (memory / QUEUE_PART).max(LEAST_QUEUE)
 }
 
 /// Begins a request of a session or future of this core for data that other nodes hold too.

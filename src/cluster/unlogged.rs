@@ -12,22 +12,29 @@ use gridkv_engine::hash::ShardId;
 
 use crate::data::gate::{Gate, GatedQueue};
 
-/// From this many bytes of waiting answers on, further ones are lost. Their askers ask again.
+/// The default of [`Unlogged::most_bytes`].
 const MOST_BYTES: usize = 64 << 20;
 
 /// See the file's head.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Unlogged {
     answers: GatedQueue<(Send, Vec<u8>)>,
     bytes: usize,
+    /// From this many bytes of waiting answers on, further ones are lost. Their askers ask again.
+    most_bytes: usize,
     /// Complete shards with their epochs, each with the position of the log behind its last entry.
     filled: VecDeque<(u64, (ShardId, u64))>,
 }
 
 impl Unlogged {
+    pub(crate) fn new(most_bytes: Option<usize>) -> Unlogged {
+        let (answers, filled) = Default::default();
+        Unlogged { answers, bytes: 0, most_bytes: most_bytes.unwrap_or(MOST_BYTES), filled }
+    }
+
     /// Keeps an answer until the gate lets the present output pass.
     pub(crate) fn keep_answer(&mut self, gate: &Gate, send: Send, bytes: &[u8]) {
-        if self.bytes < MOST_BYTES {
+        if self.bytes < self.most_bytes {
             self.bytes += bytes.len();
             self.answers.push((send, bytes.to_vec()));
             self.answers.seal(gate.position());
@@ -74,7 +81,7 @@ mod tests {
         let (mut log, _) = Log::open(&place, &mut store, move || _ = wake.send(())).unwrap();
         log.append(&mut vec![0; 100], Hlc::ZERO);
         log.wait_for_appends();
-        let mut unlogged = Unlogged::default();
+        let mut unlogged = Unlogged::new(None);
         assert_eq!(unlogged.synced(&mut log, vec![(ShardId(3), 9)]), []);
         while log.synced() < log.written() {
             woken.recv_timeout(Duration::from_secs(30)).expect("a sync was asked for");

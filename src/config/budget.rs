@@ -1,17 +1,19 @@
 //! How the memory of a control group is divided, so that the process is never killed for exceeding it.
 //!
 //! ```text
-//!   | maxmemory ..................... | beside it | clients | copies | process | cores |
-//!     what is left                      1/5 of it   1/8       1/16     16 MiB    12 MiB each, more with a disk
+//!   | maxmemory ... | beside it | clients | connections | peers | copies | process | cores |
+//!     what is left    1/5 of it   1/8       1/12          1/24    1/16     16 MiB    12 MiB each, more with a disk
 //! ```
 //!
 //! "Copies" are those of a value on its way from a request to its record, a log or a link. So the longest value is a
-//! part of the group, too. A setting that the user gave is never changed.
+//! part of the group, too. "Connections" is what they take while they are idle. "Peers" is what a node of a cluster
+//! holds for the others. A setting that the user gave is never changed.
 //!
 //! Not here: how the limit of the group is found (`system.rs`), and who enforces each part.
 
 use super::{
-    Config, CoreSet, MAX_REPLICATED_VALUE, MIN_MEMORY, SystemMemory, format_size, is_on_disk, parse_ranges, system,
+    Config, CoreSet, MAX_REPLICATED_VALUE, MIN_MEMORY, SystemMemory, TlsMode, format_size, is_on_disk, parse_ranges,
+    system,
 };
 
 const MIB: u64 = 1 << 20;
@@ -32,7 +34,15 @@ const BESIDE_DATA: u64 = 5;
 /// What must stay free while data is read from disk: once for the kernel, and once for each core, which needs buffers
 /// and takes memory between two checks.
 const LOADING_SPARE: u64 = 4 * MIB;
+/// What a connection takes outside `maxmemory_clients`: its state, short requests and replies, and its socket in the
+/// kernel. With TLS also the keys, and a buffer for one record.
+const CONNECTION: u64 = 8 << 10;
+const TLS_CONNECTION: u64 = 20 << 10;
+/// With so much memory for other nodes a core keeps its fixed limits.
+const MOST_FOR_PEERS: u64 = 48 * MIB;
 /// Parts of the group, as divisors.
+const CONNECTIONS: u64 = 12;
+const PEERS: u64 = 24;
 const PAGE_TABLES: u64 = 128;
 const CLIENTS: u64 = 8;
 const COPIES: u64 = 16;
@@ -48,8 +58,9 @@ impl Config {
     /// [`Config::complete`].
     ///
     /// `is_given` tells by the name of a setting whether the user has chosen its value. Without `maxmemory` the node
-    /// gets the largest one that fits, and `cores`, `maxmemory_clients` and `max_value` are lowered to match. With a
-    /// `maxmemory` only `maxmemory_clients` is lowered. With a `maxmemory` of 0 nothing changes.
+    /// gets the largest one that fits, and `cores`, `max_value`, `maxmemory_clients` and `max_connections` are lowered
+    /// to match. With a `maxmemory` only the last two are lowered. Either way a node of a cluster gets its
+    /// [`Config::memory_for_peers`]. With a `maxmemory` of 0 nothing changes.
     pub fn fit_into_group(&mut self, group: u64, is_given: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let cores = self.expected_cores();
         self.fit_with_cores(group, cores, &is_given)
@@ -77,8 +88,19 @@ impl Config {
             (cores, self.cores) = (most_cores, CoreSet::Count(most_cores));
             changed.push("cores");
         }
-        let per_core = CORE + queues * PER_QUEUE;
+        let for_peers = self.cluster.as_ref().map(|_| (group / PEERS / cores as u64).min(MOST_FOR_PEERS));
+        self.memory_for_peers = for_peers.filter(|bytes| *bytes < MOST_FOR_PEERS).map(|bytes| bytes as usize);
+        let per_core = CORE + queues * PER_QUEUE + for_peers.unwrap_or(0);
         let shared = group.saturating_sub(PROCESS + per_core * cores as u64 + group / COPIES);
+        // What a `maxmemory` of the user leaves is for clients: a third for their connections.
+        let of_data = if is_automatic { shared } else { self.max_memory.saturating_add(self.max_memory / BESIDE_DATA) };
+        let connection = if self.tls_mode() == TlsMode::Off { CONNECTION } else { TLS_CONNECTION };
+        let connections = ((shared.saturating_sub(of_data) / 3).max(group / CONNECTIONS) / connection).max(1);
+        if !is_given("max_connections") && connections < u64::from(self.limits.max_connections) {
+            self.limits.max_connections = connections as u32;
+            changed.push("max_connections");
+        }
+        let shared = shared.saturating_sub(u64::from(self.limits.max_connections) * connection);
         let mut lower = |name: &'static str, setting: &mut usize, to: u64| {
             if !is_given(name) && whole_mib(to) < *setting as u64 {
                 *setting = whole_mib(to) as usize;
@@ -87,7 +109,7 @@ impl Config {
         };
         let limits = &mut self.limits;
         if !is_automatic {
-            let left = shared.saturating_sub(self.max_memory.saturating_add(self.max_memory / BESIDE_DATA));
+            let left = shared.saturating_sub(of_data);
             lower("maxmemory_clients", &mut limits.maxmemory_clients, left.max(group / CLIENTS));
             return changed;
         }
@@ -165,7 +187,7 @@ mod tests {
 
     #[test]
     fn data_and_clients_fit_the_group_and_a_larger_group_is_used_better() {
-        for (mib, cores, least_percent) in [(64, 1, 30), (256, 1, 55), (256, 2, 50), (1024, 4, 60), (65_536, 16, 75)] {
+        for (mib, cores, least_percent) in [(64, 1, 23), (256, 1, 50), (256, 2, 47), (1024, 4, 57), (65_536, 16, 75)] {
             let (config, _) = fitted(Config::default(), mib, cores, &[]);
             let (data, clients) = (config.max_memory, config.limits.maxmemory_clients as u64);
             assert!(config.is_memory_automatic && data * 100 >= mib * MIB * least_percent, "{mib}: {}", data / MIB);
@@ -181,11 +203,14 @@ mod tests {
         assert_eq!(fitted(Config::default(), 256, 1, &["maxmemory"]).1, [""; 0], "0 is no limit");
         let (config, changed) = fitted(Config { max_memory: 64 * MIB, ..Config::default() }, 256, 1, &["maxmemory"]);
         assert_eq!((config.max_memory, config.is_memory_automatic), (64 * MIB, false));
-        assert_eq!((changed, config.limits.maxmemory_clients >> 20), (vec!["maxmemory_clients"], 135));
+        assert_eq!(
+            (changed, config.limits.maxmemory_clients >> 20),
+            (vec!["max_connections", "maxmemory_clients"], 90)
+        );
         let mut generous = Config::default();
         generous.limits.maxmemory_clients = 100 << 20;
         let (config, changed) = fitted(generous, 256, 1, &["maxmemory_clients"]);
-        assert_eq!((config.max_memory / MIB, changed), (93, vec!["max_value", "maxmemory"]));
+        assert_eq!((config.max_memory / MIB, changed), (75, vec!["max_connections", "max_value", "maxmemory"]));
     }
 
     #[test]
@@ -200,6 +225,30 @@ mod tests {
         assert_eq!([256, 1024, 65_536].map(|mib| limits(mib, &[], |_| {})), [(5, 32), (21, 128), (64, 512)]);
         assert_eq!(limits(256, &["max_value"], |limits| limits.max_value = 10 << 20), (10, 60));
         assert_eq!(limits(256, &["maxmemory_clients"], |limits| limits.maxmemory_clients = 12 << 20), (2, 12));
+    }
+
+    #[test]
+    fn connections_have_a_part_of_the_group() {
+        let of = |config, mib, given: &[&str]| {
+            let (config, _) = fitted(config, mib, 1, given);
+            (config.limits.max_connections, config.max_memory / MIB)
+        };
+        assert_eq!([64, 256, 1024].map(|mib| of(Config::default(), mib, &[]).0), [682, 2730, 10_000]);
+        assert_eq!(of(Config { secret_file: Some("secret".into()), ..Config::default() }, 256, &[]), (1092, 132));
+        assert_eq!(of(Config::default(), 256, &["max_connections"]), (10_000, 84), "the data makes room");
+        assert_eq!(of(Config { max_memory: 64 * MIB, ..Config::default() }, 256, &["maxmemory"]), (5768, 64));
+    }
+
+    #[test]
+    fn the_cores_of_a_cluster_node_share_a_part_for_other_nodes() {
+        let of = |mib, cores| {
+            let mut config = Config { cluster: Some(ClusterConfig::default()), ..Config::default() };
+            config.fit_with_cores(mib * MIB, cores, &|_| false);
+            (config.memory_for_peers.map(|bytes| bytes >> 20), config.max_memory / MIB)
+        };
+        assert_eq!([of(256, 1), of(256, 2)], [(Some(10), 123), (Some(5), 113)]);
+        assert_eq!(of(65_536, 16).0, None, "the fixed limits fit");
+        assert_eq!(fitted(Config::default(), 256, 1, &[]).0.memory_for_peers, None);
     }
 
     #[test]

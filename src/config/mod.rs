@@ -76,6 +76,9 @@ pub struct Config {
     /// Whether `max_memory` follows from a control group ([`Config::fit_into_group`]). Nobody has chosen such a limit,
     /// so it evicts no entry that was read from disk. Default: false.
     pub is_memory_automatic: bool,
+    /// Bytes that each core may hold for other nodes: hints, queues of links, and answers that wait for the log.
+    /// [`Config::fit_into_group`] sets it in a small group. Default: `None`, each of them has a fixed limit.
+    pub memory_for_peers: Option<usize>,
     /// Which entries to evict at that limit; in force only if each shard has one copy. Default: none, writes fail.
     pub eviction: EvictionPolicy,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
@@ -334,6 +337,7 @@ impl Default for Config {
             registry: Registry::default(),
             max_memory: 0,
             is_memory_automatic: false,
+            memory_for_peers: None,
             eviction: EvictionPolicy::NoEviction,
             is_whole_process: false,
             give_memory_back: || {},

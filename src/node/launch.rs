@@ -161,7 +161,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         (start.cluster.take(), &mut connections, &start.config.cluster)
     {
         let core = start.id.index();
-        let links = Links::new(part::link_config(core), place.identity, start.id.0);
+        let links = Links::new(part::link_config(core, &start.config), place.identity, start.id.0);
         let opened = connections.open_links(links, (core == 0).then_some(place.peer), place.seal)?;
         cluster_part = Some(ClusterPart::new(&start.store, config.timeout, start.config.clone(), place.identity)?);
         if let (Some(opening), Some((_, gossip))) = (place.opening, opened) {
