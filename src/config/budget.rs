@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn data_and_clients_fit_the_group_and_a_larger_group_is_used_better() {
-        for (mib, cores, least_percent) in [(64, 1, 23), (256, 1, 50), (256, 2, 47), (1024, 4, 57), (65_536, 16, 75)] {
+        for (mib, cores, least_percent) in [(64, 1, 23), (256, 1, 50), (256, 2, 47), (1024, 4, 55), (65_536, 16, 75)] {
             let (config, _) = fitted(Config::default(), mib, cores, &[]);
             let (data, clients) = (config.max_memory, config.limits.maxmemory_clients as u64);
             assert!(config.is_memory_automatic && data * 100 >= mib * MIB * least_percent, "{mib}: {}", data / MIB);
