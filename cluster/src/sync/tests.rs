@@ -527,19 +527,22 @@ fn what_is_shed_goes_in_slices_from_one_conversation_to_the_next() {
 }
 
 #[test]
-fn repair_sends_long_values_a_few_at_a_time_and_each_once() {
-    let limits = Limits { pages: Pages { pushed_bytes: 100_000, ..Pages::default() }, ..Limits::default() };
-    let mut world = World::with(37, three(), limits, Planted::default());
-    let value = vec![7; 50_000];
-    // One shard, of which each copy lacks a third.
-    for n in 0..150 {
-        let holders = [[1, 2], [2, 3], [1, 3]][usize::from(n) % 3];
-        world.put(&holders, &format!("{{t}}{n}"), Some(&value), world.version(10_000, n));
-    }
-    world.run(70_000);
-    assert!(world.nodes.values().all(|node| node.store.len() == 150));
-    assert!(world.fullest < 400_000, "{}", world.fullest);
-    assert!(world.bytes < 200 * 50_000, "{}", world.bytes);
+fn repair_sends_long_values_a_few_at_a_time_and_no_more_of_them() {
+    let [(fullest, bytes), (fullest_unlimited, bytes_unlimited)] = [100_000, usize::MAX].map(|pushed_bytes| {
+        let limits = Limits { pages: Pages { pushed_bytes, ..Pages::default() }, ..Limits::default() };
+        let mut world = World::with(37, three(), limits, Planted::default());
+        let value = vec![7; 50_000];
+        // One shard, of which each copy lacks a third.
+        for n in 0..150 {
+            let holders = [[1, 2], [2, 3], [1, 3]][usize::from(n) % 3];
+            world.put(&holders, &format!("{{t}}{n}"), Some(&value), world.version(10_000, n));
+        }
+        world.run(70_000);
+        assert!(world.nodes.values().all(|node| node.store.len() == 150));
+        (world.fullest, world.bytes)
+    });
+    assert!(fullest < 400_000 && fullest_unlimited > 2_000_000, "{fullest}, {fullest_unlimited}");
+    assert!(bytes < bytes_unlimited / 10 * 11, "{bytes}, {bytes_unlimited}");
 }
 
 /// The map makes the copy serve before that: a loss was accepted. What is left goes in that step, and no read meets it.
