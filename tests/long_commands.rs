@@ -82,3 +82,16 @@ fn a_transaction_with_too_much_work_is_refused_and_changes_nothing() {
     refuses_a_long_transaction(&Node::with_cores(2));
     refuses_a_long_transaction(&Cluster::of_three().nodes[0]);
 }
+
+/// Only commands that scan may make a transaction over several shards wait for its next turn.
+#[test]
+fn one_core_runs_nobody_else_inside_an_ordinary_transaction() {
+    const STEPS: i64 = 20_000;
+    let node = Node::with_cores(1);
+    let (mut writer, mut reader) = (node.connect(), node.connect());
+    let others: Vec<u8> = (0..20).flat_map(|key| encode(&["SET", &format!("other{key}"), "v"])).collect();
+    let steps = encode(&["INCR", "n"]).repeat(STEPS as usize);
+    writer.send_raw(&[encode(&["MULTI"]), others, steps, encode(&["EXEC"])].concat());
+    let seen = until("the transaction shows", || Some(reader.call(&["INCRBY", "n", "0"]).integer()).filter(|n| *n > 0));
+    assert_eq!(seen, STEPS);
+}

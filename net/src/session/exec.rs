@@ -343,7 +343,7 @@ impl Session {
                 self.refuse(text, loudness, back, out);
                 CommandOutcome::Done
             }
-            None if !back.has_time(step.spec, &args) => CommandOutcome::Later,
+            None if step.spec.scans() && !back.has_time(step.spec, &args) => CommandOutcome::Later,
             None => self.route(step.spec, &args, loudness, back, out),
         };
         if done == CommandOutcome::Later {
