@@ -57,7 +57,8 @@ pub(crate) async fn answer(
             let words: Vec<Vec<u8>> = args[2..].iter().map(|word| word.to_vec()).collect();
             change(core, move |state| {
                 let rules: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
-                Ok((state.users.with(&words[0], &rules).map_err(|error| format!("ERR {error}"))?, ()))
+                let most_bytes = state.settings.config.limits.maxmemory_clients / 4;
+                Ok((state.users.with(&words[0], &rules, most_bytes).map_err(|error| format!("ERR {error}"))?, ()))
             })
             .await?;
             out.ok();

@@ -17,6 +17,8 @@ use crate::users::{DEFAULT_USER, NodeUsers, UserError, UserLogin};
 
 /// Most bytes of a file.
 const MOST_BYTES: u64 = 64 << 20;
+/// Most memory for the users of a file. The operator writes it, so it does not depend on `maxmemory_clients`.
+const MOST_MEMORY: usize = 1 << 30;
 /// Most errors that one refusal lists.
 const MOST_ERRORS: usize = 10;
 
@@ -110,10 +112,13 @@ impl NodeUsers {
                         errors.push(format!("WARNING: Duplicate user '{name}' found on line {}. ", number + 1));
                         continue;
                     }
-                    match next.with(name, rules) {
+                    match next.with(name, rules, MOST_MEMORY) {
                         Ok(with) => next = NodeUsers { version: next.version, ..with },
                         Err(UserError::Rule(rule, why)) => {
                             errors.push(format!("{place}: Error in applying operation '{rule}': {why}. "));
+                        }
+                        Err(UserError::NoRoom(most)) => {
+                            errors.push(format!("{place}: The users of a file may take {most} bytes of memory. "));
                         }
                         Err(error) => errors.push(format!("{place}: {error}. ")),
                     }

@@ -11,6 +11,7 @@
 pub(crate) mod address;
 pub(crate) mod file;
 pub(crate) mod refusals;
+mod weight;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,6 +31,8 @@ const MOST_PASSWORDS: usize = 100;
 const LONGEST_NAME: usize = 256;
 /// Most bytes of a user's rules, as `ACL LIST` shows them.
 const MOST_RULES: usize = 64 << 10;
+/// Most bytes of the rules of one change, without passwords.
+const MOST_GIVEN_RULES: usize = 4 * MOST_RULES;
 /// Most bytes of a rule that an error shows.
 const SHOWN: usize = 128;
 
@@ -50,6 +53,11 @@ pub(crate) enum UserError {
     LongName,
     #[error("The rules of a user have {MOST_RULES} bytes at most; use patterns and categories that cover more")]
     TooLong,
+    #[error(
+        "All users together may take {0} bytes of memory; delete some, use fewer patterns with `?` or `[`, or raise \
+         maxmemory_clients, of which ACL SETUSER may fill a quarter"
+    )]
+    NoRoom(usize),
 }
 
 /// What is wrong with a rule.
@@ -102,6 +110,9 @@ pub(crate) struct User {
     /// The part that sessions see.
     pub(crate) seen: Arc<SessionUser>,
     login: UserLogin,
+    /// The most bytes of memory that it takes, and the length of [`User::describe`], at the last change of its rules.
+    weight: usize,
+    shown_bytes: usize,
 }
 
 /// Whether and how a user may log in.
@@ -153,6 +164,19 @@ impl UserLogin {
 }
 
 impl User {
+    fn new(seen: SessionUser, login: UserLogin) -> User {
+        let mut user = User { seen: Arc::new(seen), login, weight: 0, shown_bytes: 0 };
+        let rules = user.seen.rights.describe();
+        user.weight = weight::of_user(&user.seen.name, user.login.passwords.len()) + weight::of_rules(&[&rules]);
+        user.shown_bytes = user.describe().len();
+        user
+    }
+
+    /// About the length of the user's line in `ACL LIST`.
+    pub(crate) fn shown_bytes(&self) -> usize {
+        self.shown_bytes
+    }
+
     /// Redis's words for how the user may log in.
     pub(crate) fn flags(&self) -> impl Iterator<Item = &'static str> + Clone {
         let login = &self.login;
@@ -189,8 +213,8 @@ impl User {
             apply().map_err(|why| UserError::Rule(shown_rule(rule), why))?;
         }
         let (id, name) = (self.seen.id, self.seen.name.clone());
-        let user = User { seen: Arc::new(SessionUser { id, name, rights }), login };
-        if user.describe().len() > MOST_RULES { Err(UserError::TooLong) } else { Ok(user) }
+        let user = User::new(SessionUser { id, name, rights }, login);
+        if user.shown_bytes > MOST_RULES { Err(UserError::TooLong) } else { Ok(user) }
     }
 }
 
@@ -271,8 +295,8 @@ impl NodeUsers {
 
     fn insert(&mut self, name: &str, login: UserLogin, rights: Rights) {
         self.next_id += 1;
-        let seen = Arc::new(SessionUser { id: self.next_id, name: name.into(), rights });
-        self.by_name.insert(name.into(), Arc::new(User { seen, login }));
+        let seen = SessionUser { id: self.next_id, name: name.into(), rights };
+        self.by_name.insert(name.into(), Arc::new(User::new(seen, login)));
     }
 
     /// Changes the password of `default`; `None` asks for none.
@@ -296,10 +320,21 @@ impl NodeUsers {
         next
     }
 
-    /// The users after `ACL SETUSER`.
-    pub(crate) fn with(&self, name: &[u8], rules: &[&[u8]]) -> Result<NodeUsers, UserError> {
-        let mut next = self.next();
+    /// The users after `ACL SETUSER`. Together they may take `most_bytes` of memory; a change that takes no more than
+    /// before is possible beyond that.
+    pub(crate) fn with(&self, name: &[u8], rules: &[&[u8]], most_bytes: usize) -> Result<NodeUsers, UserError> {
         let name = valid_name(name)?;
+        // Rules may repeat or undo each other, so the exact length is known only when they are applied.
+        let of_rights = rules.iter().filter(|rule| !rule.starts_with(b">") && !rule.starts_with(b"<"));
+        if of_rights.map(|rule| rule.len()).sum::<usize>() > MOST_GIVEN_RULES {
+            return Err(UserError::TooLong);
+        }
+        let had = self.by_name.get(name).map_or(0, |user| user.weight);
+        let room = had + most_bytes.saturating_sub(self.all().map(|user| user.weight).sum());
+        if weight::of_rules(rules) > room {
+            return Err(UserError::NoRoom(most_bytes));
+        }
+        let mut next = self.next();
         if !next.by_name.contains_key(name) {
             if next.by_name.len() >= MOST_USERS {
                 return Err(UserError::TooMany);
@@ -308,6 +343,9 @@ impl NodeUsers {
         }
         if let Some(user) = next.by_name.get_mut(name) {
             *user = Arc::new(user.changed(rules)?);
+            if user.weight > room {
+                return Err(UserError::NoRoom(most_bytes));
+            }
         }
         Ok(next)
     }
@@ -385,7 +423,7 @@ pub(crate) mod tests {
     /// The users after `ACL SETUSER` with these words.
     pub(crate) fn set(users: &NodeUsers, line: &str) -> Result<NodeUsers, UserError> {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        users.with(words[0], &words[1..])
+        users.with(words[0], &words[1..], 1 << 20)
     }
 
     fn shown(users: &NodeUsers, name: &str) -> String {
@@ -458,6 +496,18 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn users_beyond_their_memory_do_not_grow_but_can_be_changed() {
+        let users = set(&NodeUsers::new(None), "ann on >old ~a:* ~b? +get").unwrap();
+        let change = |name: &[u8], rules: &str| {
+            users.with(name, &rules.split(' ').map(str::as_bytes).collect::<Vec<_>>(), 1).map(|_| ())
+        };
+        for rules in ["off", ">new", "-@all", "reset", "reset on >new ~a:* ~b? +get"] {
+            assert_eq!(change(b"ann", rules), Ok(()), "{rules}");
+        }
+        assert_eq!([change(b"ann", "~c:*"), change(b"bob", "on")], [const { Err(UserError::NoRoom(1)) }; 2]);
+    }
+
+    #[test]
     fn a_user_is_shown_as_redis_shows_him() {
         let mut users = NodeUsers::new(None);
         assert_eq!(shown(&users, "default"), "user default on nopass sanitize-payload ~* &* +@all");
@@ -489,7 +539,7 @@ pub(crate) mod tests {
         #[test]
         fn no_error_repeats_a_password(rules in proptest::collection::vec("\\(?[>#<!][a-z]{0,3}secret\\)?", 1..4)) {
             let words: Vec<&[u8]> = rules.iter().map(String::as_bytes).collect();
-            if let Err(error) = NodeUsers::new(None).with(b"ann", &words) {
+            if let Err(error) = NodeUsers::new(None).with(b"ann", &words, 1 << 20) {
                 prop_assert!(!error.to_string().contains("secret"), "{}", error);
             }
         }

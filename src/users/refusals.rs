@@ -132,6 +132,11 @@ impl Refusals {
         self.entries.truncate(most);
     }
 
+    /// How many entries there are.
+    pub(crate) fn count(&self) -> usize {
+        self.entries.len()
+    }
+
     /// The newest `most` entries.
     pub(crate) fn newest(&self, most: usize) -> Vec<RefusalEntry> {
         self.entries.iter().take(most).cloned().collect()
