@@ -21,9 +21,14 @@ use gridkv_net::returns::Returning;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
 use crate::data::LOCAL;
+use crate::data::work::MOST_PAIRS;
 
 /// Bytes of a reply besides its value.
 const FRAMING: usize = 16;
+/// The most bytes of one match in the reply of `LCS … IDX`.
+const PER_MATCH: usize = 64;
+/// Two floating-point numbers with all their digits.
+const LONGEST_SUM: usize = 704;
 
 /// Whether a request must get its memory granted. Those of the application and of a followed primary are never refused.
 #[inline]
@@ -56,9 +61,16 @@ pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[
         "set" if args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")) => usize::MAX,
         "getrange" | "substr" => longest_range(args).unwrap_or(usize::MAX),
         "keys" => return MemoryNeed::of(measured(store, now, spec, args)),
+        "lcs" => return of_lcs(store, now, args).and(of_values(store, now, spec, args, 0)),
+        "incrbyfloat" | "increx" => return MemoryNeed::of(LONGEST_SUM).and(of_values(store, now, spec, args, 0)),
         _ if store.is_tiered() && spec.needs_values(args) => 0,
         _ => return MemoryNeed::default(),
     };
+    of_values(store, now, spec, args, shown)
+}
+
+/// The memory for `shown` bytes of each of a command's values, and for the whole of those that come from disk.
+fn of_values(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]], shown: usize) -> MemoryNeed {
     let need = spec.keys(args).fold(MemoryNeed::default(), |need, at| {
         let (hash, key) = (store.locate(args[at]), args[at]);
         let len = length(store, now, hash, key);
@@ -68,6 +80,18 @@ pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[
     // The old value takes over the memory of the new one.
     let replaced = if matches!(spec.name, "set" | "getset") { args.get(2).map_or(0, |new| new.len()) } else { 0 };
     need.with(need.bytes.saturating_sub(replaced))
+}
+
+/// The reply of `LCS`, in which each byte of the shorter value may be a match of its own, and its table of one bit for
+/// each pair of bytes.
+fn of_lcs(store: &mut Store, now: Millis, args: &[&[u8]]) -> MemoryNeed {
+    let [_, left, right, options @ ..] = args else { return MemoryNeed::default() };
+    let [left, right] = [left, right].map(|key| length(store, now, store.locate(key), key));
+    let Some(cells) = left.checked_mul(right).filter(|cells| *cells <= MOST_PAIRS) else {
+        return MemoryNeed::default();
+    };
+    let per_byte = if options.iter().any(|option| option.eq_ignore_ascii_case(b"idx")) { PER_MATCH } else { 1 };
+    MemoryNeed::of(left.min(right) * per_byte + cells / 8)
 }
 
 /// The most bytes that `GETRANGE` answers, if that does not depend on the value.
@@ -196,10 +220,15 @@ mod tests {
         for key in [&b"{a}k"[..], b"{a}l", &[b'n'; LONG]] {
             store.set(store.locate(key), key, &[b'v'; LONG], 0, 1).unwrap();
         }
+        let (huge, apart) = (b"1e308".to_vec(), b"ab".repeat(200));
+        for (key, value) in [(b"{a}f", huge), (b"{a}x", apart), (b"{a}y", vec![b'a'; 200])] {
+            store.set(store.locate(key), key, &value, 0, 1).unwrap();
+        }
         store
     }
 
-    /// A new command that answers with a value must be named in `of_command`.
+    /// A new command with a long reply must be named in `of_command`. A transaction adds up thousands of replies, so
+    /// one may pass its need only by about what its queued request has counted.
     #[test]
     fn no_command_answers_with_much_more_than_its_need() {
         let words = ["{a}k", "{a}l", "0", "-1", "100", "-100", "GET", "*"];
@@ -208,10 +237,13 @@ mod tests {
             let longer = words.map(|word| [&lines[at][..], &[word]].concat());
             lines.extend(longer);
         }
+        lines.retain(|line| line.first().is_some_and(|first| ["{a}k", "*"].contains(first)));
+        let others = ["{a}f 1", "{a}f BYFLOAT 1e307", "{a}x {a}y", "{a}x {a}y IDX", "{a}y {a}x IDX WITHMATCHLEN"];
+        lines.extend(others.map(|line| line.split(' ').collect()));
         let mut large = 0;
         for spec in (0..).map_while(|id| command::by_id(command::CommandId(id))) {
             let Some(run) = spec.run else { continue };
-            for line in lines.iter().filter(|line| line.first().is_some_and(|first| ["{a}k", "*"].contains(first))) {
+            for line in &lines {
                 let args: Vec<&[u8]> = spec.name.split('|').chain(line.iter().copied()).map(str::as_bytes).collect();
                 if !spec.accepts(args.len()) || spec.first_key != 0 && spec.keys(&args).next().is_none() {
                     continue;
@@ -220,7 +252,7 @@ mod tests {
                 let need = of_command(&mut store, 1, spec, &args).bytes;
                 let reply = &mut Writer::new(Protocol::Resp2, &mut out);
                 run(&mut CommandContext { store: &mut store, args: &args, now: 1, out: reply, aux: 0 });
-                assert!(out.len() <= need + FREE_BYTES, "{} {line:?}: {} bytes, need {need}", spec.name, out.len());
+                assert!(out.len() <= need + 192, "{} {line:?}: {} bytes, need {need}", spec.name, out.len());
                 large += usize::from(out.len() > LONG);
             }
         }

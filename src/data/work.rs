@@ -22,7 +22,7 @@ pub(crate) const TOO_MUCH_WORK: &str = "ERR the commands of this transaction wou
      of values while other clients wait; nothing was done: use several transactions, or send the commands without MULTI";
 /// The work for one pair of bytes in `LCS`, and the most pairs that it takes.
 const PER_PAIR: usize = 8;
-const MOST_PAIRS: usize = 1 << 24;
+pub(super) const MOST_PAIRS: usize = 1 << 24;
 /// The second byte of a compressed `DUMP`, and the most by which it can grow.
 const COMPRESSED: u8 = 0xC3;
 const MOST_EXPANSION: usize = 88;
