@@ -298,6 +298,110 @@ fn clients_that_load_data_take_turns() {
     }
 }
 
+/// Large replies fill the memory that requests may wait for, while more requests keep coming.
+#[test]
+fn clients_that_read_while_they_send_are_slowed_and_not_closed() {
+    let node = limited(2, &[]);
+    fill(&mut node.connect(), 8, MIB / 2);
+    let round = |n: usize| {
+        let read = format!("MGET big{} big{}", n % 8, (n + 3) % 8);
+        [encode(&words(&read)), encode(&[b"SET".to_vec(), vec![b'a' + (n % 8) as u8], value(n, 100_000)])].concat()
+    };
+    let requests: Vec<u8> = (0..20).flat_map(round).collect();
+    std::thread::scope(|scope| {
+        for _ in 0..40 {
+            let (mut client, requests) = (node.connect(), &requests);
+            let mut socket = client.socket().try_clone().expect("a descriptor");
+            scope.spawn(move || socket.write_all(requests).expect("the node reads on"));
+            scope.spawn(move || {
+                for _ in 0..40 {
+                    // On a slow machine a request may wait too long for others.
+                    let reply = client.receive();
+                    if reply.is_error() {
+                        assert_refused(&reply);
+                    }
+                }
+            });
+        }
+    });
+    until_all_is_back(&node);
+}
+
+/// The client pauses for longer than the node waits for the rest of a refused request.
+#[test]
+fn a_client_that_is_closed_gets_its_earlier_replies_and_the_error() {
+    let node = Node::start(&["--cores", "2", "--maxmemory", "0", "--max-value", "8mb"]);
+    fill(&mut node.connect(), 8, 6 * MIB);
+    let too_long = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000000\r\n";
+    let mut clients: Vec<Client> = (0..8).map(|_| node.connect()).collect();
+    for (n, client) in clients.iter_mut().enumerate() {
+        // The replies of another core come after the refusal.
+        let reads = [encode(&words(&format!("GET big{n}"))), encode(&words(&format!("GET big{}", (n + 1) % 8)))];
+        client.send_raw(&[&reads.concat().repeat(2), &too_long[..]].concat());
+    }
+    for _ in 0..2 {
+        let mut silent = node.connect();
+        silent.send_raw(too_long);
+        silent.drain();
+    }
+    for client in &mut clients {
+        (0..4).for_each(|_| assert_eq!(client.receive().bytes().len(), 6 * MIB));
+        assert!(client.receive().is_error());
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(client.try_receive(), None));
+}
+
+#[test]
+fn short_replies_add_up_in_a_transaction() {
+    for cores in [1, 2] {
+        let node = limited(cores, &[]);
+        let mut client = node.connect();
+        assert_eq!(client.call(&["MSET", "{a}1", &"ab".repeat(100), "{a}2", &"a".repeat(100)]), Reply::ok());
+        for line in ["LCS {a}1 {a}2 IDX WITHMATCHLEN", "COMMAND LIST"] {
+            for (count, fits) in [(100, true), (5000, false)] {
+                let queued = [vec![words("MULTI")], vec![words(line); count]].concat();
+                assert!(client.pipeline(&queued).iter().all(|reply| !reply.is_error()));
+                let replies = client.call(&["EXEC"]);
+                if fits { assert_eq!(replies.elements().len(), count) } else { assert_refused(&replies) }
+            }
+        }
+    }
+}
+
+#[test]
+fn users_and_their_compiled_patterns_are_bounded() {
+    let node = limited(1, &[]);
+    let mut client = node.connect();
+    let before = peak(&node);
+    let mut set = |name: usize, patterns: usize, pattern: &str| {
+        let rules: String = (0..patterns).map(|n| format!(" ~{n}{pattern}")).collect();
+        client.call(&words(&format!("ACL SETUSER u{name}{rules}")))
+    };
+    assert!(matches!(set(0, 20, &"*?".repeat(30_000)), Reply::Error(text) if text.contains("65536 bytes at most")));
+    for (patterns, pattern) in [(1, "*?".repeat(10_000)), (500, "?".to_owned()), (1000, ":*".to_owned())] {
+        let replies: Vec<Reply> = (0..30).map(|name| set(name, patterns, &pattern)).collect();
+        assert!(matches!(&replies[29], Reply::Error(text) if text.contains("raise maxmemory_clients")));
+        assert_eq!(replies[0], Reply::ok());
+        (0..30).for_each(|name| _ = node.connect().call(&words(&format!("ACL DELUSER u{name}"))));
+    }
+    let grown = peak(&node) - before;
+    assert!(grown < 2 * LIMIT, "the node grew by {} MiB", grown / MIB);
+}
+
+#[test]
+fn a_file_of_users_does_not_depend_on_the_limit() {
+    let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("many-users-{}.acl", std::process::id()));
+    let rules: String = (0..100).map(|n| format!(" ~app:{n}:[0-9]*")).collect();
+    let users: String = (0..50).map(|n| format!("user u{n} on >secret +@read{rules}\n")).collect();
+    std::fs::write(&path, users + "user default on nopass ~* +@all\n").expect("a directory for tests");
+    let node = limited(1, &["--aclfile", path.to_str().expect("a path that can be printed")]);
+    let mut client = node.connect();
+    assert_eq!(client.call(&words("ACL LOAD")), Reply::ok());
+    assert_eq!(client.call(&words("ACL LIST")).elements().len(), 51);
+    assert_eq!(client.call(&words("ACL SETUSER u0 off")), Reply::ok());
+    std::fs::remove_file(path).expect("the test has written it");
+}
+
 #[test]
 fn idle_clients_keep_no_buffers() {
     let node = limited(2, &[]);

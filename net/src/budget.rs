@@ -144,6 +144,11 @@ impl ClientBudget {
         self.ease() == 0 || self.is_wanted()
     }
 
+    /// Whether only input that has arrived and holders of little still get room. No more should be read ahead.
+    pub fn is_crowded(&self) -> bool {
+        self.used.load(Relaxed) >= self.most_of_one()
+    }
+
     /// Whether a client waits for room.
     #[inline]
     pub fn is_wanted(&self) -> bool {
@@ -169,6 +174,8 @@ impl ClientBudget {
             // Room for a further reply of this size stays free.
             Urgency::Ahead => (limit / 2).saturating_sub(more),
             _ if holder.bytes.saturating_add(more) <= LITTLE => limit,
+            // The last read of a socket, which is not read again while the budget is crowded.
+            Urgency::Arrived if more <= LITTLE => limit - limit / 16,
             Urgency::Next => self.most_of_one(),
             Urgency::Arrived => limit / 8 * 7,
         }

@@ -30,6 +30,7 @@ use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
 use crate::metrics::Watch;
+use crate::users::User;
 
 /// A core, borrowed by one session for one call.
 pub(crate) struct CoreBackplane<'a> {
@@ -256,6 +257,12 @@ impl Backplane for CoreBackplane<'_> {
                 // The other cores' logs are taken to be as long as this one.
                 count.unwrap_or(usize::MAX).min(self.state.slowlog.len() + 1) * self.cores() * PER_SLOW_COMMAND
             }
+            "acl|list" | "acl|users" => self.state.users.all().map(User::shown_bytes).sum::<usize>() * COPIES_IN_TASK,
+            "acl|getuser" => {
+                args.get(2).and_then(|name| self.state.users.get(name)).map_or(0, User::shown_bytes) * COPIES_IN_TASK
+            }
+            // The other cores' logs are taken to be as long as this one.
+            "acl|log" => self.state.refusals.count() * self.cores() * PER_CLIENT * COPIES_IN_TASK,
             _ => 0,
         };
         let copies: usize = args.iter().map(|arg| (arg.len() + size_of::<Vec<u8>>()) * COPIES_IN_TASK).sum();
@@ -274,6 +281,10 @@ impl Backplane for CoreBackplane<'_> {
             return MemoryVerdict::Granted;
         }
         self.memory.reserve(need, is_ahead, self.state.now)
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.state.mesh.budget().is_tight()
     }
 
     fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>> {

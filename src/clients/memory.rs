@@ -93,10 +93,12 @@ impl ConnectionMemory {
             self.waiting.take_if(|(_, bytes, _)| need.bytes >= *bytes);
             return MemoryVerdict::Granted;
         }
+        // Earlier replies leave, so they are no reason for a refusal.
+        let could_grant = |holder: &Reservation| self.budget.could_grant(holder, need);
+        if !(could_grant(&self.reserved) || is_ahead && could_grant(&Reservation::default())) {
+            return MemoryVerdict::Refused(self.refusal(need));
+        }
         if !is_ahead {
-            if !self.budget.could_grant(&self.reserved, need) {
-                return MemoryVerdict::Refused(self.refusal(need));
-            }
             let (since, ..) = *self.waiting.get_or_insert_with(|| (now, need.bytes, self.budget.want()));
             if now.saturating_sub(since) > LONGEST_WAIT_MS {
                 return MemoryVerdict::Refused(self.refusal(need));

@@ -38,6 +38,10 @@ const KEPT_SPANS: usize = 256;
 /// The replies of `COMMAND`: for all commands, and for one that is named.
 const ALL_DESCRIPTIONS: usize = 64 << 10;
 const ONE_DESCRIPTION: usize = 2 << 10;
+/// The replies with the names of all commands, a help text, and the name of a client. Each alone needs no grant, but a
+/// transaction adds them up.
+const SHORT_TEXT: usize = FREE_BYTES;
+const CLIENT_NAME: usize = 1 << 10;
 
 impl Session {
     /// Bytes that the session holds, or has reserved for a reply that is being made.
@@ -164,10 +168,16 @@ impl Session {
         if self.input_bytes() + bytes.len() > back.limits().query_buffer {
             return self.cut_off("ERR Protocol error: the query buffer is full", back, out);
         }
-        let (least, had) = (self.input.len() + bytes.len(), self.input.capacity());
+        let had = self.input.capacity();
+        if self.input.len() + bytes.len() > had && self.input_at > had / 4 {
+            self.input.drain(..std::mem::take(&mut self.input_at));
+        }
+        let least = self.input.len() + bytes.len();
         if least > had && least > FREE_BYTES {
+            // Room to grow into must not be what the next client lacks for bytes that have arrived.
+            let spare = if back.is_short_of_memory() { had / 16 } else { (had / 2).min(MOST_GROWTH) };
             let mut grow_to = |size: usize| back.reserve_arrived(MemoryNeed::of(size - had)).map(|()| size);
-            match grow_to(least + (had / 2).min(MOST_GROWTH)).or_else(|_| grow_to(least + had / 16)) {
+            match grow_to(least + spare).or_else(|_| grow_to(least)) {
                 Ok(size) => self.input.reserve_exact(size - self.input.len()),
                 Err(text) => return self.refuse_input(&text, bytes, back, out),
             }
@@ -225,9 +235,16 @@ impl Session {
         }
         // A command with many arguments grows by a part of its size, or copying it would take quadratic time.
         let size = (least + 2 * INPUT_SLACK).max(before + before / 4);
-        let need = MemoryNeed { bytes: size - had, is_one_value: before <= back.limits().max_key + INPUT_SLACK };
+        // The spans of short arguments take more than their text. Those to come are taken to be like those so far.
+        let known = self.spans.len();
+        let spans = if known > KEPT_SPANS && least > self.awaited { size / (before / known).max(1) } else { 0 };
+        let bytes = size - had + spans.saturating_sub(self.spans.capacity()) * size_of::<ArgumentSpan>();
+        let need = MemoryNeed { bytes, is_one_value: before <= back.limits().max_key + INPUT_SLACK };
         match back.reserve_input(need, self.is_ahead(out)) {
-            MemoryVerdict::Granted => self.input.reserve_exact(size - self.input.len()),
+            MemoryVerdict::Granted => {
+                self.input.reserve_exact(size - self.input.len());
+                self.spans.reserve_exact(spans.saturating_sub(known));
+            }
             MemoryVerdict::Later => self.stalled = true,
             MemoryVerdict::Refused(text) => self.refuse_input(&text, b"", back, out),
         }
@@ -278,6 +295,9 @@ pub(super) fn of_own(spec: &Spec, args: &[&[u8]]) -> MemoryNeed {
     MemoryNeed::of(match spec.name {
         "command|info" | "command|docs" if args.len() > 2 => args.len().min(1 << 10) * ONE_DESCRIPTION,
         "command" | "command|info" | "command|docs" => ALL_DESCRIPTIONS,
+        "command|list" => SHORT_TEXT,
+        "client|getname" => CLIENT_NAME,
+        name if name.ends_with("|help") => SHORT_TEXT,
         _ => 0,
     })
 }

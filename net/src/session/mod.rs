@@ -205,6 +205,10 @@ pub trait Backplane {
     fn reserve_input(&mut self, _need: MemoryNeed, _is_ahead: bool) -> MemoryVerdict {
         MemoryVerdict::Granted
     }
+    /// Whether buffers should grow by little more than they must.
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
     /// As [`Backplane::reserve`], for input that has arrived and cannot wait.
     ///
     /// # Errors

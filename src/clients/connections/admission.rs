@@ -159,8 +159,13 @@ impl Connections {
         table.refusing.retain(|&id| {
             let Some(conn) = live(&mut table.conns, id) else { return false };
             let is_silent = now.saturating_sub(conn.client.last_active) > REST_OF_REFUSED_MS;
-            match conn.kind {
+            match &mut conn.kind {
                 _ if !is_silent => {}
+                // It ends when the earlier replies and the error are sent.
+                ConnectionKind::Resp(session) => {
+                    session.close();
+                    mark(&mut table.marked, conn);
+                }
                 ConnectionKind::Surplus if !ring.port().is_greeting(id) => {
                     conn.refuse();
                     mark(&mut table.marked, conn);

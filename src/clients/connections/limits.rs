@@ -206,7 +206,9 @@ impl ConnectionTable {
     #[inline]
     pub(super) fn must_spare(&mut self) -> bool {
         // Beginning to spare takes a step for each connection, so it does not end at the same point.
-        self.is_sparing = self.budget.ease() < if self.is_sparing { 2 * RECEIVED_AHEAD } else { RECEIVED_AHEAD };
+        let least_ease = if self.is_sparing { 2 * RECEIVED_AHEAD } else { RECEIVED_AHEAD };
+        // A few requests fill a small budget at once, and an eighth of it is all that is kept for arrived input.
+        self.is_sparing = self.budget.ease() < least_ease || self.budget.limit() / 8 < RECEIVED_AHEAD;
         self.is_sparing
     }
 
@@ -236,6 +238,8 @@ impl ConnectionTable {
         let lacks = conn.memory.lacks() || !conn.returned.is_empty();
         let for_client = session.waits_for_client(conn.out.len(), high_water) || lacks && conn.sending > 0;
         let enough = if for_client { conn.held > allowance } else { session.input_bytes() > most_waiting };
+        // The shares of all clients do not fit beside the replies that they wait for.
+        let enough = enough || self.budget.is_crowded() && session.input_bytes() > TIGHT_OUTPUT;
         let pause = conn.stalled && (enough || conn.memory.waits_for_others() || session.input_bytes() > most_input);
         match (conn.paused, pause) {
             (false, true) => port.pause_reads(id),
