@@ -63,7 +63,8 @@ pub(super) struct Operands<'a> {
 }
 
 impl<'a> Operands<'a> {
-    /// Whether a receive ends after one buffer.
+    /// Whether a receive ends after one buffer. Only io_uring asks: `poll` never reads ahead.
+    #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
     #[inline]
     pub(super) fn reads_once(self, conn: ConnId) -> bool {
         self.is_sparing && self.places.get(conn).is_some_and(|place| place.class == super::ConnectionClass::Client)
