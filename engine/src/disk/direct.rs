@@ -86,7 +86,10 @@ impl FileRead {
     }
 
     /// Reads on this thread, and waits for the disk.
-    pub(super) fn wait(&mut self) -> io::Result<&[u8]> {
+    ///
+    /// # Errors
+    /// The system's error.
+    pub fn wait(&mut self) -> io::Result<&[u8]> {
         loop {
             let (file, offset, memory) = self.rest();
             match file.read_at(memory, offset).map(|bytes| self.advance(bytes)) {

@@ -4,8 +4,7 @@
 //! for them. The ring's owner limits how many reads are under way, and with that the queues here.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::io;
 use std::sync::Arc;
 use std::thread;
 
@@ -62,7 +61,7 @@ impl FileReaders {
         let run = move || {
             unpin_thread();
             for (mut read, tag) in waiting {
-                let result = complete(&mut read);
+                let result = read.wait().map(drop);
                 if done.send((read, tag, result)).is_err() {
                     return;
                 }
@@ -89,16 +88,5 @@ impl FileReaders {
     #[inline]
     pub(super) fn take(&mut self) -> Option<FinishedRead> {
         self.finished.pop_front()
-    }
-}
-
-fn complete(read: &mut FileRead) -> io::Result<()> {
-    loop {
-        let (file, offset, memory) = read.rest();
-        match file.read_at(memory, offset).map(|bytes| read.advance(bytes)) {
-            Ok(true) => return Ok(()),
-            Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
-            _ => {}
-        }
     }
 }
