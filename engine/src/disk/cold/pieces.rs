@@ -264,6 +264,17 @@ fn write_piece(place: &DataDirectory, file: &mut Option<File>, piece: &ColdPiece
     Ok(())
 }
 
+/// Syncs a file and closes it. Returns false if that has failed, which ends the log.
+///
+/// The kernel may forget a failed write of a file that nobody has open. A later sync would then succeed, and a snapshot
+/// would replace the logs that have the only good copy of these values.
+fn close(place: &DataDirectory, file: Option<File>, sync: &SyncState) -> bool {
+    let Some(file) = file else { return true };
+    let synced = if place.is_scratch { Ok(()) } else { device::sync(&file) };
+    device::write_back(&file, 0);
+    synced.map_err(|error| sync.fail(format!("syncing a cold file in {}: {error}", place.dir().display()))).is_ok()
+}
+
 fn run(
     place: &DataDirectory,
     todo: &Receiver<PieceJob>,
@@ -294,7 +305,11 @@ fn run(
                 let _ = says.send(());
                 wake();
             }
-            PieceJob::Finish => file.take().iter().for_each(|full| device::write_back(full, 0)),
+            PieceJob::Finish => {
+                if !close(place, file.take(), sync) {
+                    return wake();
+                }
+            }
             PieceJob::Remove(paths) => {
                 // A file that stays is removed after a later start.
                 paths.iter().for_each(|path| _ = fs::remove_file(path));
@@ -302,4 +317,5 @@ fn run(
             PieceJob::Tell(says) => _ = says.send(()),
         }
     }
+    close(place, file, sync);
 }
