@@ -8,15 +8,15 @@
 //!   secret next cluster.secret     changes the secret by one of three steps; copy the file to all nodes after each
 //! ```
 
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Write};
+use std::fs::{self, File, Permissions};
+use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
+use gridkv::engine::disk::{FileRole, create_file, replace_file};
 use gridkv::trust::certificate;
 use gridkv::trust::{ClusterSecret, SecretStage, TrustError};
 
@@ -87,8 +87,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         Request::Client(name, path) => certify(name, &read(path)?, Path::new("")),
         Request::Next(path) => {
             let secret = read(path)?.next().map_err(refused)?;
-            replace(path, &secret.to_file())
-                .map_err(|error| Refusal::new(format!("{} cannot be written: {error}", path.display())))?;
+            replace(path, &secret.to_file())?;
             Ok(match secret.stage() {
                 SecretStage::NextAdded => {
                     "step 1 of 3: the new secret is accepted. Copy the file to every node. Clients that use TLS need the \
@@ -115,13 +114,7 @@ fn init(path: &Path) -> Result<String, Refusal> {
         return kept();
     }
     let secret = ClusterSecret::random().map_err(|error| Refusal::new(error.problem).with_hint(error.hint))?;
-    // Processes of different containers may have the same id.
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{:016x}", RandomState::new().hash_one(path)));
-    // Unlike a new name, a link never replaces a file.
-    let made = write_private(beside.as_ref(), &secret.to_file()).and_then(|()| fs::hard_link(&beside, path));
-    let _ = fs::remove_file(&beside);
-    match made {
+    match create_file(path, secret.to_file().as_bytes()) {
         Ok(()) => Ok(format!("{} has a new secret\n", path.display())),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => kept(),
         Err(error) => Err(Refusal::new(format!("{} cannot be written: {error}", path.display()))
@@ -141,9 +134,7 @@ fn certify(name: &str, secret: &ClusterSecret, folder: &Path) -> Result<String, 
     let made = certificate::for_client(secret, name, SystemTime::now())
         .map_err(|error| Refusal::new(error.problem).with_hint(error.hint))?;
     for (ending, text) in [("crt", made.certificate), ("key", made.key)] {
-        let path = folder.join(format!("{name}.{ending}"));
-        replace(&path, &text)
-            .map_err(|error| Refusal::new(format!("{} cannot be written: {error}", path.display())))?;
+        replace(&folder.join(format!("{name}.{ending}")), &text)?;
     }
     Ok(format!(
         "{name}.crt and {name}.key were written. Nodes with `tls_clients` = `optional` or `required` log their owner in as \
@@ -169,20 +160,9 @@ fn keep_to_owner(output: &impl AsFd) {
     }
 }
 
-/// Writes a new file beside the old one and gives it its name: a node never reads half a secret.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let _ = fs::remove_file(&beside);
-    write_private(beside.as_ref(), text)?;
-    fs::rename(&beside, path)
-}
-
-/// Writes a new file that only its owner may read.
-fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+fn replace(path: &Path, text: &str) -> Result<(), Refusal> {
+    replace_file(path, text.as_bytes(), FileRole::Operator)
+        .map_err(|error| Refusal::new(format!("{} cannot be written: {error}", path.display())))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What differs between machines and operating systems: pages, CPUs of threads, reads past the page cache.
 //!
 //! This is the only file of the engine that names an operating system. Where one lacks a call, the engine goes without:
-//! each of them only saves time or memory.
+//! none of them is needed to keep data.
 
 pub(crate) use self::calls::*;
 
@@ -111,6 +111,19 @@ mod calls {
         fcntl_getfl(file).and_then(|flags| fcntl_setfl(file, flags | flag)).is_ok()
     }
 
+    /// Gives a file the extended attributes of another, such as its access list, as far as this process may.
+    pub(crate) fn copy_attributes(from: &std::path::Path, to: &File) {
+        /// The kernel's limit for all names, and for each value.
+        const MOST: usize = 64 << 10;
+        let (mut names, mut value) = (vec![0u8; MOST], vec![0u8; MOST]);
+        let len = rustix::fs::listxattr(from, &mut names[..]).unwrap_or(0);
+        for name in names[..len].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+            if let Ok(len) = rustix::fs::getxattr(from, name, &mut value[..]) {
+                let _ = rustix::fs::fsetxattr(to, name, &value[..len], rustix::fs::XattrFlags::empty());
+            }
+        }
+    }
+
     /// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages it has written.
     pub(crate) fn uncache(file: &File, bytes: u64) {
         let _ = fadvise(file, 0, NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed);
@@ -137,6 +150,8 @@ mod calls {
     pub(crate) fn advise_huge(_: *mut u8, _: usize, _: bool) {}
 
     pub(crate) fn collapse(_: *mut u8, _: usize) {}
+
+    pub(crate) fn copy_attributes(_: &std::path::Path, _: &File) {}
 
     /// The system alone places threads.
     #[derive(Clone, Copy, Debug)]

@@ -19,9 +19,9 @@
 //!
 //! Data is not here: see [`gridkv_engine::disk`].
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,7 +33,7 @@ use gridkv_cluster::map::Map;
 use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
-use gridkv_engine::disk::SHARDS_FILE;
+use gridkv_engine::disk::{FileRole, SHARDS_FILE, make_directory, replace_file, sync_directory};
 use rustix::fs::{FlockOperation, flock};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -90,7 +90,7 @@ impl Directory {
             let (id, remembered) = (NodeId(random), Remembered::default());
             return Ok(Opened { id, boot: wall_ms, remembered, disk: DiskThread::without_directory() });
         };
-        make(dir).map_err(|error| failed(dir, "cannot be created", &error))?;
+        make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
         let mut directory = Directory { path: dir.to_owned(), generation: 0 };
 
@@ -136,8 +136,9 @@ impl Directory {
     }
 
     fn write_identity(&self, id: NodeId, boot: u64) -> Result<(), Error> {
-        replace(&self.path, IDENTITY, format!("id = {id}\nboot = {boot}\n").as_bytes())
-            .map_err(|error| failed(&self.path.join(IDENTITY), "cannot be written", &error))
+        let (path, text) = (self.path.join(IDENTITY), format!("id = {id}\nboot = {boot}\n"));
+        replace_file(&path, text.as_bytes(), FileRole::Private)
+            .map_err(|error| failed(&path, "cannot be written", &error))
     }
 
     /// Reads the voter's state. Both slots are created before the identity, so one that is missing later was lost.
@@ -217,18 +218,8 @@ impl Directory {
         bytes.extend_from_slice(MAP_MAGIC);
         bytes.extend_from_slice(&xxh3_64(map).to_le_bytes());
         bytes.extend_from_slice(map);
-        replace(&self.path, MAP, &bytes)
+        replace_file(&self.path.join(MAP), &bytes, FileRole::Private)
     }
-}
-
-/// Replaces a file durably. After a crash, either the old or the new content is there.
-fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    let new = dir.join(format!("{name}.new"));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, dir.join(name))?;
-    sync_directory(dir)
 }
 
 const GIVE_UP: &str = "this node must not vote under its identity any more, because it could contradict an earlier \
@@ -347,8 +338,9 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
             done();
         }
         if let Some((map, holdings)) = map {
-            let noted =
-                holdings.map_or(Ok(()), |(data, held)| replace(&data, SHARDS_FILE, held.to_string().as_bytes()));
+            let noted = holdings.map_or(Ok(()), |(data, held)| {
+                replace_file(&data.join(SHARDS_FILE), held.to_string().as_bytes(), FileRole::Private)
+            });
             let result = noted.and_then(|()| directory.write_map(&map));
             if let Err(error) = &result
                 && !map_failed
@@ -359,23 +351,6 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
             map_failed = result.is_err();
         }
     }
-}
-
-/// Creates a directory and its parents durably.
-fn make(dir: &Path) -> io::Result<()> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    let missing: Vec<&Path> =
-        dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    for made in missing {
-        match made.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => sync_directory(parent)?,
-            _ => sync_directory(Path::new("."))?,
-        }
-    }
-    Ok(())
 }
 
 /// Locks the directory for this process. The kernel releases the lock when the process ends, for whatever reason.
@@ -433,10 +408,6 @@ fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
 fn refusal(path: &Path, problem: &str, hint: &str) -> Error {
     StartError::Directory { path: path.to_owned(), problem: problem.into(), hint: hint.into() }.into()
 }
@@ -468,6 +439,7 @@ fn advice(error: &io::Error) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::sync::atomic::AtomicU32;
 
     use gridkv_cluster::map::Candidate;

@@ -3,13 +3,13 @@
 //! It is read as a whole: with any error in it, users stay as they are. Writing replaces it at once, so that a reader
 //! or a crash never finds half a file. Both block, so cores leave them to a thread.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_engine::command::rights::Rights;
+use gridkv_engine::disk::{FileRole, replace_file};
 
 use crate::config::{Config, Secret, TlsMode};
 use crate::error::ConfigError;
@@ -40,23 +40,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// The system's. The old file is as it was.
 pub(crate) fn write(path: &Path, text: &[u8]) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".new-{}", std::process::id()));
-    let new = path.with_file_name(name);
-    let written = (|| {
-        // It contains hashes of passwords.
-        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-        if let Ok(old) = fs::metadata(path) {
-            file.set_permissions(old.permissions())?;
-        }
-        file.write_all(text)?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    })();
-    if written.is_err() {
-        let _ = fs::remove_file(&new);
-    }
-    written
+    replace_file(path, text, FileRole::Operator)
 }
 
 impl NodeUsers {

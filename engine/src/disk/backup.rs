@@ -12,13 +12,15 @@
 //! Not here: the moment, which all cores must agree on.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use super::cold::{cold_names, is_cold_name};
 use super::names::{FileKind, Name, Newest};
 use super::read::LogFrames;
-use super::{DataDirectory, DiskError, SHARDS_FILE, number_in, reopen};
+use super::{
+    DataDirectory, DiskError, FileRole, SHARDS_FILE, make_directory, number_in, reopen, sync_directory, write_whole,
+};
 use crate::Millis;
 use crate::hlc::Hlc;
 
@@ -72,15 +74,12 @@ impl DataDirectory {
     ) -> Result<BackupSummary, DiskError> {
         let path = self.dir.join(FOLDER).join(name);
         let _unchanged = self.lock_changes();
-        fs::create_dir_all(self.dir.join(FOLDER)).map_err(DiskError::io("making", &self.dir.join(FOLDER)))?;
         // A process that was killed in this function may have left it empty.
         let _ = fs::remove_dir(&path);
-        fs::create_dir(&path).map_err(|error| match error.kind() {
-            ErrorKind::AlreadyExists => {
-                DiskError::Layout { path: path.clone(), why: "there is a backup of this name already".to_owned() }
-            }
-            _ => DiskError::io("making", &path)(error),
-        })?;
+        if path.symlink_metadata().is_ok() {
+            return Err(DiskError::Layout { path, why: "there is a backup of this name already".to_owned() });
+        }
+        make_directory(&path, FileRole::Data).map_err(DiskError::io("making", &path))?;
         let linked = match cuts() {
             Some(cuts) => self.link(&path, made, &cuts),
             None => Err(DiskError::io("making", &path)(io::Error::other("the cores did not agree on a moment"))),
@@ -176,17 +175,6 @@ fn copy_shards_file(from: &Path, to: &Path) -> Result<(), DiskError> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(DiskError::io("reading", &from.join(SHARDS_FILE))(error)),
     }
-}
-
-/// Writes a file and syncs it with its folder.
-fn write_whole(path: &Path, text: &str) -> Result<(), DiskError> {
-    let write = || {
-        let mut file = File::create(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
-    };
-    write().map_err(DiskError::io("writing", path))
 }
 
 /// Copies a backup into a new directory, in which a node can start, with any number of cores. With `until`, changes
@@ -293,6 +281,7 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
         copy(&cold, None)?;
     }
     copy_shards_file(backup, to)?;
+    sync_directory(to).map_err(DiskError::io("syncing", to))?;
     let layout = backup.join("layout");
     let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
     // A node starts only where there is a layout, so not in half of a copy.
@@ -302,7 +291,7 @@ fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
 
 /// Makes a directory that must not have any files yet.
 pub(super) fn make_empty(dir: &Path) -> Result<(), DiskError> {
-    fs::create_dir_all(dir).map_err(DiskError::io("making", dir))?;
+    make_directory(dir, FileRole::Data).map_err(DiskError::io("making", dir))?;
     let mut files = fs::read_dir(dir).map_err(DiskError::io("reading", dir))?;
     match files.next() {
         Some(_) => Err(DiskError::Layout { path: dir.to_owned(), why: "it is not empty".to_owned() }),

@@ -41,6 +41,15 @@ pub(super) fn sync(file: &File) -> io::Result<()> {
     file.sync_data()
 }
 
+/// Forces a file to disk, with its owner and mode.
+pub(super) fn sync_all(file: &File) -> io::Result<()> {
+    #[cfg(test)]
+    if testing::on_sync(file)? {
+        return Ok(());
+    }
+    file.sync_all()
+}
+
 /// After this part of a file was appended: how many of its first bytes to [`write_back`], if it is time for that.
 pub(super) fn due_for_write_back(appended: Range<u64>) -> Option<u64> {
     const EVERY: u64 = 4 << 20;

@@ -36,6 +36,7 @@ mod cold;
 mod cpus;
 mod device;
 mod direct;
+mod durable;
 mod entries;
 mod list;
 mod log;
@@ -58,6 +59,8 @@ pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
 pub use self::cold::has_cold_files;
 pub use self::direct::{BlockFile, FileRead};
+#[doc(hidden)]
+pub use self::durable::{FileRole, create_file, make_directory, replace_file, sync_directory};
 pub use self::entries::read_entries;
 pub use self::log::{Log, LogStats};
 pub use self::read::Restored;
@@ -231,11 +234,7 @@ impl DataDirectory {
                 let (seed, shards) = (keyspace.seed, shards.get());
                 // The last number is one that must be there: a text that was cut off is noticed.
                 let text = format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n");
-                let unfinished = dir.join("layout.new");
-                fs::write(&unfinished, text).map_err(DiskError::io("writing", &unfinished))?;
-                let file = File::open(&unfinished).map_err(DiskError::io("opening", &unfinished))?;
-                file.sync_all().map_err(DiskError::io("syncing", &unfinished))?;
-                fs::rename(&unfinished, &path).map_err(DiskError::io("renaming", &unfinished))?;
+                write_whole(&path, &text)?;
                 keyspace
             }
             Err(error) => return Err(DiskError::io("reading", &path)(error)),
@@ -326,22 +325,13 @@ impl DataDirectory {
 
     /// Notes that a file may be missing from now on.
     fn take_off_list(&self, name: &Name) -> Result<(), DiskError> {
-        self.change_list(|list| list.remove(name))?;
-        // The list must not reach the disk later than the removal.
-        self.sync()
+        self.change_list(|list| list.remove(name))
     }
 
     fn change_list(&self, change: impl FnOnce(&mut FileList)) -> Result<(), DiskError> {
         let list = &mut *self.listed.lock().unwrap_or_else(PoisonError::into_inner);
         change(list);
-        let (path, unfinished) = (self.dir.join(LIST), self.dir.join("files.new"));
-        let write = || {
-            let file = File::create(&unfinished)?;
-            device::append(&file, list.text().as_bytes(), &[])?;
-            device::sync(&file)?;
-            device::rename(&unfinished, &path)
-        };
-        write().map_err(DiskError::io("writing", &path))
+        write_whole(&self.dir.join(LIST), &list.text())
     }
 
     fn remove_unfinished(&self) -> Result<(), DiskError> {
@@ -349,7 +339,7 @@ impl DataDirectory {
         for entry in entries {
             let path = entry.map_err(DiskError::io("reading", &self.dir))?.path();
             let stem = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".new"));
-            if stem.is_some_and(|stem| ["layout", LIST].contains(&stem) || Name::parse(stem).is_some()) {
+            if stem.is_some_and(|stem| ["layout", LIST, SHARDS_FILE].contains(&stem) || Name::parse(stem).is_some()) {
                 fs::remove_file(&path).map_err(DiskError::io("removing", &path))?;
             }
         }
@@ -362,8 +352,7 @@ impl DataDirectory {
 
     /// Syncs the directory: the names of its files are then on disk.
     fn sync(&self) -> Result<(), DiskError> {
-        let dir = File::open(&self.dir).map_err(DiskError::io("opening", &self.dir))?;
-        dir.sync_all().map_err(DiskError::io("syncing", &self.dir))
+        sync_directory(&self.dir).map_err(DiskError::io("syncing", &self.dir))
     }
 
     /// Begins a file under its temporary name. Returns the seed for its checksums, too.
@@ -415,6 +404,11 @@ pub const SHARDS_FILE: &str = "shards";
 /// The file with the list of files.
 const LIST: &str = "files";
 
+/// Makes or replaces a small file of a data directory.
+fn write_whole(path: &Path, text: &str) -> Result<(), DiskError> {
+    replace_file(path, text.as_bytes(), FileRole::Data).map_err(DiskError::io("writing", path))
+}
+
 /// The names of all data files in a directory, in order.
 fn names_in(dir: &Path) -> Result<Vec<Name>, DiskError> {
     let read = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<_>>>();
@@ -456,7 +450,7 @@ fn number_in(text: &str, name: &str) -> Option<u64> {
 
 /// Creates the directory if it is missing, and locks it.
 fn lock(dir: &Path) -> Result<File, DiskError> {
-    fs::create_dir_all(dir).map_err(DiskError::io("making", dir))?;
+    make_directory(dir, FileRole::Data).map_err(DiskError::io("making", dir))?;
     let path = dir.join("LOCK");
     let lock = File::options().create(true).truncate(false).write(true).open(&path);
     let lock = lock.map_err(DiskError::io("opening", &path))?;

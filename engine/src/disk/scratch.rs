@@ -33,8 +33,8 @@ impl DataDirectory {
         }
         // Another node may be using it.
         let lock = super::lock(dir)?;
-        fs::write(&mark, "The files here are removed at each start.\n").map_err(DiskError::io("writing", &mark))?;
         remove_all(dir)?;
+        super::write_whole(&mark, "The files here are removed at each start.\n")?;
         drop(lock);
         let mut place = DataDirectory::open(dir, shards, seed, random)?;
         place.is_scratch = true;
