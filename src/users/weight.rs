@@ -32,6 +32,8 @@ fn of_word(word: &[u8]) -> usize {
     let of_rule = match rule.first() {
         Some(b'~' | b'%') => of_pattern(rule),
         Some(b'+' | b'-' | b'&') => PER_NAME + 2 * rule.len(),
+        // `db=1,2`: a number of four bytes for each two.
+        Some(b'd' | b'D') => PER_NAME + 4 * rule.len(),
         _ => 0,
     };
     selector + of_rule

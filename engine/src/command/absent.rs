@@ -39,7 +39,16 @@ static ABSENT: &[Absence] = &[
     ] },
     Absence { why: "GridKV holds byte strings only, no streams", names: &[
         "xack", "xackdel", "xadd", "xautoclaim", "xclaim", "xdel", "xdelex", "xgroup", "xinfo", "xlen", "xpending", "xrange",
-        "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim",
+        "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim", "xcfgset", "xidmprecord", "xnack",
+    ] },
+    Absence { why: "GridKV holds byte strings only, no arrays", names: &[
+        "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",
+        "armget", "armset", "arnext", "arop", "arring", "arscan", "arseek", "arset",
+    ] },
+    Absence { why: "LCS has taken its place", names: &["stralgo"] },
+    Absence { why: "ask each node with SCAN", names: &["clusterscan"] },
+    Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
+        "client|capa", "client|import-source",
     ] },
     Absence { why: "GridKV holds byte strings only, no HyperLogLogs", names: &[
         "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
@@ -54,14 +63,15 @@ static ABSENT: &[Absence] = &[
         "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script",
     ] },
     Absence { why: "there are no modules", names: &[
-        "module", "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.",
-        "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrem", "vsetattr", "vsim",
+        "module", "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
+        "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
+        "vrem", "vsetattr", "vsim",
     ] },
     Absence { why: "it would rename every key of both databases; fill a database that nobody reads, and have clients SELECT it", names: &["swapdb"] },
     Absence { why: "nodes do not connect to Redis; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
         "migrate", "restore-asking",
     ] },
-    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["monitor", "commandlog"] },
+    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["monitor", "commandlog", "hotkeys"] },
     Absence { why: "nodes replicate data by themselves; start them with a seed, and see `gridkv-node admin`", names: &[
         "failover", "psync", "replconf", "sync",
     ] },
@@ -70,6 +80,7 @@ static ABSENT: &[Absence] = &[
         "cluster|delslotsrange", "cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet",
         "cluster|migration", "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
         "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "cluster|slot-stats", "cluster|syncslots",
+        "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "trimslots",
     ] },
     Absence { why: "the backend `file` keeps data on disk by itself; BGSAVE takes a snapshot", names: &["save"] },
     Absence { why: "with the setting fsync=always every answer waits for the disk of its node", names: &["waitaof"] },

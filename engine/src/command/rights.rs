@@ -9,18 +9,27 @@
 //! here. So are rules about channels. [`Rights::describe`] writes rules that make the same rights again.
 //!
 //! Keys are those that the client named, without their database: as in Redis, a pattern holds for all databases.
+//! Valkey's rules `db=0,1`, `resetdbs` and `alldbs` say in which databases a selector holds.
 //!
 //! Not here: names and passwords of users, and where rights are checked.
 
 use std::sync::LazyLock;
 
 use super::introspect::{accesses, accesses_of, find};
+use super::number::parse_i64;
 use super::{Categories, CommandId, Flags, Spec, absent, count, glob, table};
+use crate::database::Database;
 
 /// Most patterns, and most rules about commands, in one pair of parentheses; most pairs of parentheses. Each new
 /// one is compared with those before it.
 const MOST: usize = 1000;
 const MOST_SELECTORS: usize = 100;
+
+/// Categories of Redis 8 and of its modules. None has a command that GridKV has.
+const ABSENT_CATEGORIES: [&str; 9] =
+    ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+/// Redis 6 treats these words of HTTP as commands, and its `ACL SAVE` may name them.
+const HTTP_WORDS: [&str; 2] = ["post", "host:"];
 
 /// What a user may do. The first selector has the user's own rules, the others those in parentheses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,6 +165,8 @@ struct RightsSelector {
     keys: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Box<[u8]>>,
+    /// The numbers of its databases, ascending; `None` for all. They may be beyond those that a node has.
+    databases: Option<Vec<u32>>,
 }
 
 /// How a command accesses its keys.
@@ -204,6 +215,7 @@ impl RightsSelector {
             keys: Vec::new(),
             all_channels: false,
             channels: Vec::new(),
+            databases: None,
         }
     }
 
@@ -217,6 +229,10 @@ impl RightsSelector {
             (self.all_channels, self.channels) = (true, Vec::new());
         } else if is("resetchannels") {
             (self.all_channels, self.channels) = (false, Vec::new());
+        } else if is("alldbs") {
+            self.databases = None;
+        } else if is("resetdbs") {
+            self.databases = Some(Vec::new());
         } else if is("allcommands") || is("+@all") {
             self.set_all(true);
         } else if is("nocommands") || is("-@all") {
@@ -228,6 +244,7 @@ impl RightsSelector {
                     let (access, pattern) = limited(rest).ok_or(RuleError::Syntax)?;
                     self.add_keys(pattern, access)
                 }
+                [b'd' | b'D', b'b' | b'B', b'=', list @ ..] => self.set_databases(list),
                 [b'&', pattern @ ..] => self.add_channels(pattern),
                 [sign @ (b'+' | b'-'), name @ ..] => {
                     let name = std::str::from_utf8(name).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
@@ -244,6 +261,40 @@ impl RightsSelector {
         self.first_arguments.clear();
         self.from_all = on;
         self.rules.clear();
+    }
+
+    fn set_databases(&mut self, list: &[u8]) -> Result<(), RuleError> {
+        let numbers = list.split(|&byte| byte == b',').map(|number| std::str::from_utf8(number).ok()?.parse().ok());
+        let mut numbers: Vec<u32> = numbers.take(MOST + 1).collect::<Option<_>>().ok_or(RuleError::Syntax)?;
+        if numbers.len() > MOST {
+            return Err(RuleError::TooMany);
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        self.databases = Some(numbers);
+        Ok(())
+    }
+
+    /// Whether it holds in each database that the command line uses while `selected` is selected.
+    fn has_databases(&self, selected: Database, spec: &Spec, args: &[&[u8]]) -> bool {
+        let Some(allowed) = &self.databases else { return true };
+        let has = |database: Database| allowed.contains(&(database.index() as u32));
+        // The command itself refuses what names no database.
+        let has_named = |number: &&[u8]| parse_i64(number).and_then(Database::new).is_none_or(has);
+        match spec.name {
+            "select" => args.get(1).is_none_or(has_named),
+            "flushall" => Database::all().all(has),
+            "move" => has(selected) && args.get(2).is_none_or(has_named),
+            "copy" => {
+                let mut options = args.windows(2).skip(3).filter(|pair| pair[0].eq_ignore_ascii_case(b"db"));
+                has(selected) && options.all(|pair| has_named(&pair[1]))
+            }
+            "cluster|countkeysinslot" | "cluster|getkeysinslot" => has(selected),
+            _ => {
+                let is_of = |category| spec.categories.contains(category);
+                has(selected) || spec.first_key == 0 && !["keyspace", "read", "write"].into_iter().any(is_of)
+            }
+        }
     }
 
     fn add_keys(&mut self, pattern: &[u8], access: KeyAccess) -> Result<(), RuleError> {
@@ -288,7 +339,7 @@ impl RightsSelector {
             return Err(RuleError::Syntax);
         }
         if let Some(category) = name.strip_prefix('@') {
-            if !Categories::all_names().contains(&category) {
+            if !Categories::all_names().contains(&category) && !ABSENT_CATEGORIES.contains(&category) {
                 return Err(RuleError::Unknown);
             }
             table::SPECS.iter().filter(|spec| spec.categories.contains(category)).for_each(|spec| self.set(spec, on));
@@ -362,6 +413,12 @@ impl RightsSelector {
     }
 
     fn describe_commands(&self, out: &mut Vec<u8>) {
+        // Redis knows no `alldbs`, so the usual case has no word.
+        if let Some(databases) = &self.databases {
+            let numbers: Vec<String> = databases.iter().map(u32::to_string).collect();
+            let rule = if numbers.is_empty() { "resetdbs ".to_owned() } else { format!("db={} ", numbers.join(",")) };
+            out.extend_from_slice(rule.as_bytes());
+        }
         out.extend_from_slice(if self.from_all { b"+@all" } else { b"-@all" });
         for (on, name) in &self.rules {
             out.extend_from_slice(if *on { b" +" } else { b" -" });
@@ -434,6 +491,7 @@ fn limited(rest: &[u8]) -> Option<(KeyAccess, &[u8])> {
 /// Whether Redis has a command of that name and GridKV does not. Its subcommands and arguments are not checked.
 fn is_absent(name: &str) -> bool {
     absent::why(name).is_some()
+        || HTTP_WORDS.contains(&name)
         || name.split_once('|').is_some_and(|(command, rest)| !rest.is_empty() && absent::why(command).is_some())
 }
 
@@ -481,13 +539,22 @@ impl Rights {
         }
     }
 
-    /// Whether the user may run this command line. `args` begins with the name; their number was checked.
+    /// Whether the user may run this command line in database 0. `args` begins with the name; their number was checked.
     ///
     /// # Errors
     /// Why not.
     pub fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
+        self.check_in(Database::FIRST, spec, args)
+    }
+
+    /// The same while `selected` is the selected database.
+    ///
+    /// # Errors
+    /// Why not. A database that the user lacks counts as [`RightsDenial::Command`].
+    #[doc(hidden)]
+    pub fn check_in(&self, selected: Database, spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
         let mut reason = RightsDenial::Command;
-        for selector in &self.selectors {
+        for selector in self.selectors.iter().filter(|selector| selector.has_databases(selected, spec, args)) {
             match selector.check(spec, args) {
                 Ok(()) => return Ok(()),
                 Err(denial) => reason = reason.max(denial),
@@ -496,28 +563,40 @@ impl Rights {
         Err(reason)
     }
 
-    /// Whether the user may read this key with the command `get`.
-    #[inline]
-    pub fn may_get(&self, get: CommandId, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.commands.has(get) && selector.admits(key, READS))
+    /// Whether the user could run this command line if rules about databases did not count.
+    #[doc(hidden)]
+    pub fn allows_somewhere(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        self.selectors.iter().any(|selector| selector.check(spec, args).is_ok())
     }
 
-    /// Whether the user may write this key with the command `set`, without options.
+    /// The selectors that hold in all databases.
+    #[inline]
+    fn everywhere(&self) -> impl Iterator<Item = &RightsSelector> {
+        self.selectors.iter().filter(|selector| selector.databases.is_none())
+    }
+
+    /// Whether the user may read this key with the command `get`, in all databases.
+    #[inline]
+    pub fn may_get(&self, get: CommandId, key: &[u8]) -> bool {
+        self.everywhere().any(|selector| selector.commands.has(get) && selector.admits(key, READS))
+    }
+
+    /// Whether the user may write this key with the command `set`, without options, in all databases.
     #[inline]
     pub fn may_set(&self, set: CommandId, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| selector.commands.has(set) && selector.admits(key, WRITES))
+        self.everywhere().any(|selector| selector.commands.has(set) && selector.admits(key, WRITES))
     }
 
     /// Whether the user may run these commands on every key.
     pub fn has_on_all_keys(&self, commands: &[CommandId]) -> bool {
         let has = |selector: &RightsSelector| selector.all_keys && commands.iter().all(|id| selector.commands.has(*id));
-        self.selectors.iter().any(has)
+        self.everywhere().any(has)
     }
 
     /// Whether the user may run every command on every key.
     pub fn is_unlimited(&self) -> bool {
         let has_all = |selector: &RightsSelector| table::SPECS.iter().all(|spec| selector.commands.has(spec.id));
-        self.selectors.iter().any(|selector| selector.all_keys && has_all(selector))
+        self.everywhere().any(|selector| selector.all_keys && has_all(selector))
     }
 
     /// The rules that make these rights from none, as in `ACL LIST`.

@@ -134,11 +134,12 @@ impl Session {
         &self,
         spec: &Spec,
         args: &[&[u8]],
+        database: Database,
         in_transaction: bool,
         back: &mut impl Backplane,
     ) -> Option<RightsDenial> {
         let user = self.client.user.as_ref()?;
-        let denial = user.rights.check(spec, args).err()?;
+        let denial = user.rights.check_in(database, spec, args).err()?;
         let (kind, object) = match denial {
             RightsDenial::Command => (RefusalKind::Command, spec.name.as_bytes()),
             RightsDenial::Key(at) => (RefusalKind::Key, args[at]),
@@ -156,9 +157,12 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(denial) = self.denial(spec, args, self.multi.is_some(), back) else { return false };
+        let database = self.multi.as_ref().map_or(self.client.database, |multi| multi.database);
+        let Some(denial) = self.denial(spec, args, database, self.multi.is_some(), back) else { return false };
         let (name, command) = (self.client.user_name(), spec.name);
+        let lacks_database = self.client.user.as_ref().is_some_and(|user| user.rights.allows_somewhere(spec, args));
         let text = match denial {
+            _ if lacks_database => "NOPERM No permissions to access database",
             RightsDenial::Command => &*format!("NOPERM User {name} has no permissions to run the '{command}' command"),
             RightsDenial::Key(_) => "NOPERM No permissions to access a key",
         };
@@ -172,9 +176,14 @@ impl Session {
             return None;
         }
         let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
-        // Patterns are about the keys that the client named.
+        let database = step.spec.keys(&args).next().map_or(self.client.database, |at| Database::of(args[at]).0);
+        let moved_to = (step.spec.name == "move").then(|| Database::of(args[2]).0.index().to_string());
+        // Rules are about the keys and databases that the client named.
         step.spec.keys(&args).for_each(|at| args[at] = Database::of(args[at]).1);
-        Some(match self.denial(step.spec, &args, true, back)? {
+        if let Some(number) = &moved_to {
+            args[2] = number.as_bytes();
+        }
+        Some(match self.denial(step.spec, &args, database, true, back)? {
             RightsDenial::Command => {
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
                  command is no longer allowed for the following reason: no permission to execute the command or \
