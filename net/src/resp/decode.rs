@@ -96,8 +96,10 @@ pub enum ParsedInput {
 /// Bytes that cannot become a command. The text after `ERR Protocol error: ` is Redis's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// The number of arguments is invalid or above the limit.
+    /// The number of arguments is invalid, or above all limits.
     MultibulkLength,
+    /// There are more arguments than this limit, [`DecodeLimits::max_args`].
+    ManyArguments(u32),
     /// More than ten arguments before authentication.
     StrangerMultibulk,
     /// The length of an argument is invalid, negative or above all limits.
@@ -132,6 +134,9 @@ impl fmt::Display for ProtocolError {
         f.write_str("ERR Protocol error: ")?;
         f.write_str(match self {
             ProtocolError::MultibulkLength => "invalid multibulk length",
+            ProtocolError::ManyArguments(most) => {
+                return write!(f, "invalid multibulk length: a command has {most} words at most; split it, or raise max_args");
+            }
             ProtocolError::StrangerMultibulk => "unauthenticated multibulk length",
             ProtocolError::BulkLength => "invalid bulk length",
             ProtocolError::LongBulk { len, most } => {
@@ -368,8 +373,11 @@ impl Decoder {
             return Ok(Some(ParsedInput::Nothing { consumed: next }));
         }
         if number > i64::from(limits.max_args) {
-            let stranger = *limits == DecodeLimits::STRANGER && number <= i64::from(i32::MAX);
-            return Err(if stranger { ProtocolError::StrangerMultibulk } else { ProtocolError::MultibulkLength });
+            return Err(match *limits {
+                _ if number > i64::from(i32::MAX) => ProtocolError::MultibulkLength,
+                DecodeLimits::STRANGER => ProtocolError::StrangerMultibulk,
+                _ => ProtocolError::ManyArguments(limits.max_args),
+            });
         }
         self.missing = number as u32;
         self.at = next;
@@ -844,7 +852,11 @@ mod tests {
             ("*\r\n", plain, "invalid multibulk length"),
             ("*20000000000\r\n", plain, "invalid multibulk length"),
             ("*99999999999999999999999\r\n", plain, "invalid multibulk length"),
-            ("*1048577\r\n", plain, "invalid multibulk length"),
+            (
+                "*1048577\r\n",
+                plain,
+                "invalid multibulk length: a command has 1048576 words at most; split it, or raise max_args",
+            ),
             ("*11\r\n", DecodeLimits::STRANGER, "unauthenticated multibulk length"),
             ("*1\r\n$16385\r\n", DecodeLimits::STRANGER, "unauthenticated bulk length"),
             ("*3\r\n$3\r\nSET\r\n$1\r\nx\r\n$2000000000\r\n", plain, "invalid bulk length"),
