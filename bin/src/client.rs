@@ -10,14 +10,21 @@ use std::time::Duration;
 
 use clap::{Arg, ArgMatches, value_parser};
 use gridkv::trust::client::{TlsStream, TrustedServers};
-use gridkv::trust::exposure;
+use gridkv::trust::{TrustError, exposure, identity};
 use gridkv_net::feed::{FeedReply, read_reply};
+use gridkv_net::text::{
+    self,
+    password::{self, PasswordFile},
+};
 
 use crate::refusal::Refusal;
 
 /// How long connecting to a node may take, and how long its reply may take.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
 const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Longest file with certificates or a key.
+const MAX_PEM: u64 = 16 << 20;
 
 /// What to do when a node wants a password.
 pub(crate) const GIVE_PASSWORD: &str = "give the password with --password-file, --password or GRIDKV_PASSWORD";
@@ -65,19 +72,13 @@ pub(crate) fn options(node: &'static str) -> [Arg; 7] {
     ]
 }
 
-/// The first line of a file: a password.
-pub(crate) fn password_in(path: &Path) -> io::Result<String> {
-    let content = std::fs::read_to_string(path)?;
-    Ok(content.lines().next().unwrap_or_default().to_owned())
-}
-
 impl NodeAccess {
     /// Reads the options from a command line.
     pub(crate) fn from(matches: &ArgMatches, node: &str) -> NodeAccess {
         let text = |name: &str| matches.get_one::<String>(name).cloned();
         let path = |name: &str| matches.get_one::<PathBuf>(name).cloned();
         NodeAccess {
-            node: text(node).expect("it has a default"),
+            node: text::bare(&text(node).expect("it has a default")).to_owned(),
             user: text("user").expect("it has a default"),
             password: text("password"),
             password_file: path("password-file"),
@@ -92,8 +93,11 @@ impl NodeAccess {
         if let Some(warning) = exposure::warning(path) {
             eprintln!("warning: {warning}");
         }
-        let unreadable = |error| Refusal::new(format!("{} cannot be read: {error}", path.display()));
-        password_in(path).map(Some).map_err(unreadable)
+        let file = PasswordFile::read(path).map_err(|error| Refusal::of_file(path, error))?;
+        if let Some(warning) = file.warning {
+            eprintln!("warning: {}: {warning}", path.display());
+        }
+        Ok(Some(file.password))
     }
 
     /// Connects to the node and logs in.
@@ -112,7 +116,15 @@ impl NodeAccess {
             }
         });
         if let Some(password) = password {
-            let answer = ask(&mut node, &["AUTH", &self.user, &password]).map_err(|error| self.unreachable(error))?;
+            if let Some(what) = password::suspicion(password.as_bytes()) {
+                eprintln!("warning: the password {what}; remove that unless it is meant");
+            }
+            let mut log_in = |password: &str| ask(&mut node, &["AUTH", &self.user, password]).map_err(unreachable);
+            let mut answer = log_in(&password)?;
+            let is_wrong = matches!(&answer, FeedReply::Error(text) if text.starts_with("WRONGPASS"));
+            if is_wrong && let Some(meant) = password::meant(password.as_bytes()) {
+                answer = log_in(&String::from_utf8_lossy(meant))?;
+            }
             if let FeedReply::Error(text) = answer {
                 let hint = if text.contains("TLS only") { "add --tls ca.crt" } else { "check --user and the password" };
                 return Err(refused(&text).with_hint(hint));
@@ -124,25 +136,35 @@ impl NodeAccess {
     fn encrypt(&self, authority: &Path, stream: TcpStream) -> Result<TlsStream, Refusal> {
         let host = self.node.rsplit_once(':').map_or(self.node.as_str(), |(host, _)| host);
         self.trusted(authority)?.connect(host, stream).map_err(|error| {
-            Refusal::new(format!("no TLS with {}: {error}", self.node)).with_hint(
-                "the file of --tls must be the authority of this cluster, and the address a name in the node's \
-                 certificate; the node's flag --tls-names adds names",
-            )
+            let hint = match error.to_string() {
+                text if text.contains("UnsupportedCertVersion") => {
+                    "the node's certificate is of X.509 version 1: issue it with a subjectAltName"
+                }
+                text if text.contains("CaUsedAsEndEntity") => {
+                    "the node's certificate is marked as an authority: issue it with basicConstraints=CA:FALSE"
+                }
+                _ => {
+                    "the file of --tls must be the authority of this cluster, and the address a name in the node's \
+                     certificate; the node's flag --tls-names adds names"
+                }
+            };
+            Refusal::new(format!("no TLS with {}: {error}", self.node)).with_hint(hint)
         })
     }
 
     /// Reads the authority to trust, and the certificate to show.
     fn trusted(&self, authority: &Path) -> Result<TrustedServers, Refusal> {
-        let read = |path: &Path| {
-            std::fs::read(path).map_err(|error| Refusal::new(format!("{} cannot be read: {error}", path.display())))
+        // Each file is checked by itself, so that an error names the right one.
+        let read = |path: &Path, check: fn(&[u8]) -> Result<(), TrustError>| {
+            let file = text::read_bytes(path, MAX_PEM).map_err(|error| Refusal::of_file(path, error))?;
+            check(&file).map(|()| file).map_err(|error| Refusal::of_file(path, error))
         };
-        let pem = read(authority)?;
-        let trusted = match &self.certificate {
-            None => TrustedServers::new(&pem),
-            Some((certificate, key)) => TrustedServers::with_certificate(&pem, &read(certificate)?, &read(key)?),
+        let pem = read(authority, |pem| TrustedServers::new(pem).map(drop))?;
+        let Some((certificate, key)) = &self.certificate else {
+            return TrustedServers::new(&pem).map_err(|error| Refusal::of_file(authority, error));
         };
-        trusted
-            .map_err(|error| Refusal::new(format!("{}: {}", authority.display(), error.problem)).with_hint(error.hint))
+        let (shown, private) = (read(certificate, identity::check_certificate)?, read(key, identity::check_key)?);
+        TrustedServers::with_certificate(&pem, &shown, &private).map_err(|error| Refusal::of_file(key, error))
     }
 
     /// The refusal after an error of the connection.

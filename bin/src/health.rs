@@ -36,7 +36,7 @@ pub(crate) fn command() -> Command {
 
 /// Reads the question from the command line of `health`.
 pub(crate) fn request(matches: &ArgMatches) -> HealthCheck {
-    let http = matches.get_one::<String>("http").expect("it has a default").clone();
+    let http = gridkv_net::text::bare(matches.get_one::<String>("http").expect("it has a default")).to_owned();
     HealthCheck { http, is_liveness: matches.get_flag("live") }
 }
 

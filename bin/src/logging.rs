@@ -23,10 +23,10 @@ impl FromStr for Format {
     type Err = ConfigError;
 
     fn from_str(text: &str) -> Result<Format, ConfigError> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "text" => Ok(Format::Text),
             "json" => Ok(Format::Json),
-            other => Err(ConfigError::new("log_format", format!("{other:?} is not a log format"))
+            _ => Err(ConfigError::new("log_format", format!("{text:?} is not a log format"))
                 .with_hint("write `text` or `json`")),
         }
     }
@@ -39,9 +39,23 @@ impl FromStr for Format {
 /// a part's name.
 pub(crate) fn check_level(text: &str) -> Result<String, ConfigError> {
     const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-    let plain = text.split(',').all(|part| part.contains('=') || LEVELS.contains(&part.trim()));
-    if plain && filter(text).is_some() {
-        return Ok(text.to_owned());
+    let parts = text.split(',').map(|part| {
+        let (target, level) = part.split_at(part.rfind('=').map_or(0, |at| at + 1));
+        let level = level.trim().to_ascii_lowercase();
+        // The other words are those of Redis and syslog.
+        let level = match level.as_str() {
+            "nothing" | "none" => "off",
+            "err" => "error",
+            "warning" => "warn",
+            "notice" => "info",
+            "verbose" => "debug",
+            other => other,
+        };
+        (!target.is_empty() || LEVELS.contains(&level)).then(|| format!("{target}{level}"))
+    });
+    let plain = parts.collect::<Option<Vec<String>>>().map(|parts| parts.join(","));
+    if let Some(plain) = plain.filter(|plain| filter(plain).is_some()) {
+        return Ok(plain);
     }
     Err(ConfigError::new("log_level", format!("{text:?} is not a log level"))
         .with_hint(format!("write one of {}, or a level per part such as `info,gridkv=debug`", LEVELS.join(", "))))
@@ -80,6 +94,7 @@ mod tests {
         for text in ["info", "off", "warn,gridkv=debug", "gridkv_net=trace"] {
             assert_eq!(check_level(text).unwrap(), text);
         }
+        assert_eq!(check_level("Warning,gridkv=VERBOSE").unwrap(), "warn,gridkv=debug");
         for text in ["", "loud", "info,loud", "gridkv=loud"] {
             assert_eq!(check_level(text).expect_err(text).setting, "log_level");
         }

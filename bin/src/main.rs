@@ -25,6 +25,7 @@ mod offline;
 mod refusal;
 mod secret;
 mod settings;
+mod settings_file;
 mod systemd;
 
 use std::cmp::Ordering;

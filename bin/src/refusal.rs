@@ -1,6 +1,9 @@
 //! Why the program ends with an error, and what to do about it.
 
+use std::path::Path;
+
 use gridkv::Error;
+use gridkv::trust::TrustError;
 
 /// Why the process ends with an error, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,6 +18,12 @@ impl Refusal {
     /// A refusal without advice.
     pub(crate) fn new(message: impl Into<String>) -> Refusal {
         Refusal { message: message.into(), hint: None }
+    }
+
+    /// A refusal because of what is in a file, or because it cannot be read.
+    pub(crate) fn of_file(path: &Path, error: impl Into<TrustError>) -> Refusal {
+        let error = error.into();
+        Refusal::new(format!("{}: {}", path.display(), error.problem)).with_hint(error.hint)
     }
 
     /// The same, with advice.

@@ -18,7 +18,8 @@ use std::time::SystemTime;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use gridkv::engine::disk::{FileRole, create_file, replace_file};
 use gridkv::trust::certificate;
-use gridkv::trust::{ClusterSecret, SecretStage, TrustError};
+use gridkv::trust::{ClusterSecret, MAX_SECRET_FILE, SecretStage, TrustError};
+use gridkv_net::text;
 
 use crate::refusal::Refusal;
 
@@ -143,10 +144,11 @@ fn certify(name: &str, secret: &ClusterSecret, folder: &Path) -> Result<String, 
 }
 
 fn read(path: &Path) -> Result<ClusterSecret, Refusal> {
-    let text = fs::read_to_string(path)
-        .map_err(|error| Refusal::new(format!("{} cannot be read: {error}", path.display())))?;
-    ClusterSecret::parse(&text)
-        .map_err(|error| Refusal::new(format!("{}: {}", path.display(), error.problem)).with_hint(error.hint))
+    let file = text::read_bytes(path, MAX_SECRET_FILE).map_err(|error| Refusal::of_file(path, error))?;
+    if let Some(warning) = ClusterSecret::warning(&file) {
+        eprintln!("warning: {}: {warning}", path.display());
+    }
+    ClusterSecret::from_file(&file).map_err(|error| Refusal::of_file(path, error))
 }
 
 /// If the output goes to a file, only its owner may read it. The shell has made it readable for everybody.

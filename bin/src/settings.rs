@@ -12,26 +12,27 @@
 
 use std::collections::HashMap;
 use std::ffi::OsString;
-use std::fs;
+use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use gridkv::config::table::{ProcessConfig, SETTINGS, Setting, meant};
+use gridkv::config::table::{ProcessConfig, RETIRED, SETTINGS, Setting};
 use gridkv::config::{
     BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
 };
 use gridkv::trust::exposure;
 use gridkv::{ConfigError, EvictionPolicy};
+use gridkv_net::text::password::{self, PasswordFile};
 use toml::Value;
 
 use crate::admin;
-use crate::client;
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
 use crate::offline::{self, DirectoryOrder};
 use crate::refusal::Refusal;
 use crate::secret;
+use crate::settings_file::{self, closest};
 
 /// What the process must do.
 #[derive(Debug)]
@@ -134,7 +135,17 @@ fn misunderstood(error: &clap::Error) -> ! {
         }
         if let Some(word) = word(ContextKind::InvalidSubcommand) {
             eprintln!("error: {word:?} is not a flag");
-            eprintln!("hint: for a port write `--listen 127.0.0.1:7379`, for a file with settings `--config PATH`");
+            let before = std::env::args_os().take_while(|arg| arg != word).last().unwrap_or_default();
+            let switch = SETTINGS.iter().find(|it| it.is_switch() && before == format!("--{}", it.flag()).as_str());
+            match switch {
+                Some(switch) => eprintln!("hint: write `--{0}` alone, or `--{0}={word}`", switch.flag()),
+                None if word.ends_with(".conf") => {
+                    eprintln!("hint: a redis.conf is not read; `--config {word}` says what to write instead");
+                }
+                None => eprintln!(
+                    "hint: for a port write `--listen 127.0.0.1:7379`, for a file with settings `--config PATH`"
+                ),
+            }
             std::process::exit(2);
         }
     }
@@ -194,7 +205,7 @@ fn command() -> Command {
         }
         command = command.arg(arg);
     }
-    command
+    command.args(RETIRED.iter().map(|name| Arg::new(*name).long(name.replace('_', "-")).hide(true)))
 }
 
 /// The defaults of the process.
@@ -215,7 +226,13 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
         Some(path) => Some(path.clone()),
         None => variable("GRIDKV_CONFIG")?,
     };
-    let file = path.map(|path| read_file(&path)).transpose()?.unwrap_or_default();
+    let path = path.map(|text| gridkv::config::parse_path("config", &text)).transpose().map_err(gridkv::Error::from)?;
+    let file = path.as_deref().map(settings_file::read).transpose()?.unwrap_or_default();
+    let is_given =
+        |name: &str| flags.contains_id(name) || environment.contains_key(&variable_of(name)) || file.contains_key(name);
+    let retired = RETIRED.iter().filter(|name| is_given(name));
+    let mut warnings: Vec<String> =
+        retired.map(|name| format!("{name} has no effect any more: leave it out")).collect();
 
     let mut given: Vec<Given> = Vec::new();
     for setting in SETTINGS {
@@ -242,14 +259,27 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     let mut told = ProcessConfig::default();
     for given in &given {
         given.setting.set(&mut told, &given.text).map_err(refuse)?;
+        warnings.extend(given.setting.doubt(&given.text));
+        if let (Source::File, "PATH", Some(file)) = (given.source, given.setting.placeholder(), &path)
+            && let Some(written) = given.setting.show(&told)
+        {
+            let (beside, warning) = settings_file::locate(given.setting, Path::new(&written), file);
+            beside.map(|beside| given.setting.set(&mut told, &beside)).transpose().map_err(refuse)?;
+            warnings.extend(warning);
+        }
     }
     let log_level = logging::check_level(&told.log_level).map_err(refuse)?;
     let log_format = told.log_format.parse().map_err(refuse)?;
+    told.log_level.clone_from(&log_level);
+    told.log_format.make_ascii_lowercase();
+    told.node.backend = told.node.backend.to_ascii_lowercase().replace('_', "-");
+    told.node.masterauth.take_if(|password| password.as_bytes().is_empty());
     if let Some(path) = &told.requirepass_file {
-        let password = client::password_in(path).map_err(|error| {
-            refuse(ConfigError::new("requirepass_file", format!("{} cannot be read: {error}", path.display())))
+        let file = PasswordFile::read(path).map_err(|error| {
+            refuse(ConfigError::new("requirepass_file", format!("{}: {error}", path.display())).with_hint(error.hint))
         })?;
-        told.node.requirepass = Some(Secret::new(password));
+        warnings.extend(file.warning.map(|warning| format!("requirepass_file: {}: {warning}", path.display())));
+        told.node.requirepass = Some(Secret::new(file.password));
     }
     let is_cache = told.node.backend == "cache";
     if is_cache && origin("maxmemory_policy").is_some() && told.node.eviction == EvictionPolicy::NoEviction {
@@ -269,7 +299,7 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     let wanted = told.node.limits.max_value;
     complete(&mut told)?;
     told.node.validate()?;
-    let mut warnings = strays(environment);
+    warnings.extend(strays(environment));
     warnings.extend(told.requirepass_file.as_deref().and_then(exposure::warning));
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
@@ -283,6 +313,9 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
         let unsaid = |name: &str| if fitted.contains(&name) { "control group" } else { "default" }.to_owned();
         let settings = print(&told, |name| origin(name).unwrap_or_else(|| unsaid(name)));
         warnings.extend(told.node.memory_warning(system));
+        // A node that starts says this by itself.
+        let odd = told.node.requirepass.as_ref().and_then(|given| password::suspicion(given.as_bytes()));
+        warnings.extend(odd.map(|what| format!("the password of `requirepass` {what}")));
         let warnings = warnings.iter().map(|warning| format!("# {warning}\n"));
         return Ok(Order::Print(settings + &warnings.collect::<String>()));
     }
@@ -300,7 +333,6 @@ fn describe_fitted(told: &ProcessConfig, group: u64, names: &[&str]) -> Option<S
 
 /// Adds the cluster to the node's configuration.
 fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
-    told.cluster.dir = told.cluster.dir.take().filter(|dir| !dir.as_os_str().is_empty());
     match told.peer_listen {
         Some(peer_listen) => {
             told.cluster.peer_listen = peer_listen;
@@ -327,15 +359,21 @@ fn complete(told: &mut ProcessConfig) -> Result<(), Refusal> {
 /// Other variables with a purpose: here, for `gridkv-node admin`, and for the tests.
 const OTHER_VARIABLES: [&str; 3] = ["GRIDKV_CONFIG", "GRIDKV_NODE", "GRIDKV_PASSWORD"];
 
+fn variable_of(name: &str) -> String {
+    format!("GRIDKV_{}", name.to_ascii_uppercase())
+}
+
 /// A warning for each variable that looks like a setting but is none.
 fn strays(environment: &HashMap<String, OsString>) -> Vec<String> {
-    let is_known =
-        |name: &str| OTHER_VARIABLES.contains(&name) || SETTINGS.iter().any(|known| known.variable() == name);
+    let names = || SETTINGS.iter().map(|setting| setting.name).chain(RETIRED.iter().copied());
+    let is_known = |name: &str| OTHER_VARIABLES.contains(&name) || names().any(|known| variable_of(known) == name);
     let mut strays: Vec<String> = environment
         .iter()
-        .filter(|(name, value)| name.starts_with("GRIDKV_") && !is_known(name) && !is_service(name, value))
+        .filter(|(name, value)| {
+            name.to_ascii_uppercase().starts_with("GRIDKV_") && !is_known(name) && !is_service(name, value)
+        })
         .map(|(name, _)| {
-            let hint = closest(name.trim_start_matches("GRIDKV_"), Setting::variable);
+            let hint = closest(&name["GRIDKV_".len()..], Setting::variable);
             format!("the environment variable {name} has no effect, because there is no such setting; {hint}")
         })
         .collect();
@@ -397,55 +435,6 @@ fn one_password(given: &mut Vec<Given>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Reads the keys and values of a file as text.
-fn read_file(path: &str) -> Result<HashMap<&'static str, String>, Refusal> {
-    let text = fs::read_to_string(path).map_err(|error| Refusal::new(format!("{path} cannot be read: {error}")))?;
-    parse_file(path, &text)
-}
-
-fn parse_file(path: &str, text: &str) -> Result<HashMap<&'static str, String>, Refusal> {
-    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
-        let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count()) + 1;
-        Refusal::new(format!("{path}, line {line}: {}", error.message().replace('\n', ", ")))
-            .with_hint("write each line as name = value, with text in quotes: listen = \"127.0.0.1:7379\"")
-    })?;
-    let mut found = HashMap::new();
-    for (key, value) in table {
-        let Some(setting) = SETTINGS.iter().find(|setting| setting.name == key) else {
-            return Err(Refusal::new(format!("{path}: there is no setting {key:?}"))
-                .with_hint(closest(&key, |setting| setting.name.to_owned())));
-        };
-        let text = match value {
-            Value::String(text) => text,
-            Value::Integer(_) if setting.is_octal() => {
-                return Err(Refusal::new(format!("{path}: the value of {key} is a number, whose base is unknown"))
-                    .with_hint("write its octal digits in quotes: \"770\""));
-            }
-            Value::Integer(number) => number.to_string(),
-            Value::Boolean(is_so) if setting.is_switch() => is_so.to_string(),
-            Value::Array(list) if setting.is_list() && list.iter().all(Value::is_str) => {
-                list.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
-            }
-            other => {
-                let kind = other.type_str();
-                return Err(Refusal::new(format!("{path}: the value of {key} has the type {kind}"))
-                    .with_hint("write text in quotes, or a whole number"));
-            }
-        };
-        found.insert(setting.name, text);
-    }
-    Ok(found)
-}
-
-/// A suggestion for an unknown name, written in the style of its source.
-fn closest(word: &str, written: impl Fn(&Setting) -> String) -> String {
-    match meant(word) {
-        Some((setting, "")) => format!("did you mean `{}`?", written(setting)),
-        Some((setting, more)) => format!("use `{}`{more}", written(setting)),
-        None => "`gridkv-node --help` lists all settings; in the file, write `_` instead of `-`".to_owned(),
-    }
-}
-
 /// Prints the settings as a file, with the source of each value.
 fn print(told: &ProcessConfig, source: impl Fn(&str) -> String) -> String {
     let line = |setting: &Setting| match setting.show(told) {
@@ -470,11 +459,13 @@ fn toml_value(setting: &Setting, text: String) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::time::Duration;
 
     use gridkv::config::{ClusterConfig, Fsync, RequestLimits};
 
     use super::*;
+    use crate::settings_file::tests::parsed;
 
     /// The result for these flags and variables.
     fn order(flags: &[&str], variables: &[(&str, &str)]) -> Result<Order, Refusal> {
@@ -564,7 +555,7 @@ mod tests {
     /// never printed. Data on disk has a test of its own, because it does not work with a cluster.
     #[test]
     fn what_is_printed_can_be_read_again() {
-        let password = File::new("password", "open sesame\nsecond line\n");
+        let password = File::new("password", "open sesame\n");
         let flags: &[(&str, &str)] = &[
             ("listen", "[::1]:1"),
             ("core_ports", "7400"),
@@ -681,7 +672,7 @@ mod tests {
         let file = File::new("seeds", "seed = ['a:1', 'b:2']\n");
         assert_eq!(seeds(&["--config", file.path()], &[]), ["a:1", "b:2"]);
         assert_eq!(seeds(&["--config", file.path(), "--seed", "c:3"], &[]), ["c:3"]);
-        assert!(parse_file("f.toml", "seed = [7380]").unwrap_err().to_string().contains("array"));
+        assert!(parsed("seed = [7380]").unwrap_err().to_string().contains("array"));
     }
 
     #[test]
@@ -741,32 +732,32 @@ mod tests {
             let error = order(&[&format!("--{}={value}", key.replace('_', "-"))], &[]).expect_err(value);
             let text = error.to_string();
             assert!(text.contains(key) && text.contains(value) && !text.contains('\n'), "{text}");
-            assert!(error.hint.is_some() || key == "requirepass_file", "no hint: {text}");
+            assert!(error.hint.is_some(), "no hint: {text}");
         }
         let error = order(&[], &[("GRIDKV_MAXMEMORY", "lots")]).unwrap_err();
         assert!(error.to_string().ends_with("(environment: GRIDKV_MAXMEMORY)"), "{error}");
     }
 
     #[test]
-    fn a_file_with_an_unknown_word_names_the_one_that_was_meant() {
-        for (text, said, hint) in [
-            ("lissten = 'none'", "\"lissten\"", "`listen`"),
-            ("max-key = 1", "\"max-key\"", "`max_key`"),
-            ("maxclients = 1", "\"maxclients\"", "`max_connections`"),
-            ("appendonly = 'yes'", "\"appendonly\"", "`backend`"),
-            ("maxmem = '1gb'", "\"maxmem\"", "`maxmemory`"),
-            ("rack = 7", "\"rack\"", "--help"),
-            ("[server]\nlisten = 'none'", "\"server\"", ""),
-            ("shards = 2.5", "shards", "whole number"),
+    fn a_retired_setting_is_accepted_in_each_layer_with_a_warning() {
+        let file = File::new("retired", "change_log_entries = 8192\n");
+        for (flags, variables) in [
+            (&["--config", file.path()][..], &[][..]),
+            (&["--change-log-entries", "5"], &[]),
+            (&[], &[("GRIDKV_CHANGE_LOG_ENTRIES", "5")]),
         ] {
-            let error = parse_file("f.toml", text).expect_err(text);
-            assert!(error.to_string().starts_with("f.toml: ") && error.to_string().contains(said), "{error}");
-            assert!(error.hint.as_ref().unwrap().contains(hint), "{error:?}");
+            let warnings = settings(flags, variables).warnings;
+            assert!(
+                matches!(&warnings[..], [one] if one.starts_with("change_log_entries has no effect")),
+                "{warnings:?}"
+            );
         }
-        let error = parse_file("f.toml", "listen = 127.0.0.1:7379\n").unwrap_err();
-        assert!(error.hint.as_ref().is_some_and(|hint| hint.contains("in quotes")), "{error:?}");
-        let error = parse_file("f.toml", "shards = 64\nlisten = = 3\n").unwrap_err();
-        assert!(error.to_string().starts_with("f.toml, line 2: ") && !error.to_string().contains('\n'), "{error}");
+    }
+
+    #[test]
+    fn words_of_the_program_may_be_in_any_letter_case() {
+        let typed = printed(&["--backend=Memory_Sharded", "--log-level=NOTICE", "--log-format=Text"], &[]);
+        assert_eq!(without_source(&typed), without_source(&printed(&[], &[])));
     }
 
     /// Rewrites a document if its content is outdated.
@@ -820,7 +811,7 @@ mod tests {
         follow("gridkv.example.toml", |_| text.clone());
         let open: String =
             text.lines().filter(|line| !line.starts_with("# ")).map(|line| line.replacen('#', "", 1) + "\n").collect();
-        assert_eq!(parse_file("gridkv.example.toml", &open).unwrap().len(), SETTINGS.len());
+        assert_eq!(parsed(&open).unwrap().len(), SETTINGS.len());
     }
 
     /// A misspelled variable was once ignored without any warning.
@@ -834,6 +825,7 @@ mod tests {
             ("GRIDKV_MAXMEMROY", "4gb", "GRIDKV_MAXMEMORY"),
             ("GRIDKV_REQUIREPAS", "sesame", "GRIDKV_REQUIREPASS"),
             ("GRIDKV_PORT", "7379", "GRIDKV_LISTEN"),
+            ("gridkv_maxmemory", "4gb", "GRIDKV_MAXMEMORY"),
             ("GRIDKV_RACK", "7", "--help"),
         ] {
             let text = warnings(name, value);

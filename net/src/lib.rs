@@ -21,6 +21,7 @@
 //! | [`signal`] | when a sleeping core is woken |
 //! | [`sleeper`] | how a core waits, and what ends the wait |
 //! | [`system`] | what takes the place of Linux's own calls on other systems |
+//! | [`text`] | how the text files that people write are read, whatever saved them |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
 pub mod budget;
@@ -39,4 +40,5 @@ pub mod session;
 pub mod signal;
 pub mod sleeper;
 pub mod system;
+pub mod text;
 pub mod trust;

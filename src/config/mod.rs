@@ -5,9 +5,13 @@
 //! when the node starts. Text forms such as `all`, `0-3,6` and `4gb` are parsed here, once for all sources.
 
 mod budget;
+mod hints;
+mod path;
 pub(crate) mod settings;
 mod system;
 pub mod table;
+mod units;
+mod value;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -26,8 +30,10 @@ use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
+pub use path::parse_path;
 use subtle::ConstantTimeEq;
 pub use system::SystemMemory;
+pub use units::{format_size, parse_size};
 
 use crate::error::{ConfigError, Error, StartError};
 
@@ -136,6 +142,9 @@ pub struct Config {
     pub thread_name: String,
     /// The node's part in a cluster; `None` if it stands alone. Default: `None`.
     pub cluster: Option<ClusterConfig>,
+    /// Has no effect.
+    #[deprecated(note = "there is no change log any more; leave the field out")]
+    pub change_log_entries: usize,
 }
 
 /// How data is kept on disk.
@@ -202,6 +211,9 @@ pub struct ClusterConfig {
     /// The address that other nodes use, if it differs from the listening address, as behind NAT. Without it a node on
     /// 0.0.0.0 or `[::]` takes the address of its machine that reaches a seed.
     pub advertise: Option<SocketAddr>,
+    /// Applies unless [`Config::advertise_client`] is set.
+    #[deprecated(note = "set `Config::advertise_client`")]
+    pub advertise_client: Option<SocketAddr>,
     /// Peer addresses (`host:port`) of the cluster to join. Names are resolved until the node is a member. Without
     /// seeds the node founds a cluster, unless its directory remembers one.
     pub seeds: Vec<String>,
@@ -232,10 +244,12 @@ pub struct ClusterConfig {
 }
 
 impl Default for ClusterConfig {
+    #[expect(deprecated, reason = "every field needs a value")]
     fn default() -> ClusterConfig {
         ClusterConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7380)),
             advertise: None,
+            advertise_client: None,
             seeds: Vec::new(),
             expect_nodes: 0,
             zone: String::new(),
@@ -283,6 +297,10 @@ pub struct RequestLimits {
     pub timeout: Duration,
 }
 
+/// The former name of [`RequestLimits`].
+#[deprecated(note = "use `RequestLimits`")]
+pub type Limits = RequestLimits;
+
 impl Default for RequestLimits {
     fn default() -> RequestLimits {
         RequestLimits {
@@ -319,6 +337,7 @@ pub(crate) const MAX_REPLICATED_VALUE: usize = 64 << 20;
 pub(crate) const REQUEST_OVERHEAD: usize = 1024;
 
 impl Default for Config {
+    #[expect(deprecated, reason = "every field needs a value")]
     fn default() -> Config {
         Config {
             listen: Some(SocketAddr::from(([127, 0, 0, 1], 7379))),
@@ -363,6 +382,7 @@ impl Default for Config {
             allocator: "libc",
             thread_name: "gridkv".to_owned(),
             cluster: None,
+            change_log_entries: 8192,
         }
     }
 }
@@ -470,7 +490,7 @@ impl Config {
             let (missing, given) =
                 if self.tls_cert.is_some() { ("tls_key", "tls_cert") } else { ("tls_cert", "tls_key") };
             return Err(ConfigError::new(missing, format!("`{given}` is given without it"))
-                .with_hint("give both PEM files: the certificate, and its private key"));
+                .with_hint("give both PEM files: the certificate, and its private key; they may be the same file"));
         }
         if self.tls_mode() != TlsMode::Off && self.tls_cert.is_none() && self.secret_file.is_none() {
             return Err(ConfigError::new("tls", "there is no certificate to show to clients").with_hint(
@@ -524,8 +544,13 @@ impl Config {
         Ok(())
     }
 
+    #[expect(deprecated, reason = "the former field still applies")]
+    fn advertised_to_clients(&self) -> Option<SocketAddr> {
+        self.advertise_client.or_else(|| self.cluster.as_ref()?.advertise_client)
+    }
+
     fn validate_client_addresses(&self) -> Result<(), ConfigError> {
-        if let Some(addr) = self.advertise_client.filter(|addr| addr.ip().is_unspecified() || addr.port() == 0) {
+        if let Some(addr) = self.advertised_to_clients().filter(|addr| addr.ip().is_unspecified() || addr.port() == 0) {
             return Err(ConfigError::new("advertise_client", format!("{addr} is not an address to connect to"))
                 .with_hint("give the address and port at which clients reach this node"));
         }
@@ -646,6 +671,7 @@ impl Config {
     /// Derives settings from others: lowers the limit on values to what the node can hold, and resolves the backend
     /// name `cache`. Every node does this at its start; call it in a program that shows the settings before.
     pub fn complete(&mut self) {
+        self.advertise_client = self.advertised_to_clients();
         self.limits.max_value = self.limits.max_value.min(self.longest_value());
         // Without a memory limit it stays `cache`, which `validate` refuses.
         if self.is_cache() && self.max_memory > 0 {
@@ -969,48 +995,6 @@ pub(crate) fn format_ranges(numbers: &[usize]) -> String {
     text
 }
 
-/// Redis's units: those with a `b` count in 1024s, the others in 1000s.
-const UNITS: [(&str, u64); 9] = [
-    ("b", 1),
-    ("k", 1000),
-    ("kb", 1 << 10),
-    ("m", 1000 * 1000),
-    ("mb", 1 << 20),
-    ("g", 1000 * 1000 * 1000),
-    ("gb", 1 << 30),
-    ("t", 1000 * 1000 * 1000 * 1000),
-    ("tb", 1 << 40),
-];
-
-/// Parses a number of bytes in Redis's notation: `4gb`, `512mb`, `100k`, `1048576`. Case does not matter; `kb` is 1024
-/// bytes and `k` is 1000.
-///
-/// # Errors
-/// What is wrong with the text.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    let text = text.trim();
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let wrong =
-        || format!("{text:?} is not a size; write a whole number of bytes, or one with k, kb, m, mb, g, gb, t or tb");
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let unit = unit.trim().to_ascii_lowercase();
-    let factor = match unit.as_str() {
-        "" => 1,
-        unit => UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?.1,
-    };
-    number.checked_mul(factor).ok_or_else(|| format!("{text:?} is too large"))
-}
-
-/// Writes a number of bytes in the largest unit that divides it, so that [`parse_size`] returns the same number.
-pub fn format_size(bytes: u64) -> String {
-    let binary = UNITS.iter().rev().filter(|(name, _)| name.len() == 2);
-    match binary.clone().find(|(_, factor)| bytes >= *factor && bytes.is_multiple_of(*factor)) {
-        Some((name, factor)) => format!("{}{name}", bytes / factor),
-        None => bytes.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -1089,28 +1073,19 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_as_redis_reads_them() {
-        for (text, bytes) in [
-            ("0", 0),
-            ("1048576", 1 << 20),
-            ("17b", 17),
-            ("100k", 100_000),
-            ("1kb", 1024),
-            ("512mb", 512 << 20),
-            ("4gb", 4 << 30),
-            ("4GB", 4 << 30),
-            ("4 gb", 4 << 30),
-            ("2g", 2_000_000_000),
-            ("1tb", 1 << 40),
-        ] {
-            assert_eq!(parse_size(text), Ok(bytes), "{text}");
-            assert_eq!(parse_size(&format_size(bytes)), Ok(bytes), "{text} written and read again");
+    #[expect(deprecated, reason = "programs of earlier releases set these fields")]
+    fn deprecated_fields_keep_their_meaning() {
+        let [old, new] = [1, 2].map(|port| Some(SocketAddr::from(([192, 0, 2, 1], port))));
+        let cluster = Some(ClusterConfig { advertise_client: old, ..ClusterConfig::default() });
+        let limits = Limits::default();
+        for (given, expected) in [(None, old), (new, new)] {
+            let (cluster, limits) = (cluster.clone(), limits.clone());
+            let mut config =
+                Config { cluster, limits, advertise_client: given, change_log_entries: 1, ..Config::default() };
+            config.validate().unwrap();
+            config.complete();
+            assert_eq!(config.advertise_client, expected);
         }
-        for text in ["", "lots", "gb", "-1", "1.5gb", "4gbs", "99999999999999999999", "99999999999tb", "4gb5"] {
-            assert!(parse_size(text).is_err(), "{text}");
-        }
-        assert_eq!(format_size(4 << 30), "4gb");
-        assert_eq!(format_size(1500), "1500");
     }
 
     #[test]

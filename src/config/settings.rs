@@ -21,7 +21,7 @@ use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::Store;
 
 use crate::clock;
-use crate::config::table::{SETTINGS, SettingPlace, SettingValue, meant};
+use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
 use crate::config::{Config, Fsync, REQUEST_OVERHEAD, RequestLimits};
 
 /// Facts that are fixed when a node starts; shared by its cores.
@@ -338,7 +338,7 @@ pub(crate) fn advice(name: &str) -> String {
     match meant(name).map(|(setting, _)| (setting, &setting.at)) {
         Some((_, SettingPlace::Running(redis, _))) => format!("did you mean '{redis}'?"),
         Some((setting, _)) => format!("start the node with another `{}`", setting.name),
-        None => "CONFIG GET * lists the settings".to_owned(),
+        None => instead_of(name).unwrap_or("CONFIG GET * lists the settings").to_owned(),
     }
 }
 
@@ -397,6 +397,23 @@ pub(crate) mod tests {
             assert_eq!(refused, name, "{why}");
         }
         assert_eq!(get(&settings, "timeout"), "0", "nothing of a refused change was made");
+    }
+
+    #[test]
+    fn values_may_be_written_as_at_the_start() {
+        for (name, value, shown) in [
+            ("maxmemory", "1.5 Gi", "1610612736"),
+            ("timeout", "5M", "300"),
+            ("timeout", " 5\r", "5"),
+            ("slowlog-log-slower-than", "10ms", "10000"),
+            ("slowlog-log-slower-than", "OFF", "-1"),
+            ("maxmemory-policy", "AllKeys_LRU", "allkeys-lru"),
+        ] {
+            let mut settings = settings();
+            settings.apply(1, &[change(name, value)]);
+            assert_eq!(get(&settings, name), shown, "{value}");
+        }
+        assert!(settings().check(&[change("maxmemory", "1,5gb")]).unwrap_err().1.contains("comma"));
     }
 
     #[test]

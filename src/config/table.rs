@@ -22,15 +22,15 @@
 //!
 //! [`Config::validate`] checks whether values make sense. If a setting has several sources, the program chooses one.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use gridkv_engine::evict::{EvictionPolicy, UnknownPolicy};
-use gridkv_engine::hash::ShardCount;
+use gridkv_net::text::{bare, oddity, password};
 
-use super::settings::REDIS_WORDS;
-use super::{ClusterConfig, Config, CoreSet, Fsync, Io, LinkProtection, Secret, TlsMode, format_size, parse_size};
+pub use super::hints::{instead_of, meant};
+pub(crate) use super::value::SettingValue;
+use super::{ClusterConfig, Config, Fsync, path, units};
 use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
@@ -105,81 +105,6 @@ pub(crate) enum SettingPlace {
     Process(fn(&mut ProcessConfig) -> SettingValue<'_>),
 }
 
-/// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
-pub(crate) enum SettingValue<'a> {
-    /// A listening address: `127.0.0.1:7379`, or `none`.
-    Address(&'a mut Option<SocketAddr>),
-    /// `half`, `all`, `2`, `0-3,6`, `@3`.
-    Cores(&'a mut CoreSet),
-    /// A whole number.
-    Count(&'a mut dyn Unsigned),
-    /// `always`, `5s`, `never`.
-    FsyncWhen(&'a mut Option<Fsync>),
-    /// `auto`, `io_uring`, `poll`.
-    IoDriver(&'a mut Io),
-    /// A time: `10ms`. For Redis a number of milliseconds.
-    Millis(&'a mut Duration),
-    /// Names of this machine, separated by commas.
-    Names(&'a mut Vec<String>),
-    /// Addresses of other nodes, separated by commas.
-    Nodes(&'a mut Vec<String>),
-    /// An optional address.
-    OtherAddress(&'a mut Option<SocketAddr>),
-    /// Never shown.
-    Password(&'a mut Option<Secret>),
-    /// A file or a directory.
-    Path(&'a mut Option<PathBuf>),
-    /// `secure` or `either`.
-    Peers(&'a mut LinkProtection),
-    /// Of a file, in octal: `770`.
-    Permissions(&'a mut u32),
-    /// An eviction policy, by its Redis name.
-    Policy(&'a mut EvictionPolicy),
-    /// The number of a port.
-    Port(&'a mut u16),
-    /// A time: `10s`. For Redis a number of seconds.
-    Seconds(&'a mut Duration),
-    /// A number, or `random`.
-    Seed(&'a mut Option<u64>),
-    /// A power of two.
-    Shards(&'a mut ShardCount),
-    /// A number of bytes: `512mb`.
-    Size(&'a mut dyn Unsigned),
-    /// A file to listen at, or `none`.
-    SocketPath(&'a mut Option<PathBuf>),
-    /// A word.
-    Text(&'a mut String),
-    /// A time, or `off`. For Redis a number of microseconds, or -1.
-    Threshold(&'a mut Option<Duration>),
-    /// A time: `50us`.
-    Time(&'a mut Duration),
-    /// `off`, `optional`, `required`.
-    TlsUse(&'a mut Option<TlsMode>),
-    /// `yes` or `no`; a flag without a value means `yes`.
-    YesNo(&'a mut bool),
-}
-
-/// Any unsigned integer.
-pub(crate) trait Unsigned {
-    /// The value.
-    fn get(&self) -> u64;
-    /// Sets the value and returns true, unless it is too large.
-    fn set(&mut self, value: u64) -> bool;
-}
-
-impl<T: Copy + TryFrom<u64> + TryInto<u64>> Unsigned for T {
-    fn get(&self) -> u64 {
-        (*self).try_into().unwrap_or(u64::MAX)
-    }
-
-    fn set(&mut self, value: u64) -> bool {
-        T::try_from(value).map(|value| *self = value).is_ok()
-    }
-}
-
-/// What `CONFIG GET` shows of a password.
-const HIDDEN: &str = "(redacted)";
-
 const ADDRESSES: &str = "Addresses";
 const DATA: &str = "Cores and data";
 const CLUSTER: &str = "Cluster";
@@ -187,6 +112,10 @@ const ACCESS: &str = "Access";
 const LIMITS: &str = "Limits on clients";
 const TUNING: &str = "Tuning";
 const OBSERVE: &str = "Log and slow log";
+
+/// Settings of earlier releases that have no effect any more. A program accepts them, with a warning.
+#[doc(hidden)]
+pub static RETIRED: &[&str] = &["change_log_entries"];
 
 /// All settings, in the order of `--help`, `--print-config` and the documentation.
 pub static SETTINGS: &[Setting] = &[
@@ -448,7 +377,8 @@ pub static SETTINGS: &[Setting] = &[
         group: ACCESS,
         at: Process(|p| Path(&mut p.requirepass_file)),
         help: "File with that password in its first line",
-        more: "If both are given, the one in the higher layer applies; both in one layer are refused.",
+        more: "If both are given, the one in the higher layer applies; both in one layer are refused. See \
+               [how files are read](#how-files-are-read).",
     },
     Setting {
         name: "masterauth",
@@ -503,7 +433,8 @@ pub static SETTINGS: &[Setting] = &[
         group: ACCESS,
         at: Node(|c| Path(&mut c.tls_key)),
         help: "PEM file with the private key of that certificate",
-        more: "Without a password.",
+        more: "Without a password: RSA with 2048, 3072 or 4096 bits, ECDSA P-256 or P-384, or Ed25519. It may be in \
+               the file of `tls_cert`: then name that file twice.",
     },
     Setting {
         name: "tls_names",
@@ -722,7 +653,38 @@ impl Setting {
     /// # Errors
     /// What is wrong with the text. [`Config::validate`] checks whether the value makes sense.
     pub fn set(&self, told: &mut ProcessConfig, text: &str) -> Result<(), ConfigError> {
-        self.value(told).read(self.name, text)
+        match self.value(told) {
+            // Under Redis's name, a number has Redis's unit.
+            value @ (Millis(_) | Seconds(_)) if self.redis_name().is_some() && units::digits(bare(text)).is_some() => {
+                value.read_for_redis(text).map_err(|problem| ConfigError::new(self.name, problem))
+            }
+            // Without a directory, a node keeps nothing.
+            Path(place) if self.name == "dir" && bare(text).is_empty() => {
+                *place = None;
+                Ok(())
+            }
+            value => value.read(self.name, text),
+        }
+    }
+
+    /// A warning about a text that [`Setting::set`] accepts, if its author may have meant something else.
+    #[doc(hidden)]
+    pub fn doubt(&self, text: &str) -> Option<String> {
+        let name = self.name;
+        match self.value(&mut ProcessConfig::default()) {
+            FsyncWhen(_) | Millis(_) | Seconds(_) | Threshold(_) | Time(_) if units::has_capital_m(text) => {
+                Some(format!("{name}: the `M` of {text:?} is read as minutes; write `m`, or days for a longer time"))
+            }
+            Path(_) | SocketPath(_) if path::is_taken_literally(text) => {
+                Some(format!("{name}: {text:?} exists, so it is used exactly so, with its `~`, quotes or blanks"))
+            }
+            Path(_) | SocketPath(_) | Text(_) => oddity(bare(text).as_bytes())
+                .map(|what| format!("{name}: {text:?} has {what}; type it again unless that is meant")),
+            // The node itself warns of `requirepass`, wherever it comes from.
+            Password(_) if name != "requirepass" => password::suspicion(text.as_bytes())
+                .map(|what| format!("{name}: the password {what}, and is sent so; remove that unless it is meant")),
+            _ => None,
+        }
     }
 
     /// The value in a form that [`Setting::set`] can read; `None` if it is not set, or secret.
@@ -783,256 +745,6 @@ impl Setting {
     }
 }
 
-impl SettingValue<'_> {
-    fn read(self, name: &'static str, text: &str) -> Result<(), ConfigError> {
-        match self {
-            Address(place) | OtherAddress(place) => *place = address(name, text)?,
-            Cores(place) => *place = text.parse()?,
-            Count(place) => {
-                let text = text.trim();
-                let is_number = !text.is_empty() && text.chars().all(|c| c.is_ascii_digit());
-                if !text.parse().is_ok_and(|number| is_number && place.set(number)) {
-                    let problem = if is_number {
-                        format!("{text} is too large")
-                    } else {
-                        format!("{text:?} is not a whole number")
-                    };
-                    return Err(ConfigError::new(name, problem).with_hint("use digits only, without a sign or a unit"));
-                }
-            }
-            FsyncWhen(place) => {
-                *place = Some(match text {
-                    "always" => Fsync::Always,
-                    "never" => Fsync::Never,
-                    interval => Fsync::Every(
-                        time(name, interval)
-                            .map_err(|error| error.with_hint("write `always`, `never`, or a time such as `5s`"))?,
-                    ),
-                });
-            }
-            IoDriver(place) => *place = text.parse().map_err(|problem: String| ConfigError::new(name, problem))?,
-            Names(place) | Nodes(place) => {
-                let nodes = text.split(',').map(str::trim).filter(|node| !node.is_empty());
-                *place = nodes.map(str::to_owned).collect();
-            }
-            Password(place) => *place = Some(Secret::new(text)),
-            Path(place) => *place = Some(text.into()),
-            Peers(place) => {
-                *place = match text.trim() {
-                    "secure" => LinkProtection::Secure,
-                    "either" => LinkProtection::Either,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `secure` or `either`"));
-                    }
-                };
-            }
-            Policy(place) => {
-                *place = text.trim().parse().map_err(|known: UnknownPolicy| {
-                    ConfigError::new(name, format!("{text:?} is not a policy"))
-                        .with_hint(format!("the policies are {known}"))
-                })?;
-            }
-            Permissions(place) => {
-                *place = u32::from_str_radix(text.trim(), 8).map_err(|_| {
-                    ConfigError::new(name, format!("{text:?} is not a set of permissions"))
-                        .with_hint("write three octal digits, such as `770`")
-                })?;
-            }
-            Port(place) => Count(place).read(name, text)?,
-            Seed(place) => {
-                *place = None;
-                if text != "random" {
-                    Count(place.insert(0)).read(name, text)?;
-                }
-            }
-            Shards(place) => {
-                let mut count = 0u32;
-                Count(&mut count).read(name, text)?;
-                *place = Config::shard_count(count)?;
-            }
-            Size(place) => {
-                let bytes = parse_size(text)
-                    .map_err(|problem| ConfigError::new(name, problem).with_hint("for example `512mb`"))?;
-                if !place.set(bytes) {
-                    return Err(ConfigError::new(name, format!("{text} is too large")));
-                }
-            }
-            SocketPath(place) => *place = (!["none", ""].contains(&text)).then(|| text.into()),
-            Text(place) => *place = text.to_owned(),
-            Threshold(place) => *place = if text == "off" { None } else { Some(time(name, text)?) },
-            Millis(place) | Seconds(place) | Time(place) => *place = time(name, text)?,
-            TlsUse(place) => {
-                *place = Some(match text.trim() {
-                    "off" => TlsMode::Off,
-                    "optional" => TlsMode::Optional,
-                    "required" => TlsMode::Required,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `off`, `optional` or `required`"));
-                    }
-                });
-            }
-            YesNo(place) => {
-                *place = match text.trim() {
-                    "yes" | "true" | "1" => true,
-                    "no" | "false" | "0" | "" => false,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is neither yes nor no"));
-                        return Err(error.with_hint("write `yes` or `no`"));
-                    }
-                };
-            }
-        }
-        Ok(())
-    }
-
-    fn write(self) -> Option<String> {
-        let time = |time: Duration| match time {
-            Duration::ZERO => "0".to_owned(),
-            time => humantime::format_duration(time).to_string(),
-        };
-        match self {
-            Address(place) => Some(place.map_or("none".to_owned(), |address| address.to_string())),
-            Cores(place) => Some(place.to_string()),
-            Count(place) => Some(place.get().to_string()),
-            FsyncWhen(place) => place.map(|fsync| match fsync {
-                Fsync::Always => "always".to_owned(),
-                Fsync::Never => "never".to_owned(),
-                Fsync::Every(interval) => time(interval),
-            }),
-            IoDriver(place) => Some(place.to_string()),
-            Names(place) | Nodes(place) => (!place.is_empty()).then(|| place.join(",")),
-            OtherAddress(place) => place.map(|address| address.to_string()),
-            Password(_) => None,
-            Path(place) | SocketPath(place) => place.as_ref().map(|path| path.display().to_string()),
-            Peers(LinkProtection::Secure) => Some("secure".to_owned()),
-            Peers(LinkProtection::Either) => Some("either".to_owned()),
-            Permissions(place) => Some(format!("{place:o}")),
-            Policy(place) => Some(place.to_string()),
-            Port(place) => Some(place.to_string()),
-            Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),
-            Shards(place) => Some(place.get().to_string()),
-            Size(place) => Some(format_size(place.get())),
-            Text(place) => (!place.is_empty()).then(|| place.clone()),
-            Threshold(place) => Some(place.map_or("off".to_owned(), time)),
-            Millis(place) | Seconds(place) | Time(place) => Some(time(*place)),
-            TlsUse(place) => place.map(|mode| {
-                match mode {
-                    TlsMode::Off => "off",
-                    TlsMode::Optional => "optional",
-                    TlsMode::Required => "required",
-                }
-                .to_owned()
-            }),
-            YesNo(place) => Some(if *place { "yes" } else { "no" }.to_owned()),
-        }
-    }
-
-    /// The value as `CONFIG GET` shows it.
-    pub(crate) fn write_for_redis(self) -> String {
-        match self {
-            // Rounded up, as are seconds, because 0 has another meaning.
-            Millis(place) => place.as_micros().div_ceil(1000).to_string(),
-            Password(place) => place.as_ref().map_or("", |_| HIDDEN).to_owned(),
-            Seconds(place) => place.as_millis().div_ceil(1000).to_string(),
-            Size(place) => place.get().to_string(),
-            Threshold(place) => place.map_or("-1".to_owned(), |least| least.as_micros().to_string()),
-            other => other.write().unwrap_or_default(),
-        }
-    }
-
-    /// Parses a value of `CONFIG SET`.
-    pub(crate) fn read_for_redis(self, text: &str) -> Result<(), String> {
-        let number = |least: i64| match text.parse::<i64>() {
-            Ok(number) if number >= least => Ok(number),
-            Ok(_) => Err(format!("argument must be {least} or more")),
-            Err(_) => Err("argument couldn't be parsed into an integer".to_owned()),
-        };
-        match self {
-            Millis(place) => *place = Duration::from_millis(number(0)?.unsigned_abs()),
-            // Some tools read all settings and write them back.
-            Password(_) if text == HIDDEN => return Err(format!("{HIDDEN} stands for the password; give a new one")),
-            Password(place) => *place = (!text.is_empty()).then(|| Secret::new(text)),
-            Seconds(place) => *place = Duration::from_secs(number(0)?.unsigned_abs()),
-            Size(place) => {
-                let bytes = parse_size(text).map_err(|_| "argument must be a memory value".to_owned())?;
-                if !place.set(bytes) {
-                    return Err(format!("{text} is too large"));
-                }
-            }
-            Policy(place) => {
-                *place =
-                    text.parse().map_err(|known: UnknownPolicy| format!("argument must be one of these: {known}"))?;
-            }
-            Threshold(place) => *place = u64::try_from(number(-1)?).ok().map(Duration::from_micros),
-            Count(place) => {
-                if !place.set(number(0)?.unsigned_abs()) {
-                    return Err(format!("{text} is too large"));
-                }
-            }
-            other => other.read("", text).map_err(|error| error.problem)?,
-        }
-        Ok(())
-    }
-}
-
-fn time(name: &'static str, text: &str) -> Result<Duration, ConfigError> {
-    // A longer time cannot be added to the time of day: its nanoseconds do not fit into 64 bits.
-    let time = humantime::parse_duration(text.trim()).ok().filter(|time| u64::try_from(time.as_nanos()).is_ok());
-    time.ok_or_else(|| {
-        ConfigError::new(name, format!("{text:?} is not a time"))
-            .with_hint("write a whole number with ns, us, ms, s or m, such as `50us`")
-    })
-}
-
-fn address(name: &'static str, text: &str) -> Result<Option<SocketAddr>, ConfigError> {
-    if text == "none" {
-        return Ok(None);
-    }
-    let wrong = || {
-        let hint = match text.trim_start_matches(':').parse::<u16>() {
-            Ok(port) => {
-                format!("write `127.0.0.1:{port}` for this machine alone, `0.0.0.0:{port}` for all networks")
-            }
-            Err(_) if text.contains('/') => "a path for Redis clients is set by `unixsocket`".to_owned(),
-            Err(_) => "write an address and a port such as `127.0.0.1:7379` or `[::1]:7379`, or `none`".to_owned(),
-        };
-        ConfigError::new(name, format!("{text:?} is not an address")).with_hint(hint)
-    };
-    if let Ok(address) = text.parse() {
-        return Ok(Some(address));
-    }
-    // A name such as `localhost:7379`. The system resolves it only if it looks like one.
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
-    if !text.contains(':') || !text.chars().all(plain) {
-        return Err(wrong());
-    }
-    text.to_socket_addrs().ok().and_then(|mut found| found.next()).map(Some).ok_or_else(wrong)
-}
-
-/// Guesses which setting an unknown name means. If it is Redis's name for one, also returns advice.
-pub fn meant(word: &str) -> Option<(&'static Setting, &'static str)> {
-    let wanted = word.to_ascii_lowercase().replace('-', "_");
-    if let Some(word) = REDIS_WORDS.iter().find(|word| word.name.replace('-', "_") == wanted) {
-        return SETTINGS.iter().find(|setting| setting.name == word.setting).map(|setting| (setting, word.more));
-    }
-    let names = SETTINGS.iter().flat_map(|setting| {
-        let redis = setting.redis_name().map(|name| name.replace('-', "_"));
-        [Some(setting.name.to_owned()), redis].into_iter().flatten().map(move |name| (name, setting))
-    });
-    let is_begin = |name: &str| wanted.len() > 2 && name.replace('_', "").starts_with(&wanted.replace('_', ""));
-    // Prefer the shortest match: `maxmem` means `maxmemory`, not `maxmemory_clients`.
-    let begun = names.clone().filter(|(name, _)| is_begin(name)).min_by_key(|(name, _)| name.len());
-    let near = || {
-        let (distance, name, setting) = names
-            .map(|(name, setting)| (strsim::damerau_levenshtein(&wanted, &name), name, setting))
-            .min_by_key(|(distance, ..)| *distance)?;
-        (distance <= 1 + name.len() / 3).then_some((name, setting))
-    };
-    begun.or_else(near).map(|(_, setting)| (setting, ""))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -1063,24 +775,61 @@ mod tests {
         }
     }
 
+    fn shown(name: &str, text: &str) -> Result<Option<String>, ConfigError> {
+        let (setting, mut told) = (SETTINGS.iter().find(|it| it.name == name).unwrap(), ProcessConfig::default());
+        setting.set(&mut told, text).map(|()| setting.show(&told))
+    }
+
     #[test]
-    fn times_are_written_with_a_unit() {
-        for (text, nanos) in [
-            ("0", 0),
-            ("50us", 50_000),
-            ("50 µs", 50_000),
-            ("10ms", 10_000_000),
-            ("1s", 1_000_000_000),
-            ("1m", 60_000_000_000),
-        ] {
-            let mut read = Duration::MAX;
-            Time(&mut read).read("spin", text).unwrap();
-            assert_eq!(read, Duration::from_nanos(nanos), "{text}");
-            let written = Time(&mut read).write().unwrap();
-            assert_eq!(time("spin", &written).unwrap(), read, "{text} written and read again");
+    fn capitals_blanks_and_quotes_change_no_default() {
+        for setting in SETTINGS.iter().filter(|setting| setting.placeholder() != "NAME") {
+            let Some(text) = setting.show(&ProcessConfig::default()) else { continue };
+            for typed in [text.to_uppercase(), format!(" {text}\r"), format!("\"{text}\""), format!("“{text}”\u{a0}")]
+            {
+                assert_eq!(shown(setting.name, &typed), Ok(Some(text.clone())), "{}", setting.name);
+            }
         }
-        for text in ["", "us", "50", "-1s", "99999999999999999999s", "99999999999s"] {
-            assert!(time("spin", text).is_err(), "{text}");
+    }
+
+    #[test]
+    fn a_value_that_only_looks_like_another_gets_a_warning() {
+        let doubt = |name: &str, text: &str| SETTINGS.iter().find(|it| it.name == name).unwrap().doubt(text);
+        assert!(doubt("zone", "rack\u{a0}7").unwrap().contains("non-breaking space"));
+        let password = doubt("masterauth", "sesame\n").unwrap();
+        assert!(password.contains("line end") && !password.contains("sesame"));
+        assert_eq!([doubt("zone", "rack 7\r"), doubt("masterauth", "open sesame")], [None, None]);
+    }
+
+    #[test]
+    fn values_are_read_as_their_authors_mean_them() {
+        for (name, text, expected) in [
+            ("insecure", "True", "yes"),
+            ("insecure", "OFF", "no"),
+            ("tls", "Required", "required"),
+            ("tls", "no", "off"),
+            ("fsync", "everysec", "1s"),
+            ("fsync", "No", "never"),
+            ("maxmemory_policy", "ALLKEYS_LRU", "allkeys-lru"),
+            ("backup_interval", "30M", "30m"),
+            ("timeout", "300", "5m"),
+            ("latency_monitor_threshold", "100", "100ms"),
+            ("slowlog_threshold", "-1", "off"),
+            ("max_connections", "+10_000", "10000"),
+            ("unixsocketperm", "0o770", "770"),
+            ("seed", "\"a:1\", 'b:2' c:3", "a:1,b:2,c:3"),
+            ("zone", "Rack 7\r", "Rack 7"),
+            ("aclfile", "\"/no where/users.acl\"\r", "/no where/users.acl"),
+        ] {
+            assert_eq!(shown(name, text), Ok(Some(expected.to_owned())), "{name}");
+        }
+        for (name, text, why) in [
+            ("maxmemory", "", "empty"),
+            ("secret_file", " ", "empty"),
+            ("backup_interval", "3600", "no unit"),
+            ("tls", "yes", "none of the choices"),
+            ("dir", "$DATA/x", "variable"),
+        ] {
+            assert!(shown(name, text).unwrap_err().problem.contains(why), "{name}");
         }
     }
 }

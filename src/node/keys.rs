@@ -11,17 +11,16 @@
 //! here is ever logged but names of files.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use gridkv_net::seal::Seal;
+use gridkv_net::text;
 use gridkv_net::trust::certificate::{self, ClientTrust, VALID_FOR};
 use gridkv_net::trust::client::TrustedServers;
-use gridkv_net::trust::{ClusterSecret, MAX_SECRET_FILE, TlsKeySet, TlsKeys, TrustError, exposure};
+use gridkv_net::trust::{ClusterSecret, MAX_SECRET_FILE, TlsKeySet, TlsKeys, TrustError, exposure, identity};
 
 use crate::clients::ConnectionKeys;
 use crate::config::{Config, TlsMode};
@@ -63,14 +62,7 @@ pub(crate) struct NodeKeys {
 
 /// Reads a file of at most `most` bytes.
 fn read(setting: &'static str, path: &Path, most: u64) -> Result<Vec<u8>, ConfigError> {
-    let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(most + 1).read_to_end(&mut bytes));
-    let problem = match read {
-        Ok(len) if len as u64 > most => format!("{} is longer than {most} bytes", path.display()),
-        Ok(_) => return Ok(bytes),
-        Err(error) => format!("{} cannot be read: {error}", path.display()),
-    };
-    Err(ConfigError::new(setting, problem).with_hint("name a file that this user can read"))
+    text::read_bytes(path, most).map_err(|error| wrong(setting, path, error.into()))
 }
 
 /// Refuses a secret that every user of the machine could replace, and warns of each file that every user can read.
@@ -103,8 +95,14 @@ impl KeyFiles {
 
     fn secret(&self, config: &Config) -> Result<Option<ClusterSecret>, ConfigError> {
         let (Some(bytes), Some(path)) = (&self.secret, &config.secret_file) else { return Ok(None) };
-        let secret = ClusterSecret::parse(&String::from_utf8_lossy(bytes));
+        let secret = ClusterSecret::from_file(bytes);
         secret.map(Some).map_err(|error| wrong("secret_file", path, error))
+    }
+
+    fn warn_of_unread_words(&self) {
+        if let Some(warning) = self.secret.as_deref().and_then(ClusterSecret::warning) {
+            tracing::warn!("secret_file: {warning}");
+        }
     }
 
     /// Whose certificates clients may show, if any.
@@ -113,10 +111,9 @@ impl KeyFiles {
             TlsMode::Off => return Ok(None),
             mode => mode == TlsMode::Required,
         };
-        let authorities = match (&self.authorities, self.secret(config)?) {
-            (Some(pem), _) => {
-                let readable = TrustedServers::new(pem);
-                readable.map_err(|error| ConfigError::new("tls_client_ca", error.problem).with_hint(error.hint))?;
+        let authorities = match (self.authorities.as_ref().zip(config.tls_client_ca.as_ref()), self.secret(config)?) {
+            (Some((pem, path)), _) => {
+                TrustedServers::new(pem).map_err(|error| wrong("tls_client_ca", path, error))?;
                 pem.clone()
             }
             (None, Some(secret)) => {
@@ -134,9 +131,16 @@ impl KeyFiles {
             return Ok(None);
         }
         let clients = self.client_trust(config)?;
-        if let (Some((certificate, key)), Some(path)) = (&self.certificate, &config.tls_cert) {
+        if let (Some((certificate, key)), Some(path), Some(key_path)) =
+            (&self.certificate, &config.tls_cert, &config.tls_key)
+        {
+            identity::check_certificate(certificate).map_err(|error| wrong("tls_cert", path, error))?;
+            identity::check_key(key).map_err(|error| wrong("tls_key", key_path, error))?;
             let keys = certificate::from_files(certificate, key, clients.as_ref());
-            return keys.map(Some).map_err(|error| wrong("tls_cert", path, error));
+            return keys.map(Some).map_err(|error| {
+                let problem = format!("{} with {}: {}", path.display(), key_path.display(), error.problem);
+                ConfigError::new("tls_cert", problem).with_hint(error.hint)
+            });
         }
         let Some(secret) = self.secret(config)? else { return Ok(None) };
         let made = certificate::made_from(&secret, names, clients.as_ref(), SystemTime::now());
@@ -167,6 +171,7 @@ impl NodeKeys {
         check_modes(config)?;
         let (files, names) = (KeyFiles::read(config)?, names(config, listen));
         let secret = files.secret(config)?;
+        files.warn_of_unread_words();
         let links = secret.map(|secret| secret.link_keys()).transpose();
         let links = links.map_err(|error| ConfigError::new("secret_file", error.problem).with_hint(error.hint))?;
         let shared = |keys: Option<TlsKeySet>| keys.map(|keys| Arc::new(TlsKeys::new(keys)));
@@ -265,6 +270,7 @@ impl NodeKeys {
             self.check_dates(files)?;
         }
         let secret = files.secret(&self.config)?;
+        files.warn_of_unread_words();
         let clients = files.for_clients(&self.config, &self.names)?;
         let links = secret.as_ref().map(ClusterSecret::link_keys).transpose();
         let links = links.map_err(|error| ConfigError::new("secret_file", error.problem).with_hint(error.hint))?;

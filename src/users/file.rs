@@ -1,19 +1,20 @@
 //! The file of users, in Redis's format: a line `user <name> <rules>` for each, as `ACL LIST` shows them.
+//! Lines that begin with `#` are comments. Rules are bytes, in no code page: a key pattern may be binary.
 //!
 //! It is read as a whole: with any error in it, users stay as they are. Writing replaces it at once, so that a reader
 //! or a crash never finds half a file. Both block, so cores leave them to a thread.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::disk::{FileRole, replace_file};
+use gridkv_net::text::{self, TextFile};
 
 use crate::config::{Config, Secret, TlsMode};
 use crate::error::ConfigError;
-use crate::users::{DEFAULT_USER, NodeUsers, UserError, UserLogin};
+use crate::users::{DEFAULT_USER, NodeUsers, UserError, UserLogin, warn_of_surroundings};
 
 /// Most bytes of a file.
 const MOST_BYTES: u64 = 64 << 20;
@@ -27,12 +28,16 @@ const MOST_ERRORS: usize = 10;
 /// # Errors
 /// Why it cannot be read, in Redis's words.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
-    let refused = |why: &dyn std::fmt::Display| format!("Error loading ACLs, opening file '{}': {why}", path.display());
-    let size = fs::metadata(path).map_err(|error| refused(&error))?.len();
-    if size > MOST_BYTES {
-        return Err(refused(&format!("it has {size} bytes, and {MOST_BYTES} at most are read")));
-    }
-    fs::read(path).map_err(|error| refused(&error))
+    text::read_bytes(path, MOST_BYTES)
+        .map_err(|error| format!("Error loading ACLs, opening file '{}': {error}", path.display()))
+}
+
+/// What a line has that its author may not see, or may take for syntax.
+fn surprise(line: &[u8], words: &[&[u8]]) -> Option<&'static str> {
+    let is_quoted = |word: &&[u8]| matches!(word, [b'"' | b'\'', ..] | [b'>' | b'~', b'"' | b'\'', ..]);
+    text::oddity(line)
+        .or_else(|| words.iter().any(is_quoted).then_some("quotes, which this file takes as plain characters"))
+        .or_else(|| words.contains(&&b"#"[..]).then_some("a comment, which needs a line of its own"))
 }
 
 /// Writes the file.
@@ -51,6 +56,7 @@ impl NodeUsers {
     pub(crate) fn at_start(config: &Config) -> Result<NodeUsers, ConfigError> {
         let password = config.requirepass.as_ref().map(Secret::as_bytes);
         let users = NodeUsers::new(password);
+        warn_of_surroundings(password);
         let Some(path) = &config.aclfile else { return Ok(users) };
         let wrong = |problem: String| ConfigError::new("aclfile", problem);
         let text =
@@ -84,16 +90,21 @@ impl NodeUsers {
     /// What is wrong in which line, without passwords.
     pub(crate) fn loaded(&self, path: &Path, text: &[u8], requirepass: Option<&[u8]>) -> Result<NodeUsers, String> {
         let mut next = NodeUsers { version: self.version + 1, next_id: self.next_id, by_name: Default::default() };
-        let mut errors = Vec::new();
-        for (number, line) in text.split(|&byte| byte == b'\n').enumerate() {
+        let (mut errors, mut warnings) = (Vec::new(), 0);
+        let file = TextFile::decode(text).map_err(|error| format!("{}: {error}; {}", path.display(), error.hint))?;
+        for (number, line) in file.lines() {
+            if String::from_utf8_lossy(line).trim_start_matches(text::is_blank).bytes().next().is_none_or(|c| c == b'#')
+            {
+                continue;
+            }
             let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
-            let place = format!("{}:{}", path.display(), number + 1);
+            let place = format!("{}:{number}", path.display());
+            let errors_before = errors.len();
             match words[..] {
-                [] => {}
-                [b"user", name, ref rules @ ..] => {
+                [keyword, name, ref rules @ ..] if keyword.eq_ignore_ascii_case(b"user") => {
                     if next.get(name).is_some() {
                         let name = String::from_utf8_lossy(name);
-                        errors.push(format!("WARNING: Duplicate user '{name}' found on line {}. ", number + 1));
+                        errors.push(format!("WARNING: Duplicate user '{name}' found on line {number}. "));
                         continue;
                     }
                     match next.with(name, rules, MOST_MEMORY) {
@@ -109,7 +120,15 @@ impl NodeUsers {
                 }
                 _ => errors.push(format!("{place} should start with user keyword followed by the username. ")),
             }
-            if errors.len() == MOST_ERRORS {
+            match (surprise(line, &words), errors[errors_before..].first_mut()) {
+                (Some(what), Some(error)) => *error += &format!("The line has {what}; retype it as plain UTF-8 text. "),
+                (Some(what), None) if warnings < MOST_ERRORS => {
+                    warnings += 1;
+                    tracing::warn!("{place}: a name, password or pattern has {what}; remove that unless it is meant");
+                }
+                _ => {}
+            }
+            if errors.len() >= MOST_ERRORS {
                 break;
             }
         }
@@ -146,6 +165,8 @@ impl NodeUsers {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::users::tests::set;
 
@@ -189,6 +210,35 @@ mod tests {
              and contain only lowercase hexadecimal characters. \
              WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         );
+    }
+
+    #[test]
+    fn what_redis_and_valkey_save_is_read() {
+        // Lines of ACL SAVE in Redis 6.2, 7.0 and 8.8, and in Valkey 9.1.
+        let text = "# who may do what\r\n\
+            user a on nopass ~a* &* +@all -@admin -flushdb -select +select|1 -stralgo -post -host:\r\n\
+            user b on nopass resetchannels &news -@all +@string -xinfo|help +function|load +lolwut\r\n\
+            user c on nopass sanitize-payload %R~r* resetchannels +@all -@array -@json -arget -hotkeys|start\r\n\
+            \t# indented\r\n\
+            user d on nopass sanitize-payload ~* resetchannels db=0,1 +@all (~* resetchannels alldbs -@all +get)\r\n\
+            user e on nopass sanitize-payload resetchannels resetdbs +@all -client|capa -clusterscan";
+        let users = load(&NodeUsers::new(None), text, None).unwrap();
+        let saved = String::from_utf8(users.to_file()).unwrap();
+        assert!(saved.contains("resetchannels db=0,1 +@all (~* resetchannels -@all +get)"), "{saved}");
+        assert!(saved.contains("resetchannels resetdbs +@all") && users.all().len() == 6, "{saved}");
+    }
+
+    #[test]
+    fn an_error_names_what_an_editor_does_not_show() {
+        for (line, named) in [
+            ("user ann on\u{a0}>secret", "non-breaking space"),
+            ("user ann on +@all –flushall", "typographic dash"),
+            ("user ann on \">open secret\"", "quotes"),
+            ("user ann on # the shop", "comment"),
+        ] {
+            let error = load(&NodeUsers::new(None), &format!("# users\r{line}"), None).unwrap_err();
+            assert!(error.starts_with("users.acl:2") && error.contains(named) && !error.contains("secret"), "{error}");
+        }
     }
 
     #[test]

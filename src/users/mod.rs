@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use gridkv_engine::command::rights::{Rights, RuleError, has_spaces};
 use gridkv_net::session::SessionUser;
+use gridkv_net::text;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
@@ -268,10 +269,14 @@ fn is_word(rule: &[u8]) -> bool {
         "allcommands",
         "nocommands",
         "clearselectors",
+        "alldbs",
+        "resetdbs",
         "sanitize-payload",
         "skip-sanitize-payload",
     ];
-    WORDS.iter().any(|word| rule.eq_ignore_ascii_case(word.as_bytes()))
+    let databases = rule.strip_prefix(b"db=");
+    databases.is_some_and(|list| list.iter().all(|byte| b"0123456789,-".contains(byte)))
+        || WORDS.iter().any(|word| rule.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// All users of the node.
@@ -303,7 +308,8 @@ impl NodeUsers {
     fn set_password(&mut self, password: Option<&[u8]>) {
         if let Some(user) = self.by_name.get_mut(DEFAULT_USER) {
             let login = &mut Arc::make_mut(user).login;
-            login.passwords = password.map(PasswordHash::of).into_iter().collect();
+            let forms = password.into_iter().chain(password.and_then(text::password::meant));
+            login.passwords = forms.map(PasswordHash::of).collect();
             login.nopass = password.is_none();
         }
     }
@@ -315,6 +321,7 @@ impl NodeUsers {
 
     /// The users after `CONFIG SET requirepass`.
     pub(crate) fn with_password(&self, password: Option<&[u8]>) -> NodeUsers {
+        warn_of_surroundings(password);
         let mut next = self.next();
         next.set_password(password);
         next
@@ -403,6 +410,17 @@ impl NodeUsers {
     /// Whether a new connection must log in.
     pub(crate) fn need_login(&self) -> bool {
         self.by_name.get(DEFAULT_USER).is_none_or(|user| !(user.login.enabled && user.login.nopass))
+    }
+}
+
+/// Says so if `requirepass` contains what an editor or a shell may have added.
+fn warn_of_surroundings(password: Option<&[u8]>) {
+    if let Some(what) = password.and_then(text::password::suspicion) {
+        let effect = match password.and_then(text::password::meant) {
+            Some(_) => "it works as it is written, and without the blanks, marks and quotes around it",
+            None => "clients must send that too",
+        };
+        tracing::warn!("the password of `requirepass` {what}: {effect}; remove it unless it is meant");
     }
 }
 

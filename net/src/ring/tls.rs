@@ -638,6 +638,10 @@ fn write_from(
 /// The library's error in words for whoever runs the node.
 fn explain(error: TlsLibraryError) -> TlsFault {
     match error {
+        TlsLibraryError::InvalidCertificate(why) if why.to_string().contains("UnsupportedCertVersion") => {
+            let why = "it is of X.509 version 1; issue it with an extension (`openssl x509 -req -extfile`)";
+            TlsFault::NotAccepted(why.to_owned())
+        }
         TlsLibraryError::InvalidCertificate(why) => TlsFault::NotAccepted(why.to_string()),
         TlsLibraryError::AlertReceived(AlertDescription::UnknownCA) => {
             TlsFault::Untrusted("it does not accept this side's key: it has another secret, or another ca.crt")

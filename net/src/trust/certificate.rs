@@ -21,21 +21,20 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
     date_time_ymd,
 };
+use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring as provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{Error as TlsLibraryError, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 
-use super::{ClusterSecret, SecretStage, TlsKeySet, TrustError, cryptography, internal};
+use super::{ClusterSecret, SecretStage, TlsKeySet, TrustError, cryptography, identity, internal};
 
 /// How long a certificate of a node is valid. The node makes another one long before.
 pub const VALID_FOR: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -203,12 +202,13 @@ pub fn made_from(
     let key = LeafKey::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|_| internal("a key"))?;
     let made = about.signed_by(&key, &issuer).map_err(|_| internal("a certificate"))?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| internal("a key"))?;
-    keys(vec![made.der().clone()], key, clients)
+    let shown = CertifiedKey::from_der(vec![made.der().clone()], key, &cryptography());
+    keys(shown.map_err(|_| internal("a key"))?, clients)
 }
 
-/// Why clients refuse the first certificate of a PEM file today, if it has expired or is not valid yet.
+/// Why clients refuse the server's certificate in a PEM file today, if it has expired or is not valid yet.
 pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> {
-    let der = CertificateDer::from_pem_slice(certificate).ok()?;
+    let der = identity::leaf(certificate)?;
     let validity = Certificate::from_der(&der).ok()?.tbs_certificate.validity;
     let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     match () {
@@ -223,32 +223,17 @@ pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> 
 /// # Errors
 /// The texts contain no certificate or no key, or these two do not belong together.
 pub fn from_files(certificate: &[u8], key: &[u8], clients: Option<&ClientTrust>) -> Result<TlsKeySet, TrustError> {
-    const HINT: &str = "give PEM files: the certificate with those that lead to its authority, and its private key";
-    let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(certificate).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| TrustError::new("there is no certificate in `tls_cert`", HINT))?;
-    let purposes = Certificate::from_der(&chain[0]).and_then(|own| own.tbs_certificate.get::<ExtendedKeyUsage>());
+    let shown = identity::from_files(certificate, key)?;
+    let purposes = Certificate::from_der(&shown.cert[0]).and_then(|own| own.tbs_certificate.get::<ExtendedKeyUsage>());
     if matches!(purposes, Ok(Some((_, ExtendedKeyUsage(purposes)))) if !purposes.contains(&SERVER_AUTH)) {
         let hint = "give a certificate for servers; a node with `secret_file` needs none, it makes its own";
         return Err(TrustError::new("the certificate is not for a server, so clients would refuse it", hint));
     }
-    let key = PrivateKeyDer::from_pem_slice(key)
-        .map_err(|_| TrustError::new("there is no private key without a password in `tls_key`", HINT))?;
-    keys(chain, key, clients)
+    keys(shown, clients)
 }
 
-fn keys(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    clients: Option<&ClientTrust>,
-) -> Result<TlsKeySet, TrustError> {
+fn keys(shown: CertifiedKey, clients: Option<&ClientTrust>) -> Result<TlsKeySet, TrustError> {
     let provider = Arc::new(cryptography());
-    let shown = CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
-        TlsLibraryError::InconsistentKeys(_) => {
-            TrustError::new("the certificate and the private key do not belong together", "give the two that do")
-        }
-        _ => TrustError::new("the certificate or its key cannot be used", "use keys of ECDSA, RSA or Ed25519"),
-    })?;
     let judge = clients.map(|clients| clients.judge(&provider)).transpose()?;
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -267,6 +252,10 @@ fn keys(
 
 #[cfg(test)]
 mod tests {
+    use rustls::Error as TlsLibraryError;
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+
     use super::*;
     use crate::trust::client::TrustedServers;
 
@@ -385,7 +374,7 @@ mod tests {
             from_files(certificate.as_bytes(), key.as_bytes(), None).map(|_| ()).unwrap_err().problem
         };
         assert!(error(&one, &other).contains("do not belong together"));
-        assert!(error(&one[..one.len() / 2], &key).contains("no certificate"));
+        assert!(error(&one[..one.len() / 2], &key).contains("line 1 is damaged"));
         assert!(error("", &key).contains("no certificate"));
         assert!(error(&one, &one).contains("no private key"));
         // The library makes certificates that are valid from 1975 to 4096.

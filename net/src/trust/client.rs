@@ -4,11 +4,12 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::{TlsKeySet, TrustError, cryptography, internal};
+use super::pem::{self, CertificateUse};
+use super::{TlsKeySet, TrustError, cryptography, identity, internal};
 
 /// The servers that a tool trusts.
 #[derive(Clone)]
@@ -26,15 +27,14 @@ impl std::fmt::Debug for TrustedServers {
 
 /// The authorities in a PEM file.
 pub(crate) fn roots(pem: &[u8]) -> Result<RootCertStore, TrustError> {
-    let none = || {
-        let hint = "give the PEM file that `gridkv-node secret ca cluster.secret` prints, or that of your authority";
-        TrustError::new("there is no certificate of an authority in the file", hint)
-    };
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        roots.add(certificate.map_err(|_| none())?).map_err(|_| none())?;
+    for (number, certificate) in (1..).zip(pem::certificates(pem, CertificateUse::Trusted)?) {
+        roots.add(certificate).map_err(|error| {
+            let problem = format!("certificate {number} of the file cannot be an authority: {error}");
+            TrustError::new(problem, "remove it from the file, or copy it again from where it was made")
+        })?;
     }
-    if roots.is_empty() { Err(none()) } else { Ok(roots) }
+    Ok(roots)
 }
 
 impl TrustedServers {
@@ -62,15 +62,8 @@ impl TrustedServers {
         let config = match own {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
-                let wrong = || {
-                    let hint =
-                        "give the two PEM files that `gridkv-node secret client` has made, or those of your authority";
-                    TrustError::new("the client's certificate and its key cannot be used", hint)
-                };
-                let chain: Result<Vec<CertificateDer<'static>>, _> =
-                    CertificateDer::pem_slice_iter(certificate).collect();
-                let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| wrong())?;
-                config.with_client_auth_cert(chain.map_err(|_| wrong())?, key).map_err(|_| wrong())?
+                let shown = SingleCertAndKey::from(identity::from_files(certificate, key)?);
+                config.with_client_cert_resolver(Arc::new(shown))
             }
         };
         Ok(TrustedServers(Arc::new(config)))

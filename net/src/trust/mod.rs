@@ -7,7 +7,8 @@
 //!                                                                      `client`            and what they check
 //! ```
 //!
-//! `exposure` tells who else can read a file with a secret.
+//! `exposure` tells who else can read a file with a secret. `pem`, `der` and `identity` read the operator's own
+//! certificates and keys.
 //!
 //! Whoever has the secret is a node of the cluster: the secret is the same on all nodes. Both ends of a link show
 //! the public key that follows from it, and sign the handshake with the private one. There is no certificate, no
@@ -23,7 +24,11 @@
 
 pub mod certificate;
 pub mod client;
+mod der;
 pub mod exposure;
+#[doc(hidden)]
+pub mod identity;
+mod pem;
 
 use std::fmt;
 use std::sync::Arc;
@@ -50,10 +55,14 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::text::{TextError, TextFile, bare, is_blank, oddity};
+
 /// The first word of each line of a secret file. Its number would change with the meaning of the rest.
 const MARK: &str = "gridkv-secret-1";
 /// The last word of the second line when the change of a secret is nearly done.
 const OLD: &str = "old";
+/// The same when the change has begun.
+const NEXT: &str = "next";
 /// Bytes of a secret, and of the check digits behind it.
 const SECRET_LEN: usize = 32;
 const CHECK_LEN: usize = 3;
@@ -83,6 +92,21 @@ impl TrustError {
     pub(crate) fn no_random_numbers() -> TrustError {
         TrustError::new("the system gives no random numbers", "look at /dev/urandom and getrandom(2)")
     }
+}
+
+impl From<TextError> for TrustError {
+    fn from(error: TextError) -> TrustError {
+        TrustError::new(error.problem, error.hint)
+    }
+}
+
+/// The words of each line of a secret file that has any, with the line and its number. A `#` begins a comment.
+fn secret_lines(text: &str) -> impl Iterator<Item = (usize, &str, Vec<&str>)> {
+    let lines = (1..).zip(text.lines()).map(|(number, line)| {
+        let words = bare(line).split(is_blank).filter(|word| !word.is_empty());
+        (number, line, words.take_while(|word| !word.starts_with('#')).collect::<Vec<_>>())
+    });
+    lines.filter(|(.., words)| !words.is_empty())
 }
 
 /// One line of a secret file.
@@ -136,27 +160,42 @@ impl ClusterSecret {
     /// # Errors
     /// The line that is wrong, without its content.
     pub fn parse(text: &str) -> Result<ClusterSecret, TrustError> {
+        ClusterSecret::from_file(text.as_bytes())
+    }
+
+    /// What to tell the operator about words of a secret file that have no effect.
+    #[doc(hidden)]
+    pub fn warning(file: &[u8]) -> Option<String> {
+        let text = TextFile::decode(file).ok()?.lossy();
+        let is_stage = |word: &str| word.eq_ignore_ascii_case(OLD) || word.eq_ignore_ascii_case(NEXT);
+        let (number, ..) = secret_lines(&text).find(|(.., words)| words.iter().skip(2).any(|word| !is_stage(word)))?;
+        Some(format!("the words after the secret in line {number} have no effect: give each secret a line of its own"))
+    }
+
+    /// As [`ClusterSecret::parse`], from the bytes of the file.
+    #[doc(hidden)]
+    pub fn from_file(file: &[u8]) -> Result<ClusterSecret, TrustError> {
         const HINT: &str = "make a file with `gridkv-node secret > cluster.secret`, and copy it to every node";
         let (mut lines, mut stage) = (Vec::new(), SecretStage::Only);
-        for (number, line) in text.lines().enumerate().map(|(at, line)| (at + 1, line.trim())) {
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let mut words = line.split_whitespace();
-            if words.next() != Some(MARK) {
-                let problem = format!("line {number} does not begin with `{MARK}`: it is no cluster secret");
+        let text = TextFile::decode(file)?.lossy();
+        for (number, line, words) in secret_lines(&text) {
+            let odd = || oddity(line.as_bytes()).map(|what| format!("; it has {what}")).unwrap_or_default();
+            let mut words = words.into_iter();
+            if !words.next().is_some_and(|word| word.eq_ignore_ascii_case(MARK)) {
+                let problem = format!("line {number} does not begin with `{MARK}`: it is no cluster secret{}", odd());
                 return Err(TrustError::new(problem, HINT));
             }
             let digits = words.next().unwrap_or_default().to_ascii_uppercase();
             let bytes = BASE32_NOPAD.decode(digits.as_bytes()).unwrap_or_default();
             if !lines.is_empty() {
-                stage = if words.next() == Some(OLD) { SecretStage::OldKept } else { SecretStage::NextAdded };
+                let is_old = words.next().is_some_and(|word| word.eq_ignore_ascii_case(OLD));
+                stage = if is_old { SecretStage::OldKept } else { SecretStage::NextAdded };
             }
             let line = bytes.split_first_chunk().map(|(secret, check)| (SecretLine(*secret), check));
             match line {
                 Some((line, check)) if check == line.check() => lines.push(line),
                 _ => {
-                    let problem = format!("line {number} is damaged: its check digits do not fit");
+                    let problem = format!("line {number} is damaged: its check digits do not fit{}", odd());
                     return Err(TrustError::new(problem, "copy the file again from another node"));
                 }
             }
@@ -176,7 +215,7 @@ impl ClusterSecret {
         let mut text = "# The secret of a GridKV cluster. Give every node a copy of this file, and nobody else:\n\
                         # whoever has it can join the cluster, read its data and change it.\n"
             .to_owned();
-        let second = if self.stage == SecretStage::OldKept { OLD } else { "next" };
+        let second = if self.stage == SecretStage::OldKept { OLD } else { NEXT };
         for (line, word) in self.lines.iter().zip(["", second]) {
             let digits = BASE32_NOPAD.encode(&[&line.0[..], &line.check()].concat());
             text += format!("{MARK} {digits} {word}").trim_end();
@@ -525,6 +564,11 @@ mod tests {
         let text = secret.to_file();
         assert_eq!(ClusterSecret::parse(&text), Ok(secret.clone()));
         assert_eq!(ClusterSecret::parse(&text.to_lowercase().replace('\n', " \r\n")), Ok(secret.clone()));
+        let marked = format!("\u{feff}{}", text.to_uppercase().replace(' ', "\u{a0}").replace('\n', "\r"));
+        assert_eq!(ClusterSecret::parse(&marked), Ok(secret.clone()));
+        assert_eq!(ClusterSecret::warning(secret.next().unwrap().to_file().as_bytes()), None);
+        let joined = format!("{} {}", text.trim_end(), text.lines().last().unwrap());
+        assert!(ClusterSecret::warning(joined.as_bytes()).unwrap().contains("line 3"));
         assert_ne!(ClusterSecret::random().unwrap(), secret);
         assert_eq!(format!("{secret:?}"), "ClusterSecret(..)");
     }
