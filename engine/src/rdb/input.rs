@@ -46,6 +46,10 @@ impl<R: Read> RdbInput<R> {
         self.sum.unwrap_or_default()
     }
 
+    pub(crate) fn into_inner(self) -> R {
+        self.from
+    }
+
     pub(crate) fn damaged(&self, why: &'static str) -> RdbError {
         RdbError::Damaged { position: self.position, why }
     }
@@ -104,7 +108,29 @@ impl<R: Read> RdbInput<R> {
 
     /// Reads a string. One that is longer than `most` is refused before all of it is in memory.
     pub(crate) fn string(&mut self, most: usize) -> Result<Vec<u8>, RdbError> {
-        Ok(match self.length_or_form()? {
+        let form = self.length_or_form()?;
+        self.string_of(form, most)
+    }
+
+    /// Reads a string, or skips it if it is longer than `most`.
+    pub(crate) fn short_string(&mut self, most: usize) -> Result<Option<Vec<u8>>, RdbError> {
+        match self.length_or_form()? {
+            Ok(len) if len > most as u64 => self.skip(len).map(|()| None),
+            Err(3) => match (self.length()?, self.length()?) {
+                (packed, len) if len > most as u64 => self.skip(packed).map(|()| None),
+                (packed, len) => self.compressed(packed, len as usize).map(Some),
+            },
+            form => Ok(Some(self.string_of(form, most)?).filter(|string| string.len() <= most)),
+        }
+    }
+
+    fn compressed(&mut self, packed: u64, len: usize) -> Result<Vec<u8>, RdbError> {
+        let packed = self.bytes(packed)?;
+        expanded(&packed, len).ok_or(self.damaged("a compressed value makes no sense"))
+    }
+
+    fn string_of(&mut self, form: Result<u64, u8>, most: usize) -> Result<Vec<u8>, RdbError> {
+        Ok(match form {
             Ok(len) => {
                 let value = self.bytes(len.min(most as u64 + 1))?;
                 if value.len() as u64 == len && value.len() <= most {
@@ -121,8 +147,7 @@ impl<R: Read> RdbInput<R> {
                 if len > most as u64 {
                     return Err(RdbError::TooLong { len });
                 }
-                let packed = self.bytes(packed)?;
-                expanded(&packed, len as usize).ok_or(self.damaged("a compressed value makes no sense"))?
+                self.compressed(packed, len as usize)?
             }
             Err(_) => return Err(self.damaged("there is no such form of a string")),
         })

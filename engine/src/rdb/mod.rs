@@ -29,6 +29,12 @@ pub(crate) use input::RdbInput;
 /// The type code of strings, in files and in the payload of `RESTORE`.
 pub const STRING: u8 = 0;
 
+/// The kind of a string that was skipped; see [`RdbReader::skip_values_above`].
+pub const LONG_VALUES: &str = "values that are longer than the node's max_value";
+
+/// Longest name or value of a fact about the server that matters here.
+const LONGEST_FACT: usize = 32;
+
 /// Why an RDB file cannot be read. Entries before the fault were returned.
 #[derive(Debug, thiserror::Error)]
 pub enum RdbError {
@@ -111,6 +117,13 @@ pub struct RdbReader<R> {
     input: RdbInput<R>,
     format: RdbFormat,
     database: u64,
+    /// The expiry of the next key, and of the last one.
+    next_expiry: Millis,
+    last_expiry: Millis,
+    longest_value: usize,
+    stream_database: Option<u64>,
+    begins_log: bool,
+    templates: skip::HashTemplates,
     is_complete: bool,
 }
 
@@ -132,7 +145,44 @@ impl<R: Read> RdbReader<R> {
         };
         let version = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
         let format = RdbFormat { valkey, version: version.ok_or(RdbError::Foreign)? };
-        Ok(RdbReader { input, format, database: 0, is_complete: false })
+        Ok(RdbReader {
+            input,
+            format,
+            database: 0,
+            next_expiry: 0,
+            last_expiry: 0,
+            longest_value: MAX_VALUE_LEN,
+            stream_database: None,
+            begins_log: false,
+            templates: skip::HashTemplates::default(),
+            is_complete: false,
+        })
+    }
+
+    /// Skips longer strings, so that they take no memory. They are returned as others, of the kind [`LONG_VALUES`].
+    pub fn skip_values_above(&mut self, bytes: usize) {
+        self.longest_value = bytes.min(MAX_VALUE_LEN);
+    }
+
+    /// The database and the expiry (0 = never) of the last key that was returned, whatever its type.
+    pub fn last_place(&self) -> (u64, Millis) {
+        (self.database, self.last_expiry)
+    }
+
+    /// The database of the changes that follow the snapshot, if it names one: a server that is a replica itself sends
+    /// no `SELECT` before them. Known after the first item.
+    pub fn stream_database(&self) -> Option<u64> {
+        self.stream_database
+    }
+
+    /// Whether the snapshot says that it is the beginning of an append-only file. Known after the first item.
+    pub fn begins_log(&self) -> bool {
+        self.begins_log
+    }
+
+    /// The bytes that were not read.
+    pub fn into_rest(self) -> R {
+        self.input.into_inner()
     }
 
     /// The format.
@@ -151,7 +201,8 @@ impl<R: Read> RdbReader<R> {
     /// [`RdbError`]. What follows cannot be read.
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
         let input = &mut self.input;
-        let mut expires_at = 0;
+        self.last_expiry = 0;
+        let keyless = |kind| Ok(Some(RdbItem::Other { kind, key: Vec::new() }));
         while !self.is_complete {
             match input.array()? {
                 [255] => {
@@ -165,12 +216,18 @@ impl<R: Read> RdbReader<R> {
                     self.is_complete = true;
                 }
                 [254] => self.database = input.length()?,
-                [253] => expires_at = u64::from(u32::from_le_bytes(input.array()?)) * 1000,
-                [252] => expires_at = u64::from_le_bytes(input.array()?),
+                [253] => self.next_expiry = expiry(i64::from(u32::from_le_bytes(input.array()?)) * 1000),
+                [252] => self.next_expiry = expiry(i64::from_le_bytes(input.array()?)),
                 [251] => drop((input.length()?, input.length()?)),
                 [250] => {
-                    input.skip_string()?;
-                    input.skip_string()?;
+                    let name = input.short_string(LONGEST_FACT)?.unwrap_or_default();
+                    let number = input.short_string(LONGEST_FACT)?.and_then(|value| parse_number(&value));
+                    match name.as_slice() {
+                        b"repl-stream-db" => self.stream_database = number,
+                        b"aof-preamble" | b"aof-base" => self.begins_log = number == Some(1),
+                        b"lua" => return keyless("scripts"),
+                        _ => {}
+                    }
                 }
                 [249] => input.skip(1)?,
                 [248] => drop(input.length()?),
@@ -178,33 +235,59 @@ impl<R: Read> RdbReader<R> {
                     // A module, and when it wrote this.
                     (0..3).try_for_each(|_| input.length().map(drop))?;
                     skip::module(input)?;
+                    return keyless("states of modules");
                 }
                 [245] => {
                     input.skip_string()?;
-                    return Ok(Some(RdbItem::Other { kind: "function libraries", key: Vec::new() }));
-                }
-                [243] => {
-                    // What modules note about the next key.
-                    for _ in 0..input.length()? {
-                        input.skip(4)?;
-                        skip::module(input)?;
-                    }
+                    return keyless("function libraries");
                 }
                 [244] => (0..3).try_for_each(|_| input.length().map(drop))?,
+                [243] if self.format.valkey => return keyless(skip::slot_import(input)?),
+                [243] => {
+                    skip::key_notes(input)?;
+                    return keyless("notes of modules about keys");
+                }
+                [242] if !self.format.valkey => self.templates.read(input)?,
                 [kind] => {
                     let key = if kind < 128 { input.string(MAX_VALUE_LEN)? } else { Vec::new() };
+                    self.last_expiry = std::mem::take(&mut self.next_expiry);
+                    let (database, expires_at) = (self.database, self.last_expiry);
                     return Ok(Some(match kind {
-                        STRING => {
-                            let value = input.string(MAX_VALUE_LEN)?;
-                            RdbItem::String { database: self.database, key, value, expires_at }
-                        }
-                        _ => RdbItem::Other { kind: skip::skip_value(input, kind, self.format)?, key },
+                        STRING => match input.short_string(self.longest_value)? {
+                            Some(value) => RdbItem::String { database, key, value, expires_at },
+                            None => RdbItem::Other { kind: LONG_VALUES, key },
+                        },
+                        _ => RdbItem::Other { kind: skip::skip_value(input, kind, self.format, &self.templates)?, key },
                     }));
                 }
             }
         }
         Ok(None)
     }
+}
+
+/// The string in the payload of a `RESTORE` that a server has accepted; `None` for a value of another type. The
+/// checksum is not read, so the beginning of a long payload is enough to tell its type.
+///
+/// # Errors
+/// [`RdbError::TooLong`] for a string of more than `most` bytes; other errors if the payload is damaged.
+pub fn restored_string(payload: &[u8], most: usize) -> Result<Option<Vec<u8>>, RdbError> {
+    let mut input = RdbInput::checked(payload);
+    let mut kind = input.array()?;
+    if kind == [243] {
+        skip::key_notes(&mut input)?;
+        kind = input.array()?;
+    }
+    if kind == [STRING] { input.string(most).map(Some) } else { Ok(None) }
+}
+
+/// An expiry of a file as one of ours. There -1 means never, and 0 is a moment of the past.
+fn expiry(moment: i64) -> Millis {
+    if moment == -1 { 0 } else { moment.max(1) as Millis }
+}
+
+fn parse_number(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,15 +1,37 @@
 //! Skips values that are not strings: reads just enough to find their end.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use super::input::RdbInput;
 use super::{RdbError, RdbFormat};
+use crate::record::MAX_VALUE_LEN;
+
+/// Most hash templates of a file.
+const MOST_TEMPLATES: usize = 1 << 20;
+
+/// The number of fields of each hash template, by its id. A hash that refers to one does not say its length.
+#[derive(Debug, Default)]
+pub(super) struct HashTemplates(BTreeMap<u64, u64>);
+
+impl HashTemplates {
+    /// Reads a template: its id and the names of its fields.
+    pub(super) fn read<R: Read>(&mut self, input: &mut RdbInput<R>) -> Result<(), RdbError> {
+        let (id, fields) = (input.length()?, input.length()?);
+        if self.0.len() == MOST_TEMPLATES {
+            return Err(input.damaged("it has too many hash templates"));
+        }
+        self.0.insert(id, fields);
+        (0..fields).try_for_each(|_| input.skip_string())
+    }
+}
 
 /// Skips the value of a type. Returns what it is, in the plural.
 pub(super) fn skip_value<R: Read>(
     input: &mut RdbInput<R>,
     kind: u8,
     format: RdbFormat,
+    templates: &HashTemplates,
 ) -> Result<&'static str, RdbError> {
     let unknown = RdbError::Unknown { position: input.position(), code: kind };
     Ok(match kind {
@@ -57,17 +79,32 @@ pub(super) fn skip_value<R: Read>(
             input.skip_string()?;
             input.skip(8)
         })?,
-        24 if !format.valkey => {
-            input.skip(8)?;
+        // From here on the two families give one number to different types.
+        _ if format.valkey => return Err(unknown),
+        // Hashes whose fields expire. Candidates for Redis 7.4 wrote them without the earliest expiry.
+        22 | 24 => {
+            input.skip(if kind == 24 { 8 } else { 0 })?;
             each(input, "hashes", |input| {
                 input.length()?;
                 input.skip_string()?;
                 input.skip_string()
             })?
         }
-        25 if !format.valkey => {
-            input.skip(8)?;
+        23 | 25 => {
+            input.skip(if kind == 25 { 8 } else { 0 })?;
             packed(input, "hashes")?
+        }
+        28 => array(input)?,
+        // Hashes with a template: its fields or its id, then the values, packed or one by one.
+        29 => {
+            field_names(input)?;
+            packed(input, "hashes")?
+        }
+        30 => packed(input, "hashes")?,
+        31 | 32 => {
+            let fields = if kind == 31 { field_names(input)? } else { templates.0.get(&input.length()?).copied() };
+            (0..fields.ok_or(unknown)?).try_for_each(|_| input.skip_string())?;
+            "hashes"
         }
         _ => return Err(unknown),
     })
@@ -92,6 +129,51 @@ fn strings<R: Read>(input: &mut RdbInput<R>, parts: u8, what: &'static str) -> R
 fn packed<R: Read>(input: &mut RdbInput<R>, what: &'static str) -> Result<&'static str, RdbError> {
     input.skip_string()?;
     Ok(what)
+}
+
+fn array<R: Read>(input: &mut RdbInput<R>) -> Result<&'static str, RdbError> {
+    let elements = input.length()?;
+    // Where the next element is inserted, if any was.
+    if input.length()? == 1 {
+        input.length()?;
+    }
+    for _ in 0..elements {
+        let (_index, form) = (input.length()?, input.length()?);
+        match form {
+            0 | 3 => input.skip_string()?,
+            1 | 2 => input.skip(8)?,
+            _ => return Err(input.damaged("an element of an array makes no sense")),
+        }
+    }
+    Ok("arrays")
+}
+
+/// Skips the names of the fields of a hash. Returns their number, if it is written down.
+fn field_names<R: Read>(input: &mut RdbInput<R>) -> Result<Option<u64>, RdbError> {
+    if input.length()? == 0 {
+        // A listpack: four bytes of its size, then two of its count.
+        let names = input.string(MAX_VALUE_LEN)?;
+        let count = names.get(4..6).map(|count| u16::from_le_bytes([count[0], count[1]]));
+        return Ok(count.filter(|count| *count != u16::MAX).map(u64::from));
+    }
+    let count = input.length()?;
+    (0..count).try_for_each(|_| input.skip_string())?;
+    Ok(Some(count))
+}
+
+/// Skips what modules have noted about the next key.
+pub(super) fn key_notes<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
+    for _ in 0..input.length()? {
+        input.skip(4)?;
+        module(input)?;
+    }
+    Ok(())
+}
+
+/// Skips a migration of slots into a Valkey: its name, and its ranges.
+pub(super) fn slot_import<R: Read>(input: &mut RdbInput<R>) -> Result<&'static str, RdbError> {
+    input.skip_string()?;
+    each(input, "unfinished imports of slots", |input| lengths(input, 2))
 }
 
 /// Skips the parts that a module has written, up to their end mark.

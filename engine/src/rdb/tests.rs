@@ -120,7 +120,71 @@ fn rare_parts_are_skipped() {
     assert!(error.is_none(), "{error:?}");
     let keys: Vec<_> = strings.keys().map(|(database, key)| (*database, key.as_str())).collect();
     assert_eq!(keys, [(1, "k"), (1, "l"), (15, "m")]);
-    assert_eq!(others.values().sum::<usize>(), 9, "{others:?}");
+    assert_eq!(others.values().sum::<usize>(), 11, "{others:?}");
+    assert_eq!((others["states of modules"], others["notes of modules about keys"]), (1, 1));
+}
+
+#[test]
+fn the_newest_types_of_each_family_are_skipped() {
+    let last: &[u8] = b"\x00\x01k\x01v";
+    let redis: [&[u8]; 11] = [
+        // Two arrays of Redis 8.8: with each form of element, and with a place for the next one.
+        b"\x1c\x01a\x04\x00\x00\x00\x02ab\x01\x01\x01\0\0\0\0\0\0\0\x02\x02\0\0\0\0\0\0\xf8?\x80\0\x0fB@\x03\x01z",
+        b"\x1c\x01b\x01\x01\x00\x00\x03\x01x",
+        b"\x16\x01c\x01\x05\x01f\x01v",
+        b"\x17\x01d\x02xx",
+        b"\xf2\x07\x02\x01f\x01g",
+        b"\x1d\x01e\x01\x01\x01f\x02xx",
+        b"\x1e\x01f\x02xx",
+        b"\x1f\x01g\x00\x0a\x0a\0\0\0\x01\0\x81f\x02\xff\x01v",
+        b"\x20\x01h\x07\x01v\x01w",
+        b"\xfa\x03lua\x08return 1",
+        last,
+    ];
+    let valkey: [&[u8]; 3] = [b"\xf3\x03job\x02\x00\x05\x07\x09", b"\x16\x01h\x01\x01f\x01v12345678", last];
+    for (bytes, expected) in [
+        (file(b"REDIS0015", &redis), &[("arrays", 2), ("hashes", 6), ("scripts", 1)][..]),
+        (file(b"VALKEY080", &valkey), &[("hashes", 1), ("unfinished imports of slots", 1)]),
+    ] {
+        let (strings, others, error) = read(&bytes);
+        assert!(error.is_none() && strings.len() == 1, "{error:?}");
+        assert_eq!(others.into_iter().collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn a_reader_tells_what_is_not_in_an_item() {
+    let parts: [&[u8]; 7] = [
+        b"\xfa\x0erepl-stream-db\xc0\x05\xfa\x08aof-base\xc0\x01\xfe\x02",
+        b"\xfc\x09\0\0\0\0\0\0\0\x00\x01a\x04long",
+        b"\x00\x01b\xc3\x05\x04\x03long",
+        b"\x00\x01c\xc1\xe8\x03",
+        // An expiry is still that of its key when something else is returned between them.
+        b"\xfc\x07\0\0\0\0\0\0\0\xf3\x01spec\x00",
+        b"\x00\x01d\x03fit",
+        b"\xfc\0\0\0\0\0\0\0\0\x00\x01e\x00",
+    ];
+    let bytes = [&file(b"REDIS0013", &parts)[..], b"rest"].concat();
+    let mut reader = RdbReader::new(&bytes[..]).unwrap();
+    reader.skip_values_above(3);
+    for (key, expires_at) in [(b"a", 9), (b"b", 0), (b"c", 0)] {
+        assert_eq!(reader.next_item().unwrap(), Some(RdbItem::Other { kind: LONG_VALUES, key: key.to_vec() }));
+        assert_eq!(reader.last_place(), (2, expires_at));
+    }
+    assert_eq!((reader.stream_database(), reader.begins_log()), (Some(5), true));
+    assert!(matches!(reader.next_item(), Ok(Some(RdbItem::Other { .. }))));
+    assert!(matches!(reader.next_item(), Ok(Some(RdbItem::String { expires_at: 7, .. }))));
+    assert!(matches!(reader.next_item(), Ok(Some(RdbItem::String { expires_at: 1, .. }))), "1970 is not never");
+    assert_eq!(reader.next_item().unwrap(), None);
+    assert_eq!(reader.into_rest(), b"rest");
+}
+
+#[test]
+fn the_beginning_of_a_payload_tells_its_string() {
+    assert_eq!(restored_string(b"\x00\x02ab", 2).unwrap().unwrap(), b"ab");
+    assert_eq!(restored_string(b"\xf3\x01spec\x02\x05\x00\x00\x02ab", 2).unwrap().unwrap(), b"ab");
+    assert_eq!(restored_string(b"\x12", 2).unwrap(), None);
+    assert!(matches!(restored_string(b"\x00\x09abc", 2), Err(RdbError::TooLong { len: 9 })));
 }
 
 #[test]
