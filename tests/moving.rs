@@ -1,5 +1,11 @@
 //! Moving in from Redis or Valkey: importing snapshots, and following a running server until the switch.
 
+#[path = "moving/files.rs"]
+mod files;
+#[path = "moving/judge.rs"]
+mod judge;
+#[path = "moving/stream.rs"]
+mod stream;
 mod support;
 
 use std::fs;

@@ -1,10 +1,15 @@
-//! `gridkv-node import`: sends the strings of an RDB file, or the data of a GridKV directory, to a running node.
+//! `gridkv-node import`: sends the strings of an RDB file, of append-only files or of a GridKV directory to a running
+//! node.
 //!
 //! It is a client that writes without waiting for replies, so it works with any node, alone or in a cluster, and with
-//! clients that use the node meanwhile. What is not a string is counted and named at the end.
+//! clients that use the node meanwhile. It waits only for `SELECT`. What is not a string is counted and named at the
+//! end, and so are bytes of the file that were not understood.
+
+mod append_only;
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +27,7 @@ use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, RdbLoad, read_reply, 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::offline;
 use crate::refusal::Refusal;
+use append_only::{AppendOnlyFiles, begins_with_commands};
 
 /// Bytes that are read from the file at once.
 const BUFFER: usize = 1 << 20;
@@ -29,6 +35,8 @@ const BUFFER: usize = 1 << 20;
 const PROGRESS: Duration = Duration::from_millis(500);
 /// Bytes of a key that an error shows.
 const SHOWN: usize = 64;
+/// Length of the mark that a server sends behind a snapshot. `redis-cli --rdb -` passes it on.
+const MARK: usize = 40;
 
 /// The import that the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,17 +49,15 @@ pub(crate) struct Import {
 /// Defines the command line of `import`.
 pub(crate) fn command() -> Command {
     Command::new("import")
-        .about("Sends the strings of a Redis or Valkey snapshot (RDB file), or a backup, to a running node")
+        .about("Sends the strings of a Redis or Valkey snapshot or append-only file, or a backup, to a running node")
         .after_help(
             "Keys keep their databases and expiries, and replace keys of the same name. Without a file:\n\n  \
              redis-cli -h OLD --rdb - | gridkv-node import -",
         )
-        .arg(
-            Arg::new("file")
-                .value_name("FILE")
-                .required(true)
-                .help("A file such as dump.rdb, `-` for standard input, a backup, or the --dir of a stopped node"),
-        )
+        .arg(Arg::new("file").value_name("FILE").required(true).help(
+            "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, or \
+                     the --dir of a stopped node",
+        ))
         .arg(
             Arg::new("keep-existing")
                 .long("keep-existing")
@@ -72,92 +78,166 @@ pub(crate) fn import(matches: &ArgMatches) -> Import {
 /// # Errors
 /// The file cannot be read, the node cannot be reached, or it refuses keys.
 pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
-    if Path::new(&import.file).is_dir() {
+    let (path, began) = (Path::new(&import.file), Instant::now());
+    if path.is_dir() {
         return run_directory(import);
     }
-    let (file, size): (Box<dyn Read>, u64) = match import.file.as_str() {
-        "-" => (Box::new(io::stdin()), 0),
-        path => {
-            let file = File::open(path).map_err(|error| Refusal::new(format!("{path} cannot be opened: {error}")))?;
-            let size = file.metadata().map_or(0, |about| about.len());
-            (Box::new(file), size)
+    if append_only::is_manifest(path) {
+        return send_replayed(import, AppendOnlyFiles::of_manifest(path)?, began);
+    }
+    match append_only::whole_of(path) {
+        None => run_file(import),
+        Some((manifest, true)) => {
+            let note = format!("left out: later changes, which are in the other files of {}\n", manifest.display());
+            Ok(run_file(import)? + &note)
         }
-    };
-    // The node is not asked for anything before the file turns out to be one of Redis.
-    let mut reader =
-        RdbReader::new(BufReader::with_capacity(BUFFER, file)).map_err(|error| unreadable(import, &error))?;
-    let format = reader.format();
-    let began = Instant::now();
-    let next = || {
-        Some(
-            reader
-                .next_item()
-                .transpose()?
-                .map(|item| (item, reader.position()))
-                .map_err(|error| unreadable(import, &error)),
-        )
-    };
-    let counts = send(import, std::iter::from_fn(next), size)?;
-    let took = began.elapsed().as_secs_f64();
-    Ok(summary(&import.file, format, &counts, took))
+        Some((manifest, false)) => Err(Refusal::new(format!("{} has only changes of other files' data", import.file))
+            .with_hint(format!("import all of them: name {}", manifest.display()))),
+    }
 }
 
-/// Imports a backup, or the directory of a stopped node.
+/// Imports one file. The node is not asked for anything before the file turns out to be one of Redis.
+fn run_file(import: &Import) -> Result<String, Refusal> {
+    let (name, began) = (import.file.as_str(), Instant::now());
+    let (file, size, end): (Box<dyn Read>, u64, _) = match name {
+        "-" => (Box::new(io::stdin()), 0, None),
+        path => {
+            let file = File::open(path).map_err(|error| Refusal::new(format!("{path} cannot be opened: {error}")))?;
+            let (size, mut end) = (file.metadata().map_or(0, |about| about.len()), [0; 9]);
+            let end = size.checked_sub(9).and_then(|at| file.read_exact_at(&mut end, at).ok()).map(|()| end);
+            (Box::new(file), size, end)
+        }
+    };
+    let mut file = BufReader::with_capacity(BUFFER, file);
+    let mut files = AppendOnlyFiles::new();
+    if !file.fill_buf().is_ok_and(begins_with_commands) {
+        let mut reader = RdbReader::new(&mut file).map_err(|error| unreadable(name, &error))?;
+        let first = reader.next_item().map_err(|error| unreadable(name, &error))?;
+        // A snapshot alone needs no memory. It ends with 0xFF and a checksum.
+        let has_commands = match end {
+            Some([.., b'\r', b'\n']) => true,
+            Some([0xff, ..]) => false,
+            _ => reader.begins_log(),
+        };
+        if !has_commands {
+            return send_snapshot(import, first, reader, size, began);
+        }
+        files.read_snapshot(name, first, &mut reader)?;
+    }
+    files.read_commands(name, file, true)?;
+    send_replayed(import, files, began)
+}
+
+/// Sends the strings of a snapshot while it is read. Its first item was read before.
+fn send_snapshot(
+    import: &Import,
+    first: Option<RdbItem>,
+    mut reader: RdbReader<impl Read>,
+    size: u64,
+    began: Instant,
+) -> Result<String, Refusal> {
+    let (name, format) = (&import.file, reader.format());
+    let next = || {
+        let item = reader.next_item().transpose()?;
+        Some(item.map(|item| (item, reader.position())).map_err(|error| unreadable(name, &error)))
+    };
+    let mut counts = send(import, first.map(|item| Ok((item, 0))).into_iter().chain(std::iter::from_fn(next)), size)?;
+    let done = format!("{} strings before that were imported", counts.strings);
+    let (mut rest, mut behind) = (reader.into_rest(), Vec::new());
+    let more =
+        rest.by_ref().take(MARK as u64).read_to_end(&mut behind).and_then(|_| io::copy(&mut rest, &mut io::sink()));
+    let more = more.map_err(|error| Refusal::new(format!("{name} cannot be read to its end: {error}; {done}")))?;
+    if begins_with_commands(&behind) {
+        return Err(Refusal::new(format!("{name}: commands follow its snapshot, and were not read; {done}")).with_hint(
+            "import it again from a file that ends with a whole command; `redis-check-aof --fix` cuts off half a one",
+        ));
+    }
+    let is_mark = (behind.len(), more) == (MARK, 0) && behind.iter().all(u8::is_ascii_hexdigit);
+    if !behind.is_empty() && !is_mark {
+        counts.left_out.insert("bytes behind the end of the snapshot".to_owned(), behind.len() as u64 + more);
+    }
+    Ok(summary(name, Some(format), &counts, began.elapsed().as_secs_f64()))
+}
+
+/// Sends the strings that append-only files leave behind.
+fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Result<String, Refusal> {
+    let mut strings = files.finish();
+    let left_out = std::mem::take(&mut strings.counts.left_out);
+    let items = strings.into_stores().flat_map(|(database, store)| strings_of(store, Some(database)));
+    let mut counts = send(import, items.map(|item| Ok((item, 0))), 0)?;
+    for (what, count) in left_out {
+        *counts.left_out.entry(what).or_default() += count;
+    }
+    Ok(summary(&import.file, None, &counts, began.elapsed().as_secs_f64()))
+}
+
+/// Imports a backup, the directory of a stopped node, or a directory of append-only files.
 fn run_directory(import: &Import) -> Result<String, Refusal> {
     let (dir, began) = (Path::new(&import.file), Instant::now());
     let data = offline::data_of(dir);
     if !DataDirectory::exists(&data) {
-        return Err(Refusal::new(format!("{} is a directory without data of GridKV", import.file))
-            .with_hint("name a file such as dump.rdb, a backup (DIR/data/backups/NAME), or the --dir of a node"));
+        if let Some(manifest) = append_only::manifest_in(dir)? {
+            return send_replayed(import, AppendOnlyFiles::of_manifest(&manifest)?, began);
+        }
+        return Err(Refusal::new(format!("{} is a directory without data of GridKV", import.file)).with_hint(
+            "name a file such as dump.rdb, an appendonlydir with its manifest, a backup (DIR/data/backups/NAME), or \
+             the --dir of a node",
+        ));
     }
     let store = read_entries(&data).map_err(|error| match error {
         DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
         error => offline::refused(error),
     })?;
-    let counts = send(import, strings_of(store).map(|item| Ok((item, 0))), 0)?;
+    let counts = send(import, strings_of(store, None).map(|item| Ok((item, 0))), 0)?;
     let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
-    Ok(format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file))
+    let mut text =
+        format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
+    if data.join("incomplete").exists() {
+        text += "warning: that node was stopped while it copied a primary, so these are only a part of the strings\n";
+    }
+    Ok(text)
 }
 
-/// All entries of a store, a buffer's worth at a time.
-fn strings_of(mut store: Store) -> impl Iterator<Item = RdbItem> {
+/// All entries of a store, a buffer's worth at a time. Its keys are those of `database`, or else inner keys.
+fn strings_of(mut store: Store, database: Option<Database>) -> impl Iterator<Item = RdbItem> {
     let (mut shards, mut next) = (store.owned().map(ShardId), None);
     let page = move || {
         let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        // By database, so that few SELECTs are needed.
+        let (mut items, mut bytes) = (<[Vec<RdbItem>; Database::COUNT]>::default(), 0);
         let rest = store.stream(shard, from, &mut |_, entry| {
-            let (database, key) = Database::of(entry.key);
-            let (database, key, value) = (database.index() as u64, key.to_vec(), entry.value.to_vec());
+            let (database, key) = database.map_or_else(|| Database::of(entry.key), |database| (database, entry.key));
+            let (key, value, expires_at) = (key.to_vec(), entry.value.to_vec(), entry.expires_at);
             bytes += key.len() + value.len();
-            items.extend((!entry.tombstone).then_some(RdbItem::String {
-                database,
-                key,
-                value,
-                expires_at: entry.expires_at,
-            }));
+            let item = RdbItem::String { database: database.index() as u64, key, value, expires_at };
+            items[database.index()].extend((!entry.tombstone).then_some(item));
             bytes < BUFFER
         });
         next = rest.map(|from| (shard, from));
         Some(items)
     };
-    std::iter::from_fn(page).flatten()
+    std::iter::from_fn(page).flatten().flatten()
 }
 
-fn summary(file: &str, format: RdbFormat, counts: &LoadCounts, seconds: f64) -> String {
-    let RdbFormat { valkey, version } = format;
-    let kind = if valkey { "Valkey" } else { "Redis" };
-    let mut text =
-        format!("{} strings were imported from {file} ({kind} format {version}) in {seconds:.1} s\n", counts.strings);
+/// `format` is that of a snapshot; append-only files have none.
+fn summary(file: &str, format: Option<RdbFormat>, counts: &LoadCounts, seconds: f64) -> String {
+    let kind = match format {
+        Some(RdbFormat { valkey: true, version }) => format!("Valkey format {version}"),
+        Some(RdbFormat { valkey: false, version }) => format!("Redis format {version}"),
+        None => "append-only".to_owned(),
+    };
+    let mut text = format!("{} strings were imported from {file} ({kind}) in {seconds:.1} s\n", counts.strings);
     if !counts.left_out.is_empty() {
         text += &format!("left out: {counts}\n");
     }
     text
 }
 
-fn unreadable(import: &Import, error: &RdbError) -> Refusal {
-    let refusal = Refusal::new(format!("{}: {error}", import.file));
+fn unreadable(file: &str, error: &RdbError) -> Refusal {
+    let refusal = Refusal::new(format!("{file}: {error}"));
     match error {
-        RdbError::Foreign => refusal.with_hint("use the file that BGSAVE of Redis or Valkey writes, usually dump.rdb"),
+        RdbError::Foreign => refusal
+            .with_hint("use the file that BGSAVE of Redis or Valkey writes, usually dump.rdb, or an append-only file"),
         RdbError::Unknown { .. } => refusal.with_hint(
             "the file is of a newer server, or has data of a module; copy its strings with a client that uses SCAN, \
              DUMP and RESTORE",
@@ -186,24 +266,39 @@ fn send(
     let (to, from) = node.into_inner().split().map_err(failed)?;
     let kept = Arc::new(AtomicU64::new(0));
     let count_kept = kept.clone();
-    let mut feed = CommandFeed::start(to, from, move |key: Box<[u8]>, reply| match reply {
+    let (select, selected) = channel();
+    // A command is about a key, or else it is a SELECT.
+    let mut feed = CommandFeed::start(to, from, move |key: Option<Box<[u8]>>, reply| match (key, reply) {
         // Nobody listens any more after an error of the connection.
-        FeedReply::Error(text) => _ = refuse.send((String::from_utf8_lossy(&key).into_owned(), text)),
-        FeedReply::Value(None) => _ = count_kept.fetch_add(1, Ordering::Relaxed),
+        (None, reply) => _ = select.send(reply),
+        (Some(key), FeedReply::Error(text)) => _ = refuse.send((String::from_utf8_lossy(&key).into_owned(), text)),
+        (_, FeedReply::Value(None)) => _ = count_kept.fetch_add(1, Ordering::Relaxed),
         _ => {}
     })
     .map_err(failed)?;
 
-    let (mut load, mut progress) = (RdbLoad::new(0, max_value), Progress::new(size));
+    let (mut load, mut progress) = (RdbLoad::new(max_value), Progress::new(size));
     load.keeps_existing = import.keeps_existing;
-    let mut refusals = Refusals::default();
-    let about = |key: &[u8]| Box::from(&key[..key.len().min(SHOWN)]);
+    let (mut refusals, mut present) = (Refusals::default(), Database::FIRST);
+    let about = |key: &[u8]| Some(Box::from(&key[..key.len().min(SHOWN)]));
     let end = loop {
         let (item, position) = match items.next() {
             Some(Ok(next)) => next,
             end => break end.and_then(Result::err),
         };
-        load.send(&item, now(), &mut feed, about).map_err(failed)?;
+        let Some(database) = load.admit(&item, now()) else { continue };
+        if database != present {
+            let number = database.index().to_string();
+            feed.send(&[b"SELECT", number.as_bytes()], None).and_then(|()| feed.flush()).map_err(failed)?;
+            if let FeedReply::Error(text) = selected.recv().map_err(|_| failed(ErrorKind::UnexpectedEof.into()))? {
+                let hint = if text.starts_with("NOPERM") { "allow the user to select: +select" } else { hint(&text) };
+                break Some(
+                    Refusal::new(format!("{} refused SELECT {number}: {text}", import.into.node)).with_hint(hint),
+                );
+            }
+            present = database;
+        }
+        load.send(&item, &mut feed, about).map_err(failed)?;
         progress.show(position, load.counts.strings);
         if refusals.take(&refused) {
             break None;
@@ -214,7 +309,7 @@ fn send(
     progress.end();
     let kept = kept.load(Ordering::Relaxed);
     if kept > 0 {
-        load.counts.left_out.insert("keys that the node had", kept);
+        load.counts.left_out.insert("keys that the node had".to_owned(), kept);
     }
     load.counts.strings = load.counts.strings.saturating_sub(refusals.count + kept);
     let done = load.counts.strings;
@@ -344,12 +439,12 @@ mod tests {
     #[test]
     fn the_end_says_what_was_left_out() {
         let mut counts = LoadCounts { strings: 7, ..LoadCounts::default() };
-        let format = RdbFormat { valkey: false, version: 10 };
+        let format = Some(RdbFormat { valkey: false, version: 10 });
         assert_eq!(
             summary("a.rdb", format, &counts, 0.26),
             "7 strings were imported from a.rdb (Redis format 10) in 0.3 s\n"
         );
-        counts.left_out = [("lists", 2), ("hashes", 1)].into();
+        counts.left_out = [("lists".into(), 2), ("hashes".into(), 1)].into();
         assert!(summary("a.rdb", format, &counts, 1.0).ends_with("\nleft out: 1 hashes, 2 lists\n"));
     }
 }

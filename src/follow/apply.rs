@@ -1,71 +1,138 @@
 //! Applies the snapshot and the changes of the primary to this node, through a connection to one of its cores.
 //!
-//! Not here: the connection to the primary (`link`), and what a command means (`stream`).
+//! The applied position never passes a change that the node has refused. If the change itself is at fault, its key is
+//! removed and counted first. Any other error ends the connection to the primary.
+//!
+//! Not here: the connection to the primary (`link`), and what a command means ([`gridkv_net::feed::replay`]).
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
-use gridkv_engine::command::{CommandContext, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::rdb::RdbReader;
-use gridkv_engine::store::{Store, StoreConfig};
-use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, RdbLoad, refuses_all};
-use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput, Protocol, Writer};
+use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket};
+use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts};
 
 use super::PrimaryLink;
 use super::failure::LinkError;
-use super::stream::{StreamStep, step};
 use crate::clock::unix_ms;
 
 /// Time between two lines of progress in the log.
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Names of commands that are counted one by one.
-const MOST_NAMES: usize = 256;
+/// A transaction of more bytes is applied before its end has come.
+const LONGEST_TRANSACTION: usize = 16 << 20;
+/// How the errors begin that are about a command or its value, and not about the state of this node.
+const OF_THE_COMMAND: [&str; 9] = [
+    "ERR string exceeds",
+    "ERR key is longer",
+    "ERR value is ",
+    "ERR increment ",
+    "ERR decrement ",
+    "ERR bit ",
+    "ERR Invalid ",
+    "ERR invalid ",
+    "ERR syntax error",
+];
 
 /// What a reply of this node is about.
 enum Applied {
-    /// A key of the snapshot.
-    Copied,
-    /// A change, and the position behind it.
-    Change(&'static str, u64),
+    /// A change of a key.
+    Change(ReplayTicket),
     /// Without this the rest makes no sense.
     Vital,
+    /// All changes up to this position have run.
+    Upto(u64),
     /// Somebody waits for the reply.
     Question,
+}
+
+/// What the thread that reads this node's replies has found.
+#[derive(Default)]
+struct NodeRefusals {
+    /// Why this node could not take a change, until that is reported.
+    reason: Mutex<Option<String>>,
+    /// A change is missing since the node was emptied.
+    has_gap: AtomicBool,
+    /// A change was at fault, and its key may not be removed yet.
+    has_faulty_change: AtomicBool,
 }
 
 /// Makes the function that gets this node's replies.
 fn judge(
     link: Arc<PrimaryLink>,
-    refusal: Arc<Mutex<Option<String>>>,
+    refusals: Arc<NodeRefusals>,
     answers: Sender<FeedReply>,
+    replies: Sender<(ReplayTicket, FeedReply)>,
 ) -> impl FnMut(Applied, FeedReply) + Send {
-    let mut told = Vec::new();
     move |about, reply| {
-        let (name, is_vital) = match about {
-            Applied::Question => return drop(answers.send(reply)),
-            Applied::Change(name, upto) => {
-                link.applied.store(upto, Ordering::Relaxed);
-                (name, false)
-            }
-            Applied::Copied => ("set", false),
-            Applied::Vital => ("flushall", true),
-        };
-        let FeedReply::Error(text) = reply else { return };
-        if is_vital || refuses_all(&text) {
-            refusal.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
-            return;
+        if let FeedReply::Error(text) = &reply
+            && !(matches!(about, Applied::Change(_)) && OF_THE_COMMAND.iter().any(|start| text.starts_with(start)))
+        {
+            refusals.has_gap.store(true, Ordering::Relaxed);
+            refusals.reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| text.clone());
         }
-        link.left_out.fetch_add(1, Ordering::Relaxed);
-        if !told.contains(&name) {
-            told.push(name);
-            tracing::warn!(command = name, error = text, "a change of the primary failed here; others are not logged");
+        let has_gap = refusals.has_gap.load(Ordering::Relaxed);
+        match about {
+            Applied::Question => drop(answers.send(reply)),
+            // Behind a gap all data is copied again.
+            Applied::Change(ticket) if !has_gap && ticket.matters(&reply) => {
+                refusals.has_faulty_change.fetch_or(ticket.loses_key(&reply), Ordering::Relaxed);
+                drop(replies.send((ticket, reply)));
+            }
+            Applied::Upto(position) if !has_gap && !refusals.has_faulty_change.load(Ordering::Relaxed) => {
+                link.applied.store(position, Ordering::Relaxed);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// This node, as the target of its primary's changes.
+struct FollowingNode {
+    link: Arc<PrimaryLink>,
+    feed: CommandFeed<Applied>,
+    answers: Receiver<FeedReply>,
+    replies: Receiver<(ReplayTicket, FeedReply)>,
+    /// The database that the connection has selected.
+    database: Database,
+    counts: LoadCounts,
+}
+
+impl FollowingNode {
+    fn select(&mut self, database: Database) -> io::Result<()> {
+        if std::mem::replace(&mut self.database, database) == database {
+            return Ok(());
+        }
+        self.feed.send(&[b"SELECT", database.index().to_string().as_bytes()], Applied::Vital)
+    }
+}
+
+impl ReplayTarget for FollowingNode {
+    fn send(&mut self, database: Database, words: &[&[u8]], ticket: Option<ReplayTicket>) -> io::Result<()> {
+        self.select(database)?;
+        self.feed.send(words, ticket.map_or(Applied::Vital, Applied::Change))
+    }
+
+    fn ask(&mut self, database: Database, words: &[&[u8]]) -> io::Result<FeedReply> {
+        self.select(database)?;
+        self.feed.send(words, Applied::Question)?;
+        self.feed.flush()?;
+        self.answers.recv().map_err(|_| ErrorKind::BrokenPipe.into())
+    }
+
+    fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)> {
+        self.replies.try_recv().ok()
+    }
+
+    fn leave_out(&mut self, what: &str) {
+        self.link.left_out.fetch_add(1, Ordering::Relaxed);
+        if self.counts.leave_out(what) {
+            tracing::warn!(what, "a change of the primary is left out; others of its kind are only counted");
         }
     }
 }
@@ -73,279 +140,119 @@ fn judge(
 /// The connection to this node. It outlives those to the primary.
 pub(super) struct Applier {
     link: Arc<PrimaryLink>,
-    keyspace: Keyspace,
     /// Longest value that this node takes.
     max_value: usize,
-    decoder: Decoder,
-    /// The position in the primary's history behind the last change that was read.
+    splitter: CommandSplitter,
+    /// The position in the primary's history behind the last change that was sent to this node.
     position: u64,
-    feed: CommandFeed<Applied>,
-    answers: Receiver<FeedReply>,
-    /// Why this node refuses all writes, if it does.
-    refusal: Arc<Mutex<Option<String>>>,
-    /// The database that the connection to this node has selected.
-    database: u64,
-    /// The primary has selected a database that does not exist here.
-    is_out_of_reach: bool,
-    /// Commands that do not exist here, and how often they came.
-    left_out: BTreeMap<String, u64>,
+    replay: Replay<FollowingNode>,
+    refusals: Arc<NodeRefusals>,
 }
 
 impl Applier {
     pub(super) fn start(
         link: Arc<PrimaryLink>,
         node: UnixStream,
-        keyspace: Keyspace,
+        _: Keyspace,
         max_value: usize,
     ) -> io::Result<Applier> {
-        let (refusal, (answer, answers)) = (Arc::new(Mutex::new(None)), channel());
+        let (refusals, (answer, answers), (reply, replies)) = (Arc::<NodeRefusals>::default(), channel(), channel());
         let from = node.try_clone()?;
-        let feed = CommandFeed::start(node, from, judge(link.clone(), refusal.clone(), answer))?;
-        Ok(Applier {
-            link,
-            keyspace,
-            max_value,
-            decoder: Decoder::new(),
-            position: 0,
-            feed,
-            answers,
-            refusal,
-            database: 0,
-            is_out_of_reach: false,
-            left_out: BTreeMap::new(),
-        })
+        let feed = CommandFeed::start(node, from, judge(link.clone(), refusals.clone(), answer, reply))?;
+        let (database, counts) = (Database::FIRST, LoadCounts::default());
+        let node = FollowingNode { link: link.clone(), feed, answers, replies, database, counts };
+        let splitter = CommandSplitter::new(max_value, LONGEST_TRANSACTION);
+        Ok(Applier { link, max_value, splitter, position: 0, replay: Replay::new(node, max_value), refusals })
     }
 
     /// Removes all data of this node, and forgets what it has refused.
     pub(super) fn empty(&mut self) -> Result<(), LinkError> {
-        self.question(&[b"ECHO", b""])?;
-        *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.feed.send(&[b"FLUSHALL"], Applied::Vital).map_err(LinkError::Node)
+        self.replay.settle().map_err(LinkError::Node)?;
+        *self.refusals.reason.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.refusals.has_gap.store(false, Ordering::Relaxed);
+        self.replay.empty().map_err(LinkError::Node)
     }
 
     /// Sends the keys of a snapshot.
     pub(super) fn load(&mut self, snapshot: &mut RdbReader<impl Read>) -> Result<LoadCounts, LinkError> {
-        let (link, mut told) = (self.link.clone(), Instant::now());
-        let mut load = RdbLoad::new(self.database, self.max_value);
-        let copied = loop {
-            match snapshot.next_item() {
-                Ok(Some(item)) => {
-                    // The changes that follow may prolong a key that has expired meanwhile.
-                    let sent = load.send(&item, 0, &mut self.feed, |_| Applied::Copied);
-                    self.database = load.database();
-                    sent.map_err(LinkError::Node)?;
-                }
-                Ok(None) => break Ok(()),
-                Err(error) => break Err(error),
+        let (mut counts, mut told, now) = (LoadCounts::default(), Instant::now(), unix_ms());
+        snapshot.skip_values_above(self.max_value);
+        while let Some(item) = snapshot.next_item()? {
+            match self.replay.load(&item, snapshot.last_place(), now).map_err(LinkError::Node)? {
+                Some(what) => _ = counts.leave_out(what),
+                None => counts.strings += 1,
             }
-            if load.counts.strings.is_multiple_of(1024) && told.elapsed() > PROGRESS {
+            if counts.strings.is_multiple_of(1024) && told.elapsed() > PROGRESS {
                 told = Instant::now();
-                let megabytes = |bytes: u64| bytes >> 20;
-                let (copied, all) = (link.numbers().copied_bytes, link.numbers().copy_bytes);
-                tracing::info!(
-                    strings = load.counts.strings,
-                    copied_mb = megabytes(copied),
-                    of_mb = megabytes(all),
-                    "copying"
-                );
+                let numbers = self.link.numbers();
+                let (copied_mb, of_mb) = (numbers.copied_bytes >> 20, numbers.copy_bytes >> 20);
+                tracing::info!(strings = counts.strings, copied_mb, of_mb, "copying");
             }
             self.check()?;
-        };
-        copied?;
-        Ok(load.counts)
+        }
+        self.replay.select(snapshot.stream_database().unwrap_or(0));
+        Ok(counts)
     }
 
     /// Expects the changes behind `position`, on a new connection to the primary.
     pub(super) fn resume(&mut self, position: u64) {
-        (self.decoder, self.position) = (Decoder::new(), position);
+        (self.splitter, self.position) = (CommandSplitter::new(self.max_value, LONGEST_TRANSACTION), position);
         self.link.read.store(position, Ordering::Relaxed);
         self.link.applied.store(position, Ordering::Relaxed);
     }
 
-    /// Applies the whole changes in `input` and removes them. Returns whether the primary asks how far this node is.
+    /// Takes all of `input`, and applies the commands and transactions that are whole now. Returns whether the primary
+    /// asks how far this node is.
     pub(super) fn changes(&mut self, input: &mut Vec<u8>) -> Result<bool, LinkError> {
-        let mut spans = Vec::new();
-        let (mut begin, mut is_asked) = (0, false);
-        loop {
-            let parsed = self.decoder.parse(&input[begin..], &DecodeLimits::default(), &mut spans);
-            let parsed = parsed.map_err(|error| LinkError::Refused(error.to_string()))?;
-            let (ParsedInput::Command { consumed }
-            | ParsedInput::Line { consumed }
-            | ParsedInput::Nothing { consumed }) = parsed
-            else {
-                break;
-            };
-            let raw = &input[begin..begin + consumed];
-            begin += consumed;
-            // Before the command runs, as Redis counts it.
-            self.position += consumed as u64;
-            let at = self.position;
-            if matches!(parsed, ParsedInput::Command { .. }) {
-                let args: Vec<&[u8]> = spans.iter().map(|span| span.of(raw)).collect();
-                is_asked |= self.change(&args, raw, at)?;
+        let (mut rest, mut is_asked, before, now) = (&input[..], false, self.position, unix_ms());
+        while self.splitter.take(&mut rest).map_err(|error| LinkError::Refused(error.to_string()))? {
+            for words in self.splitter.commands() {
+                match self.replay.apply(&words, now).map_err(LinkError::Node)? {
+                    ReplayOutcome::Done => {}
+                    ReplayOutcome::Acknowledge => is_asked = true,
+                    ReplayOutcome::Whole(_) => return Err(LinkError::Exchanged),
+                }
             }
-            self.link.read.store(at, Ordering::Relaxed);
+            self.position += self.splitter.taken();
+            self.link.read.store(self.position, Ordering::Relaxed);
         }
-        input.drain(..begin);
-        self.feed.flush().map_err(LinkError::Node)?;
+        input.clear();
+        if self.refusals.has_faulty_change.load(Ordering::Relaxed) {
+            self.settle()?;
+        } else if self.position != before {
+            let feed = &mut self.replay.target().feed;
+            let sent = feed.send(&[b"ECHO", b""], Applied::Upto(self.position));
+            sent.and_then(|()| feed.flush()).map_err(LinkError::Node)?;
+        }
         self.check()?;
         Ok(is_asked)
     }
 
-    /// Applies one change, which ends at `upto`. Returns whether the primary asks how far this node is.
-    fn change(&mut self, args: &[&[u8]], raw: &[u8], upto: u64) -> Result<bool, LinkError> {
-        let found = step(args, unix_ms());
-        match found {
-            StreamStep::Select(number) => {
-                self.is_out_of_reach = number > 15;
-                if !self.is_out_of_reach {
-                    self.select(number)?;
-                }
-            }
-            StreamStep::Acknowledge => return Ok(true),
-            StreamStep::CopyAgain => return Err(LinkError::Exchanged),
-            StreamStep::Nothing => {}
-            _ if self.is_out_of_reach => self.leave_out("commands on databases above 15"),
-            StreamStep::Forward(spec) => {
-                self.feed.forward(raw, Applied::Change(spec.name, upto)).map_err(LinkError::Node)?;
-                return Ok(false);
-            }
-            StreamStep::As(words, spec) => {
-                let words: Vec<&[u8]> = words.iter().map(|word| &**word).collect();
-                self.feed.send(&words, Applied::Change(spec.name, upto)).map_err(LinkError::Node)?;
-                return Ok(false);
-            }
-            StreamStep::Across(spec) => self.across(spec, args, upto)?,
-            StreamStep::Replaced(key) => {
-                self.leave_out(&String::from_utf8_lossy(args[0]));
-                self.feed.send(&[b"DEL", key], Applied::Change("del", upto)).map_err(LinkError::Node)?;
-            }
-            StreamStep::Unknown => self.leave_out(&String::from_utf8_lossy(args[0])),
-        }
-        Ok(false)
-    }
-
-    fn select(&mut self, number: u64) -> Result<(), LinkError> {
-        if number != self.database {
-            let sent = self.feed.send(&[b"SELECT", number.to_string().as_bytes()], Applied::Vital);
-            sent.map_err(LinkError::Node)?;
-            self.database = number;
-        }
-        Ok(())
-    }
-
-    /// Runs a command whose keys may be in several shards.
-    fn across(&mut self, spec: &'static Spec, args: &[&[u8]], upto: u64) -> Result<(), LinkError> {
-        let applied = || Applied::Change(spec.name, upto);
-        if spec.name == "bitop" {
-            let mut sources = Vec::new();
-            for key in &args[3..] {
-                sources.push(self.read(key)?.unwrap_or_default().0);
-            }
-            let result = combined(self.keyspace, spec, args, &sources);
-            let words: &[&[u8]] = if result.is_empty() { &[b"DEL", args[2]] } else { &[b"SET", args[2], &result] };
-            return self.feed.send(words, applied()).map_err(LinkError::Node);
-        }
-        let (from, to) = (args[1], args[2]);
-        let value = self.read(from)?;
-        let before = self.database;
-        let other = args.iter().skip(3).position(|word| word.eq_ignore_ascii_case(b"db"));
-        let other = other.and_then(|at| std::str::from_utf8(args.get(at + 4)?).ok()?.parse().ok());
-        if let Some(number) = other.filter(|number| *number < 16) {
-            self.select(number)?;
-        }
-        let sent = match value {
-            // The primary has a value of another type under this key. It is under the other one now.
-            None => self.feed.send(&[b"DEL", to], applied()),
-            Some((value, expires_at)) => {
-                let expiry = expires_at.to_string();
-                let words: [&[u8]; 5] = [b"SET", to, &value, b"PXAT", expiry.as_bytes()];
-                self.feed.send(&words[..if expires_at == 0 { 3 } else { 5 }], applied())
-            }
-        };
-        sent.map_err(LinkError::Node)?;
-        self.select(before)?;
-        if spec.name != "copy" && from != to {
-            self.feed.send(&[b"DEL", from], applied()).map_err(LinkError::Node)?;
-        }
-        Ok(())
-    }
-
-    /// The value and expiry of a key of this node, after all changes until now.
-    fn read(&mut self, key: &[u8]) -> Result<Option<(Vec<u8>, u64)>, LinkError> {
-        // Not GET, for which keys expire.
-        let value = self.question(&[b"GETRANGE", key, b"0", b"-1"])?;
-        let expiry = self.question(&[b"PEXPIRETIME", key])?;
-        Ok(match (value, expiry) {
-            (FeedReply::Value(Some(value)), FeedReply::Number(expiry @ -1..)) => {
-                Some((value, u64::try_from(expiry).unwrap_or_default()))
-            }
-            _ => None,
-        })
-    }
-
-    /// Sends a command to this node, and waits for its reply.
-    pub(super) fn question(&mut self, words: &[&[u8]]) -> Result<FeedReply, LinkError> {
-        self.feed.send(words, Applied::Question).and_then(|()| self.feed.flush()).map_err(LinkError::Node)?;
-        self.answers.recv().map_err(|_| LinkError::Node(ErrorKind::BrokenPipe.into()))
-    }
-
     /// Waits until everything sent to this node is applied.
     pub(super) fn settle(&mut self) -> Result<(), LinkError> {
-        self.question(&[b"ECHO", b""])?;
-        self.check()?;
-        self.link.applied.store(self.position, Ordering::Relaxed);
-        Ok(())
+        self.replay.settle().map_err(LinkError::Node)?;
+        self.refusals.has_faulty_change.store(false, Ordering::Relaxed);
+        if !self.refusals.has_gap.load(Ordering::Relaxed) {
+            self.link.applied.store(self.position, Ordering::Relaxed);
+        }
+        self.check()
     }
 
-    /// Fails if this node refuses all writes.
+    /// Fails if this node could not take a change.
     fn check(&self) -> Result<(), LinkError> {
-        match self.refusal.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.refusals.reason.lock().unwrap_or_else(PoisonError::into_inner).take() {
             Some(text) => Err(LinkError::NoRoom(text)),
             None => Ok(()),
         }
     }
 
-    /// Counts a command that does not exist here, and logs its name the first time.
-    fn leave_out(&mut self, name: &str) {
-        self.link.left_out.fetch_add(1, Ordering::Relaxed);
-        let name: String = name.chars().take(64).collect::<String>().to_ascii_lowercase();
-        if let Some(count) = self.left_out.get_mut(&name) {
-            *count += 1;
-        } else if self.left_out.len() < MOST_NAMES {
-            tracing::warn!(
-                command = name,
-                "a command of the primary does not exist here and is left out; others follow"
-            );
-            self.left_out.insert(name, 1);
-        }
-    }
-
     /// Applies the rest and ends the connection to this node.
-    pub(super) fn finish(self) {
-        let left_out: Vec<String> = self.left_out.iter().map(|(name, count)| format!("{count} {name}")).collect();
-        let position = self.position;
-        match self.feed.finish() {
-            Ok(()) => tracing::info!(position, left_out = left_out.join(", "), "this node no longer follows a primary"),
+    pub(super) fn finish(mut self) {
+        let (settled, position) = (self.replay.settle(), self.position);
+        let FollowingNode { feed, counts, .. } = self.replay.into_target();
+        match settled.and_then(|()| feed.finish()) {
+            Ok(()) => tracing::info!(position, left_out = %counts, "this node no longer follows a primary"),
             Err(error) => tracing::error!(%error, position, "the last changes of the primary may be missing"),
         }
     }
-}
-
-/// The result of BITOP on these values, computed in a store of its own.
-fn combined(keyspace: Keyspace, spec: &Spec, args: &[&[u8]], sources: &[Vec<u8>]) -> Vec<u8> {
-    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
-    let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).expect("the default backend exists");
-    let (mut store, now) = (Store::new(config, backend), unix_ms());
-    for (key, value) in args[3..].iter().zip(sources).filter(|(_, value)| !value.is_empty()) {
-        // The store has no limit, and the value comes from another one.
-        let _ = store.set(store.locate(key), key, value, 0, now);
-    }
-    let mut reply = Vec::new();
-    let out = &mut Writer::new(Protocol::Resp2, &mut reply);
-    if let Some(run) = spec.run {
-        run(&mut CommandContext { store: &mut store, args, now, out, aux: 0 });
-    }
-    let hash = store.locate(args[2]);
-    store.get(hash, args[2], now).map(|entry| entry.value.to_vec()).unwrap_or_default()
 }

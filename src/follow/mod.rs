@@ -17,13 +17,11 @@
 //! | `link` | connecting, copying, and what happens after a failure |
 //! | `failure` | why a connection to the primary ends |
 //! | `apply` | how the snapshot and the changes reach this node |
-//! | `stream` | what a command of the primary means here |
 //! | this file | what the cores know about it |
 
 mod apply;
 mod failure;
 mod link;
-mod stream;
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

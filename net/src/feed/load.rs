@@ -6,9 +6,24 @@ use std::io;
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
-use gridkv_engine::rdb::RdbItem;
+use gridkv_engine::rdb::{LONG_VALUES, RdbItem};
+use gridkv_engine::record::MAX_KEY_LEN;
 
 use super::CommandFeed;
+
+pub(super) const HIGH_DATABASES: &str = "keys of databases above 15";
+pub(super) const LONG_KEYS: &str = "keys that are longer than 64 KiB";
+/// Kinds that are counted one by one. The other server chooses the names of commands.
+const MOST_KINDS: usize = 256;
+
+pub(super) fn database_of(number: u64) -> Option<Database> {
+    Database::new(i64::try_from(number).ok()?)
+}
+
+/// Whether no node can hold this key.
+pub(super) fn is_too_long(database: Database, key: &[u8]) -> bool {
+    key.len() > MAX_KEY_LEN / 2 && database.inner(key).len() > MAX_KEY_LEN
+}
 
 /// What was sent from a file and what was left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,12 +31,20 @@ pub struct LoadCounts {
     /// Strings that were sent.
     pub strings: u64,
     /// What was left out, in the plural, and how many.
-    pub left_out: BTreeMap<&'static str, u64>,
+    pub left_out: BTreeMap<String, u64>,
 }
 
 impl LoadCounts {
-    fn leave_out(&mut self, what: &'static str) {
-        *self.left_out.entry(what).or_default() += 1;
+    /// Counts one more of a kind. Returns whether it is the first.
+    pub fn leave_out(&mut self, what: &str) -> bool {
+        if let Some(count) = self.left_out.get_mut(what) {
+            *count += 1;
+            return false;
+        }
+        let what = if self.left_out.len() < MOST_KINDS { what } else { "of other kinds" };
+        let count = self.left_out.entry(what.to_owned()).or_default();
+        *count += 1;
+        *count == 1
     }
 }
 
@@ -41,8 +64,6 @@ impl fmt::Display for LoadCounts {
 /// Turns the keys of a file into commands.
 #[derive(Debug)]
 pub struct RdbLoad {
-    /// The database that the node has selected.
-    database: u64,
     /// Longest value that the node takes.
     max_value: usize,
     /// Whether keys that the node has stay as they are. Their commands are answered with no value.
@@ -52,54 +73,47 @@ pub struct RdbLoad {
 }
 
 impl RdbLoad {
-    /// For a connection that has selected `database`, to a node that takes values of up to `max_value` bytes.
-    pub fn new(database: u64, max_value: usize) -> RdbLoad {
-        RdbLoad { database, max_value, keeps_existing: false, counts: LoadCounts::default() }
+    /// For a node that takes values of up to `max_value` bytes.
+    pub fn new(max_value: usize) -> RdbLoad {
+        RdbLoad { max_value, keeps_existing: false, counts: LoadCounts::default() }
     }
 
-    /// The database that the node has selected.
-    pub fn database(&self) -> u64 {
-        self.database
+    /// The database to which the item must be sent. `None` if it is left out, which is counted.
+    pub fn admit(&mut self, item: &RdbItem, now: Millis) -> Option<Database> {
+        let why = match item {
+            RdbItem::Other { kind, .. } => kind,
+            RdbItem::String { database, key, value, expires_at } => match database_of(*database) {
+                None => HIGH_DATABASES,
+                Some(database) if is_too_long(database, key) => LONG_KEYS,
+                Some(_) if value.len() > self.max_value => LONG_VALUES,
+                Some(_) if (1..=now).contains(expires_at) => "expired keys",
+                database => return database,
+            },
+        };
+        self.counts.leave_out(why);
+        None
     }
 
-    /// Sends a key. `about` describes each command for the one who gets the reply.
+    /// Sends an item that was admitted, to a connection that has selected its database. `about` describes the key for
+    /// the one who gets the reply.
     ///
     /// # Errors
     /// As [`CommandFeed::send`].
     pub fn send<T: Send + 'static>(
         &mut self,
         item: &RdbItem,
-        now: Millis,
         feed: &mut CommandFeed<T>,
-        about: impl Fn(&[u8]) -> T,
+        about: impl FnOnce(&[u8]) -> T,
     ) -> io::Result<()> {
-        let (database, key, value, expires_at) = match item {
-            RdbItem::String { database, key, value, expires_at } => (*database, key, value, *expires_at),
-            RdbItem::Other { kind, .. } => {
-                self.counts.leave_out(kind);
-                return Ok(());
-            }
-        };
-        if database >= Database::COUNT as u64 {
-            self.counts.leave_out("keys of databases above 15");
-        } else if value.len() > self.max_value {
-            self.counts.leave_out("values that are longer than the node's max_value");
-        } else if expires_at != 0 && expires_at <= now {
-            self.counts.leave_out("expired keys");
-        } else {
-            if database != self.database {
-                feed.send(&[b"SELECT", database.to_string().as_bytes()], about(b""))?;
-                self.database = database;
-            }
-            let expiry = expires_at.to_string();
-            let mut words: Vec<&[u8]> = vec![b"SET", key, value];
-            words.extend(self.keeps_existing.then_some(&b"NX"[..]));
-            if expires_at != 0 {
-                words.extend([b"PXAT", expiry.as_bytes()]);
-            }
-            feed.send(&words, about(key))?;
-            self.counts.strings += 1;
+        let RdbItem::String { key, value, expires_at, .. } = item else { return Ok(()) };
+        let expiry = expires_at.to_string();
+        let mut words: Vec<&[u8]> = vec![b"SET", key, value];
+        words.extend(self.keeps_existing.then_some(&b"NX"[..]));
+        if *expires_at != 0 {
+            words.extend([b"PXAT", expiry.as_bytes()]);
         }
+        feed.send(&words, about(key))?;
+        self.counts.strings += 1;
         Ok(())
     }
 }

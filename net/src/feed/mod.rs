@@ -11,6 +11,7 @@
 //! Not here: connecting and passwords.
 
 mod load;
+pub mod replay;
 
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};

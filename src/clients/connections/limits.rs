@@ -14,10 +14,11 @@
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::Millis;
+use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::resp::DecodeLimits as WireLimits;
 use gridkv_net::ring::{ConnId, RingPort};
-use gridkv_net::session::SessionLimits;
+use gridkv_net::session::{Session, SessionLimits};
 
 use super::{ClientConnection, ConnectionKind, ConnectionTable, Connections, KEEP_BUFFER, live};
 use crate::config::{self, PATIENCE_MS};
@@ -51,6 +52,21 @@ pub(super) fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
         max_pending: limits.max_pending,
         multi_queue: limits.multi_queue,
     }
+}
+
+/// The limits of a session. Those on clients do not apply to the changes of the node's primary, which has accepted
+/// them; a store still refuses a value above `max_value`.
+#[inline]
+pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) -> &'a SessionLimits {
+    static OF_PRIMARY: SessionLimits = SessionLimits {
+        wire: WireLimits { max_args: 1 << 20, max_bulk: MAX_VALUE_LEN as u32, max_line: 64 << 10 },
+        max_key: MAX_KEY_LEN,
+        query_buffer: 2 * MAX_VALUE_LEN,
+        output_high_water: 1 << 20,
+        max_pending: 1024,
+        multi_queue: 0,
+    };
+    if session.client().is_primary { &OF_PRIMARY } else { of_clients }
 }
 
 pub(super) fn tight(limits: SessionLimits) -> SessionLimits {

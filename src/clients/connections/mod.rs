@@ -62,7 +62,7 @@ use crate::{Error, config};
 
 use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
-use limits::{buffer_bytes, session_limits, settle, tight};
+use limits::{buffer_bytes, limits_of, session_limits, settle, tight};
 
 /// Larger send buffers are freed.
 pub(crate) const KEEP_BUFFER: usize = 256 << 10;
@@ -505,7 +505,7 @@ impl Connections {
             core,
             state,
             questions: &mut table.questions,
-            limits: &table.limits,
+            limits: limits_of(session, &table.limits),
             conn: id,
             client: &conn.client,
             level: 0,
@@ -710,7 +710,7 @@ impl ConnectionTable {
                     core,
                     state,
                     questions: &mut self.questions,
-                    limits,
+                    limits: limits_of(session, limits),
                     conn: id,
                     client: &conn.client,
                     level: 0,
@@ -788,7 +788,7 @@ impl ConnectionTable {
         }
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let state = &mut *core.state.borrow_mut();
-        let before = session.client().commands;
+        let (before, limits) = (session.client().commands, limits_of(session, limits));
         let mut backplane = CoreBackplane {
             core,
             state,

@@ -1,0 +1,146 @@
+//! A target in memory, for an append-only file.
+//!
+//! The file's `FLUSHALL`, `DEL` and `INCR` are about the data of its own server. They must not touch what a node has
+//! under the same keys, so they are repeated here, and only the strings at the end go to the node.
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+
+use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
+use gridkv_engine::command::{self, CommandContext};
+use gridkv_engine::database::Database;
+use gridkv_engine::hash::{KeyHash, ShardId, slot_of};
+use gridkv_engine::store::{Store, StoreConfig};
+
+use super::{Replay, ReplayTarget, ReplayTicket, WholeChange};
+use crate::feed::load::database_of;
+use crate::feed::{FeedReply, LoadCounts, read_reply};
+use crate::resp::{Protocol, Writer};
+
+/// The strings of all databases.
+#[derive(Default)]
+pub struct ReplayedStrings {
+    /// One store for each database that has keys. Its keys are not inner keys.
+    stores: [Option<Store>; Database::COUNT],
+    replies: VecDeque<(ReplayTicket, FeedReply)>,
+    /// What was left out.
+    pub counts: LoadCounts,
+}
+
+impl std::fmt::Debug for ReplayedStrings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplayedStrings").field("counts", &self.counts).finish_non_exhaustive()
+    }
+}
+
+impl ReplayedStrings {
+    /// The store of each database, with the keys as clients name them.
+    pub fn into_stores(self) -> impl Iterator<Item = (Database, Store)> {
+        Database::all().zip(self.stores).filter_map(|(database, store)| Some((database, store?)))
+    }
+
+    fn store(&mut self, database: Database) -> &mut Store {
+        self.stores[database.index()].get_or_insert_with(new_store)
+    }
+}
+
+impl ReplayTarget for ReplayedStrings {
+    fn send(&mut self, database: Database, words: &[&[u8]], ticket: Option<ReplayTicket>) -> io::Result<()> {
+        match words {
+            [b"FLUSHALL"] => self.stores = Default::default(),
+            [b"FLUSHDB"] => self.stores[database.index()] = None,
+            _ => {
+                let reply = run(self.store(database), words);
+                self.replies.extend(ticket.filter(|ticket| ticket.matters(&reply)).map(|ticket| (ticket, reply)));
+            }
+        }
+        Ok(())
+    }
+
+    fn ask(&mut self, database: Database, words: &[&[u8]]) -> io::Result<FeedReply> {
+        Ok(if words[0] == b"ECHO" { FeedReply::Done } else { run(self.store(database), words) })
+    }
+
+    fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)> {
+        self.replies.pop_front()
+    }
+
+    fn leave_out(&mut self, what: &str) {
+        self.counts.leave_out(what);
+    }
+}
+
+impl Replay<ReplayedStrings> {
+    /// Makes a change of whole databases.
+    ///
+    /// # Errors
+    /// As [`Replay::empty`].
+    pub fn change_whole(&mut self, change: &WholeChange) -> io::Result<()> {
+        self.settle()?;
+        self.lengths.clear();
+        match change {
+            WholeChange::Swap(one, other) => match (database_of(*one), database_of(*other)) {
+                (Some(one), Some(other)) => {
+                    self.target.stores.swap(one.index(), other.index());
+                    self.absent.swap(one, other);
+                }
+                (Some(database), None) | (None, Some(database)) => {
+                    self.target.stores[database.index()] = None;
+                    self.absent.lose_all(database);
+                    self.target.leave_out("exchanges with a database above 15");
+                }
+                (None, None) => {}
+            },
+            WholeChange::DropSlots(slots) => {
+                let is_dropped = |key: &[u8]| slots.iter().any(|slots| slots.contains(&slot_of(key).into()));
+                for store in self.target.stores.iter_mut().flatten() {
+                    let mut keys = Vec::new();
+                    for shard in store.owned().map(ShardId) {
+                        store.stream(shard, KeyHash::MIN, &mut |_, entry| {
+                            keys.extend(is_dropped(entry.key).then(|| entry.key.to_vec()));
+                            true
+                        });
+                    }
+                    keys.iter().for_each(|key| _ = run(store, &[b"DEL", key]));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The result of `BITOP` on these values; `None` if there is no such operation.
+pub(super) fn combined(
+    operation: &[u8],
+    to: &[u8],
+    from: &[&[u8]],
+    values: HashMap<&[u8], Vec<u8>>,
+) -> Option<Vec<u8>> {
+    let mut store = new_store();
+    for (key, value) in values {
+        store.set(store.locate(key), key, &value, 0, 0).ok()?;
+    }
+    let FeedReply::Number(_) = run(&mut store, &[&[&b"BITOP"[..], operation, to], from].concat()) else { return None };
+    Some(store.get(store.locate(to), to, 0).map(|entry| entry.value.to_vec()).unwrap_or_default())
+}
+
+fn new_store() -> Store {
+    let config = StoreConfig::default();
+    let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).expect("the default backend exists");
+    Store::new(config, backend)
+}
+
+/// Runs a command at the time 0, when no key has expired.
+fn run(store: &mut Store, words: &[&[u8]]) -> FeedReply {
+    let mut reply = Vec::new();
+    if let Some(run) = command::resolve(words).ok().and_then(|spec| spec.run) {
+        run(&mut CommandContext {
+            store,
+            args: words,
+            now: 0,
+            out: &mut Writer::new(Protocol::Resp2, &mut reply),
+            aux: 0,
+        });
+    }
+    read_reply(&mut &reply[..]).unwrap_or_else(|error| FeedReply::Error(error.to_string()))
+}
