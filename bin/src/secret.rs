@@ -8,7 +8,7 @@
 //!   secret next cluster.secret     changes the secret by one of three steps; copy the file to all nodes after each
 //! ```
 
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
@@ -169,6 +169,8 @@ fn replace(path: &Path, text: &str) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -33,7 +33,7 @@ const RENAMED: &[(&str, &str, &str)] = &[
     ("threads", "cores", ""),
     ("tls-auth-clients", "tls_clients", ": `off`, `optional` or `required`"),
     ("tls-ca-cert-dir", "tls_client_ca", ", with all authorities in one file"),
-    ("tls-ca-cert-file", "tls_client_ca", " for clients, and `tls_replication_ca` for a primary"),
+    ("tls-ca-cert-file", "tls_client_ca", " for clients; the setting `tls_replication_ca` is for a primary"),
     ("tls-cert-file", "tls_cert", ""),
     ("tls-cluster", "secret_file", ": with it, everything between nodes is encrypted"),
     ("tls-key-file", "tls_key", ""),

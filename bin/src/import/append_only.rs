@@ -16,6 +16,7 @@ use gridkv::engine::rdb::{RdbItem, RdbReader};
 use gridkv::engine::record::MAX_VALUE_LEN;
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayedStrings};
 use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput};
+use gridkv_net::text::TextFile;
 
 use super::{BUFFER, now, unreadable};
 use crate::refusal::Refusal;
@@ -167,7 +168,8 @@ fn files_of(manifest: &Path) -> Result<Vec<PathBuf>, Refusal> {
 /// Each line has pairs of words, such as `file appendonly.aof.1.base.rdb seq 1 type b`, with quotes as in a command.
 fn listed(manifest: &[u8]) -> Option<Vec<String>> {
     let (mut base, mut later) = (None, Vec::new());
-    for line in manifest.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii) {
+    let manifest = TextFile::decode(manifest).ok()?;
+    for line in manifest.lines().map(|(_, line)| line.trim_ascii()) {
         if matches!(line, [] | [b'#', ..]) {
             continue;
         }

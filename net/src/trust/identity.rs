@@ -17,9 +17,11 @@ const USABLE: &str = "make a key of ECDSA P-256 or P-384, of RSA with 2048, 3072
 const P256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 const P384: &[u8] = b"\x06\x05\x2b\x81\x04\x00\x22";
 /// Those of keys that the TLS library cannot sign with. The last one is in every key on a curve.
-const UNUSABLE: [(&[u8], &str); 8] = [
+const UNUSABLE: [(&[u8], &str); 9] = [
     (b"\x06\x05\x2b\x81\x04\x00\x23", "ECDSA on the curve P-521"),
     (b"\x06\x05\x2b\x81\x04\x00\x0a", "ECDSA on the curve secp256k1"),
+    // The begin of their identifiers.
+    (b"\x06\x09\x2b\x24\x03\x03\x02\x08\x01\x01", "ECDSA on a Brainpool curve"),
     (b"\x06\x03\x2b\x65\x71", "Ed448"),
     (b"\x06\x03\x2b\x65\x6e", "X25519"),
     (b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x0a", "RSA-PSS"),

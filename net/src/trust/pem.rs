@@ -99,7 +99,15 @@ fn blocks(file: &[u8]) -> Result<Vec<PemBlock>, TrustError> {
 fn binary(file: &[u8]) -> Result<Option<Vec<&[u8]>>, TrustError> {
     let is_binary = file.iter().any(|&byte| byte < b'\t');
     let all = der::elements(file).filter(|all| is_binary && all.iter().all(|one| one.tag == der::SEQUENCE));
-    let Some(all) = all else { return Ok(None) };
+    let Some(all) = all else {
+        // No text begins so: the second byte is not UTF-8, and no letter of Latin-1.
+        let is_cut = matches!(file, [der::SEQUENCE, 0x81..=0x83, ..]) && TextFile::decode(file).is_err();
+        return if is_cut {
+            Err(TrustError::new("the file is DER, and cut short or damaged", COPY_AGAIN))
+        } else {
+            Ok(None)
+        };
+    };
     // The number of its version comes first.
     if all[0].content.starts_with(&[der::INTEGER, 1, 3]) {
         let hint = "convert it: `openssl pkcs12 -in file.p12 -nodes -out file.pem`, and give that file for both";
@@ -229,6 +237,7 @@ mod tests {
         ] {
             assert_eq!(read(&file).as_ref(), Ok(&clean), "{file}");
         }
+        assert!(read([&clean[0][..20], &[0]].concat()).unwrap_err().contains("DER, and cut short"));
         assert_eq!(read([&clean[0][..], &clean[1]].concat()), Ok(clean));
     }
 
