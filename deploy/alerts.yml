@@ -63,18 +63,25 @@ groups:
           description: "At the limit it refuses writes. Add a node, raise `maxmemory`, or set a `maxmemory-policy`."
 
       - alert: GridkvWritesRefused
-        expr: increase(gridkv_refused_writes_total[2m]) > 0
+        expr: increase(gridkv_refused_writes_total[2m]) > 0 unless increase(gridkv_disk_refused_writes_total[2m]) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} refuses writes"
-          description: "Its memory or its disk is full: `INFO memory` and `INFO persistence` say which."
+          description: "Its memory is full. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
+
+      - alert: GridkvDiskFull
+        expr: gridkv_disk_full > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes: its disk is nearly full"
+          description: "Free space on that disk, such as that of old backups. The node goes on by itself."
 
       - alert: GridkvDiskFailed
-        expr: gridkv_cluster_disk_failed == 1 or increase(gridkv_snapshots_failed_total[1h]) > 0
+        expr: gridkv_cluster_disk_failed == 1 or gridkv_snapshots_failing > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot write its directory"
-          description: "Look at the disk and at the log, then restart the node."
+          description: "The log has the cause. After a full disk the node goes on by itself; else repair and restart."
 
       - alert: GridkvPanics
         expr: increase(gridkv_panics_total[15m]) > 0

@@ -431,8 +431,11 @@ fn a_kill_while_snapshots_are_taken_takes_nothing_either() {
     snapshot(&node);
     let (cores, names) = (metric(&node, "gridkv_cores") as usize, directory.names());
     let of = |kind: &str| names.iter().filter(|name| name.ends_with(kind)).count();
-    assert_eq!((of(".snapshot"), of(".log"), names.len()), (cores, cores, 2 * cores + 3), "{names:?}");
-    assert!(["LOCK", "files", "layout"].iter().all(|name| names.contains(&(*name).into())), "{names:?}");
+    assert_eq!((of(".snapshot"), of(".log"), names.len()), (cores, cores, 2 * cores + 5), "{names:?}");
+    assert!(
+        ["LOCK", "files", "history", "layout", "reserve"].iter().all(|name| names.contains(&(*name).into())),
+        "{names:?}"
+    );
     assert!(metric(&node, "gridkv_log_since_snapshot_bytes") < 10_000);
     check(&node, &mut writers);
     stop(node);

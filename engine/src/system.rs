@@ -124,6 +124,11 @@ mod calls {
         }
     }
 
+    /// Takes space on the disk for a part of a file. The file keeps its length; setting that gives the space back.
+    pub(crate) fn allocate(file: &File, offset: u64, len: u64) -> io::Result<()> {
+        Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, offset, len)?)
+    }
+
     /// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages it has written.
     pub(crate) fn uncache(file: &File, bytes: u64) {
         let _ = fadvise(file, 0, NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed);
@@ -152,6 +157,10 @@ mod calls {
     pub(crate) fn collapse(_: *mut u8, _: usize) {}
 
     pub(crate) fn copy_attributes(_: &std::path::Path, _: &File) {}
+
+    pub(crate) fn allocate(_: &File, _: u64, _: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// The system alone places threads.
     #[derive(Clone, Copy, Debug)]

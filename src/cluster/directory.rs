@@ -15,7 +15,8 @@
 //! - **The map is a cache.** If it is bad, the node only has to ask its peers.
 //! - **First the disk, then the answer.** A callback given to [`DiskThread::voter`] runs when its own state and
 //!   all earlier ones are on disk. After a failed write, no callback ever runs again, because nobody knows what
-//!   reached the disk: the voter is silent until the node is restarted.
+//!   reached the disk: the voter is silent until the node is restarted. A full disk is known to have refused the
+//!   write: the voter is silent only until there is room.
 //!
 //! Data is not here: see [`gridkv_engine::disk`].
 
@@ -26,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use gridkv_cluster::control::Remembered;
 use gridkv_cluster::ids::NodeId;
@@ -50,6 +52,8 @@ const MAP_MAGIC: &[u8; 8] = b"GRIDMAP2";
 const MAP_HEADER: usize = 16;
 /// Most writes that may wait for the disk. Each message of a proposer causes one, and there are few proposers.
 const QUEUE: usize = 64;
+/// Time between two attempts to write to a full disk.
+const AFTER_FULL: Duration = Duration::from_secs(1);
 
 fn slot_name(slot: Slot) -> &'static str {
     match slot {
@@ -292,7 +296,7 @@ impl DiskThread {
         }
     }
 
-    /// Whether a write of the voter failed, so that it is silent until the node is restarted.
+    /// Whether a write of the voter failed, so that it is silent: until there is room, or the node is restarted.
     pub(crate) fn failed(&self) -> bool {
         self.thread
             .as_ref()
@@ -313,10 +317,18 @@ impl Drop for DiskThread {
 /// Runs the disk thread: takes everything queued, writes the newest state, which includes the earlier ones, and
 /// then runs all callbacks.
 fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &AtomicBool) {
-    let mut map_failed = false;
-    while let Ok(first) = queue.recv() {
-        let (mut state, mut map, mut waiting) = (None, None, Vec::new());
-        for job in std::iter::once(first).chain(queue.try_iter().take(QUEUE - 1)) {
+    // Both stay until they are written.
+    let (mut state, mut map, mut map_failed) = (None, None, false);
+    loop {
+        let first = match state.is_some() || map.is_some() {
+            true => queue.recv_timeout(AFTER_FULL),
+            false => queue.recv().map_err(Into::into),
+        };
+        if matches!(first, Err(flume::RecvTimeoutError::Disconnected)) {
+            return;
+        }
+        let mut waiting = Vec::new();
+        for job in first.into_iter().chain(queue.try_iter().take(QUEUE - 1)) {
             match job {
                 Job::Voter(newer, done) => {
                     state = newer.or(state);
@@ -325,23 +337,32 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
                 Job::Map(newer, holdings) => map = Some((newer, holdings)),
             }
         }
-        if let Some(state) = state
-            && let Err(error) = directory.write_voter(&state)
-        {
-            failed.store(true, Ordering::Release);
+        if let Some(Err(error)) = state.as_ref().map(|state| directory.write_voter(state)) {
+            let is_news = !failed.swap(true, Ordering::AcqRel);
             let path = directory.path.join(slot_name(Slot::of(directory.generation + 1)));
             let (path, hint) = (path.display(), advice(&error));
-            tracing::error!(%path, %error, hint, "a voter file cannot be written: this node does not vote until it is restarted");
-            return;
+            if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                tracing::error!(%path, %error, hint, "a voter file cannot be written: this node does not vote until it is restarted");
+                return;
+            }
+            if is_news {
+                tracing::error!(%path, %error, hint, "the disk is full: this node does not vote until there is room");
+            }
+            // The next attempt writes all of the same slot again; the other one has the last state that was answered.
+            continue;
+        }
+        state = None;
+        if failed.swap(false, Ordering::AcqRel) {
+            tracing::info!("the disk has room again: this node votes");
         }
         for done in waiting {
             done();
         }
-        if let Some((map, holdings)) = map {
-            let noted = holdings.map_or(Ok(()), |(data, held)| {
+        if let Some((bytes, holdings)) = &map {
+            let noted = holdings.as_ref().map_or(Ok(()), |(data, held)| {
                 replace_file(&data.join(SHARDS_FILE), held.to_string().as_bytes(), FileRole::Private)
             });
-            let result = noted.and_then(|()| directory.write_map(&map));
+            let result = noted.and_then(|()| directory.write_map(bytes));
             if let Err(error) = &result
                 && !map_failed
             {
@@ -349,6 +370,7 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
                 tracing::warn!(path = %path.display(), %error, hint = advice(error), "the map cannot be saved");
             }
             map_failed = result.is_err();
+            map = map.filter(|_| map_failed);
         }
     }
 }

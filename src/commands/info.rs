@@ -286,12 +286,13 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
 }
 
 /// Uses the names of Redis. A snapshot here takes the place of both kinds of Redis's files.
-fn persistence(to: &mut Section<'_>, _: &Host, node: &NodeMetrics, total: &CoreMetrics) {
+fn persistence(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
     let disks = || node.cores.iter().map(|core| &core.disk);
     let status = |good: bool| if good { "ok" } else { "err" };
     let saving = u8::from(disks().any(|disk| disk.snapshotting));
     let kept = disks().any(|disk| disk.kept);
-    let last = disks().map(|disk| disk.last_snapshot / 1000).min().unwrap_or_default();
+    let started = host.now_us.saturating_sub(node.uptime.as_micros() as u64) / 1000;
+    let last = disks().map(|disk| if disk.kept { disk.last_snapshot } else { started }).min().unwrap_or(started) / 1000;
     let saved = status(!disks().any(|disk| disk.failed));
     let in_snapshots = disks().map(|disk| disk.snapshot_writes).sum::<u64>();
     let saves = disks().map(|disk| disk.snapshots).sum::<u64>();
@@ -313,13 +314,16 @@ fn persistence(to: &mut Section<'_>, _: &Host, node: &NodeMetrics, total: &CoreM
     to.line("aof_last_bgrewrite_status", saved);
     to.line("aof_rewrites", saves);
     to.none(&["aof_rewrite_scheduled", "aof_rewrites_consecutive_failures", "aof_last_cow_size"]);
-    // A node that cannot write its log stops, so this is always `ok`.
-    to.line("aof_last_write_status", "ok");
+    // As in Redis, `err` goes with the refusal of writes. Any other fault of the disk stops the node.
+    to.line("aof_last_write_status", status(total.disk.full_cores == 0));
     to.none(&["module_fork_in_progress", "module_fork_last_cow_size"]);
     if kept {
         to.line("aof_current_size", disks().map(|disk| disk.log.since_snapshot).sum::<u64>());
         to.line("aof_base_size", disks().map(|disk| disk.log.snapshot_bytes).sum::<u64>());
         to.none(&["aof_pending_rewrite", "aof_buffer_length", "aof_pending_bio_fsync", "aof_delayed_fsync"]);
+        to.line("disk_full", u8::from(total.disk.full_cores > 0));
+        to.line("disk_free_bytes", total.disk.free_bytes);
+        to.line("history_bytes", total.disk.history_bytes);
     }
 }
 

@@ -68,14 +68,19 @@ fn diagnosis(memory: &Memory) -> String {
         human(memory.process.rss_bytes),
         human(memory.process.rss_peak_bytes)
     );
+    if memory.total.disk.full_cores > 0 {
+        text += "The disk is nearly full, so writes are refused: free some space there.\n";
+    }
+    // Clients may take up to half of the limit. Below that, refusals are over.
+    let refused = memory.total.store.refused - memory.total.store.refused_by_disk;
     text += &match limit {
         0 => "There is no limit (maxmemory 0): when the machine is full, the system ends the process.\n".to_owned(),
-        _ if memory.total.store.refused > 0 => {
+        _ if refused > 0 && data >= limit / 2 => {
             format!(
                 "{} % of the limit of {} are in use, and {} writes were refused. Delete keys, let them expire, or raise maxmemory.\n",
                 data * 100 / limit,
                 human(limit),
-                memory.total.store.refused
+                refused
             )
         }
         _ if data >= limit / 100 * NEARLY_FULL => {

@@ -20,7 +20,7 @@ use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 use crate::data::keep::{CoreLog, SCHEDULED};
 
-const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is not 'file'";
+const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is neither 'file' nor 'tiered'";
 const FULL: &str = "ERR the disk is nearly full, and a snapshot needs space: free some and repeat the command";
 const BAD_NAME: &str = "ERR a backup is named by letters, digits and any of -_.: with no dot in front";
 const GIVEN_UP: &str = "ERR the cores are too busy to agree on a moment, or the node is stopping: try again";
@@ -57,11 +57,13 @@ pub(crate) async fn begin(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut 
     Ok(())
 }
 
-/// `LASTSAVE`: the last time at which every core had a snapshot.
+/// `LASTSAVE`: the last time at which every core had a snapshot. Without one it is the node's start, as in Redis.
 pub(crate) async fn last(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     let cores = each_core(core, |core| core.metrics().disk).await;
     if cores.iter().any(|disk| !disk.kept) {
-        return Err(NOT_KEPT.into());
+        let uptime = core.state.borrow().settings.facts.started.elapsed();
+        out.integer((unix_ms().saturating_sub(uptime.as_millis() as u64) / 1000) as i64);
+        return Ok(());
     }
     let oldest = cores.iter().map(|disk| disk.last_snapshot).min().unwrap_or_default();
     out.integer((oldest / 1000) as i64);
@@ -71,7 +73,7 @@ pub(crate) async fn last(core: &CoreRc, out: &mut dyn Reply) -> Answered {
 /// `CLUSTER GRIDKV BACKUP name`: links the files of this moment to a folder of that name. Replies with JSON.
 pub(crate) async fn back_up(core: &CoreRc, name: Option<&&[u8]>, out: &mut dyn Reply) -> Answered {
     let name = name.and_then(|name| std::str::from_utf8(name).ok()).filter(|name| is_backup_name(name));
-    let made = make_backup(core, name.ok_or(BAD_NAME)?.to_owned(), usize::MAX).await?;
+    let made = make_backup(core, name.ok_or(BAD_NAME)?.to_owned(), None).await?;
     let answer = json!({ "path": made.path, "files": made.files, "bytes": made.bytes });
     out.bulk(answer.to_string().as_bytes());
     Ok(())
@@ -81,7 +83,7 @@ pub(crate) async fn back_up(core: &CoreRc, name: Option<&&[u8]>, out: &mut dyn R
 pub(crate) async fn back_up_by_schedule(core: CoreRc, schedule: BackupSchedule) {
     let name =
         format!("{SCHEDULED}{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms())));
-    let made = make_backup(&core, name, schedule.kept).await;
+    let made = make_backup(&core, name, Some(schedule)).await;
     let next = match made {
         Ok(_) => schedule.every,
         Err(Refused(why)) => {
@@ -94,17 +96,23 @@ pub(crate) async fn back_up_by_schedule(core: CoreRc, schedule: BackupSchedule) 
     }
 }
 
-/// Makes a backup, and removes scheduled ones except so many.
-async fn make_backup(core: &CoreRc, name: String, scheduled: usize) -> Result<BackupSummary, Refused> {
+/// Makes a backup. One by `schedule` removes the oldest of its kind, and has no history: it would hold that space for
+/// much longer than the node does.
+async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedule>) -> Result<BackupSummary, Refused> {
     let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(NOT_KEPT)?;
     let ((hold, is_held), (tell, told), (end, ended)) = (flume::bounded(1), flume::bounded(1), flume::bounded(1));
     let make = move || {
-        let made = place.back_up(&name, unix_ms(), || {
+        let cuts = || {
             hold.send(()).ok()?;
             // A core may wait for a snapshot, which waits for this thread.
             told.recv_timeout(PATIENCE).ok()
-        });
-        let made = made.and_then(|made| place.remove_backups(SCHEDULED, scheduled).map(|()| made));
+        };
+        let made = match schedule {
+            Some(schedule) => place
+                .back_up(&name, unix_ms(), cuts)
+                .and_then(|made| place.remove_backups(SCHEDULED, schedule.kept).map(|()| made)),
+            None => place.back_up_with_history(&name, unix_ms(), cuts),
+        };
         // The client may have gone.
         let _ = end.send(made);
     };

@@ -74,6 +74,9 @@ pub struct Config {
     /// Data directory and fsync policy of a backend that is kept on disk, such as `file`; `None` for others.
     /// Default: `None`.
     pub data: Option<DataConfig>,
+    /// How long files that a snapshot has replaced stay on disk, while there is room. A backup can go back that far.
+    /// Default: one hour.
+    pub keep_history: Duration,
     /// The available backends; an embedding application can add its own.
     pub registry: Registry,
     /// Limit in bytes for data, divided evenly among the cores. At the limit writes fail or entries are evicted.
@@ -353,6 +356,7 @@ impl Default for Config {
             seed: None,
             backend: DEFAULT_BACKEND.to_owned(),
             data: None,
+            keep_history: Duration::from_secs(3600),
             registry: Registry::default(),
             max_memory: 0,
             is_memory_automatic: false,

@@ -232,6 +232,14 @@ pub static SETTINGS: &[Setting] = &[
         more: "Backups made by `gridkv-node admin backup` do not count, and stay until you remove them.",
     },
     Setting {
+        name: "keep_history",
+        group: DATA,
+        at: Node(|c| Seconds(&mut c.keep_history)),
+        help: "How long `file` and `tiered` keep replaced files, so that a mistake can be undone; 0 keeps none",
+        more: "They take at most half of the disk's free space; the oldest go first. See \
+               [DURABILITY](DURABILITY.md#going-back-before-a-mistake).",
+    },
+    Setting {
         name: "maxmemory",
         group: DATA,
         at: Running("maxmemory", |c| Size(&mut c.max_memory)),

@@ -5,7 +5,7 @@
 //! `fsync = always` the gate waits for a sync, too. Otherwise a task syncs at intervals, or never.
 //!
 //! **If the disk fails**, the node stops without sending its pending output, because it cannot know what is on
-//! disk. To avoid a full disk, writes are refused when free space falls below a reserve; deletes go on.
+//! disk. A full disk is no failure: changes are refused before the log runs out of room (`space.rs`).
 //!
 //! Not here: files and formats ([`gridkv_engine::disk`]), and the output that waits at the gate.
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::disk::{DataDirectory, FileRead, Log, LogCut, Restored};
+use gridkv_engine::disk::{DataDirectory, DiskSpace, DiskUpkeep, FileRead, Log, LogCut, Restored};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::Store;
 
@@ -26,6 +26,7 @@ use crate::config::{DataConfig, Fsync};
 use crate::data::due::{DiskUse, QuietWatch};
 use crate::data::gate::Gate;
 use crate::data::lifecycle::Lifecycle;
+use crate::data::space::{LEAST_FOR_COLD_FILES, LEAST_SPACE, SpaceLeft};
 use crate::error::StartError;
 use crate::metrics::OnDisk;
 use crate::metrics::seldom::Seldom;
@@ -34,11 +35,6 @@ use crate::metrics::seldom::Seldom;
 const FEW_FILES: u64 = 16;
 /// Time between two checks of the disk's free space.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
-/// Writes are refused when fewer bytes are free. This is enough for a second's writes, a few deletes and the end
-/// of a snapshot.
-const RESERVE: u64 = 256 << 20;
-/// A snapshot may use the reserve if it fits twice, with this much to spare.
-const SNAPSHOT_MARGIN: u64 = 16 << 20;
 /// Time between two snapshots on a full disk while deletes or expiries go on.
 const BETWEEN_RESCUES_MS: Millis = 30_000;
 
@@ -69,6 +65,15 @@ pub(crate) struct CoreLog {
     failed: bool,
     /// Too little space is free for a snapshot.
     is_full: bool,
+    /// Writes are refused.
+    is_low: bool,
+    /// The disk at the last look, and the bytes of the log until then.
+    space: DiskSpace,
+    written_at_look: u64,
+    /// Changes were read from disk: there may be deletes among them.
+    has_old_files: bool,
+    /// The first core has it for the node.
+    upkeep: Option<DiskUpkeep>,
     /// A backup asks where the log is at a moment.
     cut: Option<WantedCut>,
     /// When this core must begin the next backup of the node, if it is the one that does.
@@ -109,10 +114,15 @@ impl CoreLog {
     pub(crate) fn open(
         place: &Arc<DataDirectory>,
         config: &DataConfig,
+        history: Duration,
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
     ) -> Result<(CoreLog, Restored), Error> {
+        place.keep_history(history);
+        let upkeep = (store.owned().start == 0).then(|| DiskUpkeep::start(place, LEAST_SPACE)).transpose();
+        let upkeep = upkeep.map_err(|error| Error::os("starting a thread for the data directory", error))?;
+        store.set_disk_full(place.space().free < LEAST_FOR_COLD_FILES);
         let (log, restored) = Log::open_within(place, store, wake, room)?;
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
@@ -128,7 +138,7 @@ impl CoreLog {
             let age = Duration::from_millis(unix_ms().saturating_sub(place.last_backup(SCHEDULED)));
             now + schedule.every.saturating_sub(age)
         });
-        let kept = CoreLog {
+        let mut kept = CoreLog {
             log,
             fsync: config.fsync,
             synced: now,
@@ -147,9 +157,15 @@ impl CoreLog {
             snapshot_writes: store.stats().writes,
             failed: false,
             is_full: false,
+            is_low: false,
+            space: DiskSpace::default(),
+            written_at_look: 0,
+            has_old_files: restored.records > 0,
+            upkeep,
             cut: None,
             next_backup,
         };
+        kept.look(store);
         Ok((kept, restored))
     }
 
@@ -159,10 +175,11 @@ impl CoreLog {
     pub(crate) fn keep(&mut self, store: &mut Store, gate: &mut Gate, node: &Lifecycle) {
         let hlc = store.last_hlc();
         let Some(journal) = store.journal() else { return };
-        let log = &mut *self.log.borrow_mut();
-        // Even without new changes, the log may have grown or failed during the turn.
-        journal.take(|records| log.append(records, hlc));
-        if self.cut.as_mut().is_some_and(|cut| cut.is_answered(log)) {
+        let mut log = self.log.borrow_mut();
+        // Even without new changes, the log may have grown or failed during the turn. A restore goes by the time of a
+        // frame, and the store's clock stands still for evictions and for the changes of a followed server.
+        journal.take(|records| log.append(records, hlc.max(Hlc::at(unix_ms()))));
+        if self.cut.as_mut().is_some_and(|cut| cut.is_answered(&log)) {
             self.cut = None;
         }
         gate.note(log.written());
@@ -176,6 +193,54 @@ impl CoreLog {
         if let Some(why) = log.failure() {
             gate.close();
             fail(&mut self.failed, &why, node);
+        }
+        if self.is_low || log.is_short_of_room() {
+            drop(log);
+            self.limit_changes(store);
+        }
+    }
+
+    /// Keeps the next turn's changes within the room of the log.
+    #[cold]
+    fn limit_changes(&mut self, store: &mut Store) {
+        if !self.is_low {
+            return self.look(store);
+        }
+        store.set_disk_full(true);
+        // Only a look ends the refusals.
+        store.set_room_for_removals(SpaceLeft { is_short: true, ..self.space_left(store) }.for_removals());
+    }
+
+    fn space_left(&self, store: &Store) -> SpaceLeft {
+        let log = self.log.borrow();
+        let cores = u64::from(store.keyspace().shards.get()).div_ceil(store.owned().len() as u64);
+        let free = self.space.free.saturating_sub(cores * (log.written() - self.written_at_look));
+        SpaceLeft { free, reserved: self.space.reserved, of_log: log.room(), is_short: log.is_short_of_room(), cores }
+    }
+
+    /// Looks at the space on the disk, and tells the store which changes to refuse.
+    fn look(&mut self, store: &mut Store) {
+        let place = self.log.borrow().place().clone();
+        (self.space, self.written_at_look) = (place.space(), self.log.borrow().written());
+        let space = self.space_left(store);
+        // A snapshot under way has written a part of what it needs.
+        self.is_full = !space.fits_snapshot(if self.snapshotting { 0 } else { store.memory_bytes() as u64 });
+        // A requested snapshot does not begin now. Whoever waits for it must learn that.
+        self.last_failed |= self.is_full && self.wanted;
+        store.set_disk_full(space.is_low());
+        store.set_room_for_removals(space.for_removals());
+        let (dir, free) = (place.dir(), space.free);
+        match (std::mem::replace(&mut self.is_low, space.is_low()), self.is_low) {
+            (false, true) => {
+                let hint = "free some space on that disk; the node goes on by itself";
+                tracing::error!(?dir, free, hint, "the disk is nearly full: writes are refused until there is room");
+            }
+            (true, false) => {
+                // A snapshot that has failed for lack of space need not wait any longer.
+                self.not_before = None;
+                tracing::info!(?dir, free, "the disk has room again: writes are accepted");
+            }
+            _ => {}
         }
     }
 
@@ -217,7 +282,15 @@ impl CoreLog {
     }
 
     /// Whether to take a snapshot now.
-    pub(crate) fn needs_snapshot(&mut self, store: &Store) -> bool {
+    pub(crate) fn needs_snapshot(&mut self, store: &mut Store) -> bool {
+        // The disk may have filled up since the last look.
+        self.is_snapshot_due(store) && {
+            self.look(store);
+            self.is_snapshot_due(store)
+        }
+    }
+
+    fn is_snapshot_due(&mut self, store: &Store) -> bool {
         let (now, log) = (Instant::now(), self.log.borrow());
         let is_quiet = self.quiet.is_quiet(log.written(), now);
         let garbage = log.cold_garbage(2 * store.cold_bytes());
@@ -228,7 +301,7 @@ impl CoreLog {
             cold: store.cold_bytes(),
         };
         // On a full disk only deletes go on, and only a snapshot turns them into free space.
-        let has_deleted = store.stats().writes != self.snapshot_writes;
+        let has_deleted = store.stats().writes != self.snapshot_writes || self.has_old_files && self.snapshots == 0;
         let has_waited = is_quiet || unix_ms().abs_diff(self.last_snapshot) >= BETWEEN_RESCUES_MS;
         let is_due = if store.is_disk_full() { has_deleted && has_waited } else { disk.is_much(is_quiet) };
         !self.is_full && self.not_before.is_none_or(|then| then <= now) && (self.wanted || is_due)
@@ -258,6 +331,10 @@ impl CoreLog {
             snapshots: self.snapshots,
             snapshot_took: self.snapshot_took,
             snapshot_writes: self.snapshot_writes,
+            full_cores: self.is_low.into(),
+            failing_cores: self.last_failed.into(),
+            free_bytes: self.upkeep.as_ref().map_or(0, |_| self.space.free),
+            history_bytes: self.upkeep.as_ref().map_or(0, |_| self.space.history),
         }
     }
 
@@ -283,26 +360,19 @@ impl CoreLog {
         }
         if self.looked.elapsed() >= BETWEEN_LOOKS {
             self.looked = Instant::now();
-            let dir = self.log.borrow().place().dir().to_owned();
+            self.look(store);
+            let log = self.log.borrow();
+            let (dir, is_short) = (log.place().dir(), log.is_short_of_room());
             let waited_at = std::mem::replace(&mut self.waited_at, (!gate.is_open()).then(|| gate.safe()));
             if waited_at == Some(gate.safe()) && self.hangs.due(unix_ms()).is_some() {
-                tracing::warn!(?dir, "the disk has taken no write for a second: replies wait for it");
-            }
-            let free = rustix::fs::statvfs(&dir).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-            let full = free < RESERVE;
-            // The other cores have about as much, and take their snapshots at the same time.
-            let cores = u64::from(store.keyspace().shards.get()).div_ceil(store.owned().len() as u64);
-            self.is_full = full && free < SNAPSHOT_MARGIN + 2 * cores * store.memory_bytes() as u64;
-            // A requested snapshot does not begin now. Whoever waits for it must learn that.
-            self.last_failed |= self.is_full && self.wanted;
-            if full != store.is_disk_full() {
-                store.set_disk_full(full);
-                match full {
-                    true => {
-                        tracing::error!(?dir, free, "the disk is nearly full: writes are refused until there is room")
-                    }
-                    false => tracing::info!(?dir, free, "the disk has room again: writes are accepted"),
+                match is_short {
+                    true => tracing::error!(?dir, "the disk is full in the middle of a write: replies wait for room"),
+                    false => tracing::warn!(?dir, "the disk has taken no write for a second: replies wait for it"),
                 }
+            }
+            // Jobs must not pile up behind an append that waits.
+            if is_short && log.appended() == log.written() {
+                log.look_for_room();
             }
         }
     }

@@ -13,6 +13,7 @@ pub(crate) mod replies;
 pub(crate) mod room;
 pub(crate) mod run;
 pub(crate) mod serve;
+mod space;
 pub(crate) mod transaction;
 pub(crate) mod values;
 pub(crate) mod waiters;

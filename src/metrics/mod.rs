@@ -463,6 +463,14 @@ pub struct OnDisk {
     pub snapshot_took: Option<Duration>,
     /// Writes of this run that are in the last snapshot.
     pub snapshot_writes: u64,
+    /// 1 while the core refuses writes because the disk is nearly full.
+    pub full_cores: u64,
+    /// 1 while its last snapshot has failed.
+    pub failing_cores: u64,
+    /// Free bytes of the disk. Only the first core tells them.
+    pub free_bytes: u64,
+    /// Bytes of replaced files that are still kept. Only the first core tells them.
+    pub history_bytes: u64,
 }
 
 /// Counts sizes in classes that double: 1, 2, 3–4, 5–8, and so on.
@@ -567,7 +575,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 38] = [
+static NUMBERS: [Number<CoreMetrics>; 43] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -608,6 +616,11 @@ static NUMBERS: [Number<CoreMetrics>; 38] = [
     number!(Counter "snapshots_total" "Snapshots finished.", disk.log.snapshots),
     number!(Counter "snapshots_failed_total" "Snapshots that failed.", disk.log.failed_snapshots),
     number!(Gauge "snapshot_bytes" "Size of the last snapshot.", disk.log.snapshot_bytes),
+    number!(Gauge "snapshots_failing" "Cores whose last snapshot has failed.", disk.failing_cores),
+    number!(Gauge "disk_full" "Cores that refuse writes because the disk is nearly full.", disk.full_cores),
+    number!(Counter "disk_refused_writes_total" "Writes refused because the disk was nearly full.", store.refused_by_disk),
+    number!(Gauge "disk_free_bytes" "Free bytes of the disk with the data; shown at core 0.", disk.free_bytes),
+    number!(Gauge "history_bytes" "Bytes of replaced files that are still kept; shown at core 0.", disk.history_bytes),
 ];
 
 /// The metrics page in Prometheus's text format, version 0.0.4.

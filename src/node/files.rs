@@ -28,6 +28,7 @@ impl NodeFiles {
     /// # Errors
     /// [`Error::Start`], with what to do.
     pub(super) fn open(config: &Config, patience: &Patience, seed: u64) -> Result<NodeFiles, Error> {
+        config.data.iter().for_each(|data| DataDirectory::make_room_for_start(&data.dir));
         let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
         let open = |of: &ClusterConfig| patience.wait_for(|| Directory::open(of.dir.as_deref(), unix_ms(), random));
         let own = config.cluster.as_ref().map(open).transpose()?;

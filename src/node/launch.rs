@@ -116,7 +116,8 @@ fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -
     let (signal, began) = (start.signal.clone(), Instant::now());
     tracing::info!(core = start.id.0, "reading data from disk");
     let room = |more| start.config.check_loading(start.facts.cores, more);
-    let (kept, restored) = CoreLog::open(place, config, store, move || signal.post(), &room)?;
+    let (kept, restored) =
+        CoreLog::open(place, config, start.config.keep_history, store, move || signal.post(), &room)?;
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(

@@ -143,7 +143,8 @@ fn resident_bytes() -> u64 {
 /// Logs that writes are refused for lack of memory, once for as long as it goes on. `before` are those already seen.
 fn report_refused(core: &CoreRc, before: &mut u64) {
     let state = core.state.borrow();
-    let refused = state.store.stats().refused;
+    let stats = state.store.stats();
+    let refused = stats.refused - stats.refused_by_disk;
     if refused > std::mem::replace(before, refused) && state.settings.facts.note_refused_write(unix_ms()) {
         let limit = state.settings.config.max_memory;
         let raise =

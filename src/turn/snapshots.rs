@@ -49,7 +49,7 @@ pub(crate) fn attend(core: &CoreRc, queue: BackgroundQueue) {
     let state = &mut *core.state.borrow_mut();
     let Some(kept) = &mut state.kept else { return };
     kept.attend(&mut state.store, &mut state.gate, &core.topology.lifecycle);
-    if !kept.snapshotting && kept.needs_snapshot(&state.store) && !core.stopping() {
+    if !kept.snapshotting && kept.needs_snapshot(&mut state.store) && !core.stopping() {
         (kept.wanted, kept.snapshotting) = (false, true);
         queue.spawn_later(counted(core, run_snapshot(core.clone())));
     }

@@ -1,34 +1,32 @@
-//! Backups: the files of a running node at one moment, as hard links, and their way back.
+//! Backups: the files of a running node at one moment, as hard links.
 //!
 //! ```text
 //!   <dir>/backups/<name>/backup     when it was made, and each file with the bytes that belong to the backup
 //!                       /layout     a copy
 //!                       /*          links to logs, snapshots and cold files
+//!                       /history/   links to the history, if it was asked for
 //! ```
 //!
 //! Nothing is read or copied, whatever the size of the data. A log goes on growing after the moment of the backup, so
-//! the list says how much of it counts. A node does not start in a backup; [`restore`] makes a directory of it.
+//! the list says how much of it counts. A node does not start in a backup; `restore.rs` makes a directory of it.
 //!
 //! Not here: the moment, which all cores must agree on.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use super::cold::{cold_names, is_cold_name};
+use super::cold::is_cold_name;
 use super::names::{FileKind, Name, Newest};
-use super::read::LogFrames;
-use super::{
-    DataDirectory, DiskError, FileRole, SHARDS_FILE, make_directory, number_in, reopen, sync_directory, write_whole,
-};
+use super::{DataDirectory, DiskError, FileRole, SHARDS_FILE, make_directory, number_in, write_whole};
 use crate::Millis;
-use crate::hlc::Hlc;
 
 /// The list of a backup.
 pub(super) const LIST: &str = "backup";
 /// The folder of all backups.
 const FOLDER: &str = "backups";
-const FORMAT: u64 = 1;
+pub(super) const FORMAT: u64 = 1;
 /// Longest name.
 const MAX_NAME: usize = 100;
 
@@ -72,6 +70,30 @@ impl DataDirectory {
         made: Millis,
         cuts: impl FnOnce() -> Option<Vec<LogCut>>,
     ) -> Result<BackupSummary, DiskError> {
+        self.make_backup(name, made, false, cuts)
+    }
+
+    /// As [`DataDirectory::back_up`], with the replaced files that are still kept: a restore can then go back to
+    /// moments before the last snapshots. The summary does not count these files.
+    ///
+    /// # Errors
+    /// As [`DataDirectory::back_up`].
+    pub fn back_up_with_history(
+        &self,
+        name: &str,
+        made: Millis,
+        cuts: impl FnOnce() -> Option<Vec<LogCut>>,
+    ) -> Result<BackupSummary, DiskError> {
+        self.make_backup(name, made, true, cuts)
+    }
+
+    fn make_backup(
+        &self,
+        name: &str,
+        made: Millis,
+        has_history: bool,
+        cuts: impl FnOnce() -> Option<Vec<LogCut>>,
+    ) -> Result<BackupSummary, DiskError> {
         let path = self.dir.join(FOLDER).join(name);
         let _unchanged = self.lock_changes();
         // A process that was killed in this function may have left it empty.
@@ -81,7 +103,7 @@ impl DataDirectory {
         }
         make_directory(&path, FileRole::Data).map_err(DiskError::io("making", &path))?;
         let linked = match cuts() {
-            Some(cuts) => self.link(&path, made, &cuts),
+            Some(cuts) => self.link(&path, made, has_history, &cuts),
             None => Err(DiskError::io("making", &path)(io::Error::other("the cores did not agree on a moment"))),
         };
         if linked.is_err() {
@@ -124,7 +146,7 @@ impl DataDirectory {
         Ok(found)
     }
 
-    fn link(&self, to: &Path, made: Millis, cuts: &[LogCut]) -> Result<BackupSummary, DiskError> {
+    fn link(&self, to: &Path, made: Millis, has_history: bool, cuts: &[LogCut]) -> Result<BackupSummary, DiskError> {
         let names = self.names()?;
         let newest = Newest::new(&names);
         let mut list = format!("format = {FORMAT}\nmade = {made}\n");
@@ -146,17 +168,24 @@ impl DataDirectory {
             list += &format!("{name} {length}\n");
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
         }
-        for name in self.cold.needed() {
+        let mut has_newest = BTreeSet::new();
+        for name in self.cold.needed().into_iter().rev() {
             let (from, link) = (self.dir.join(name.to_string()), to.join(name.to_string()));
             match fs::hard_link(&from, &link) {
                 // Nothing referred to it any more.
                 Err(error) if error.kind() == ErrorKind::NotFound && !self.cold.needed().contains(&name) => continue,
                 linked => linked.map_err(DiskError::io("linking", &from))?,
             }
-            // Snapshots refer only to values that were synced before.
             let length = fs::metadata(&link).map_err(DiskError::io("reading", &link))?.len();
+            // A power failure must not make it shorter than the list says. Older files of a core were synced when full.
+            if has_newest.insert((name.first, name.end)) {
+                File::open(&link).and_then(|file| file.sync_all()).map_err(DiskError::io("syncing", &link))?;
+            }
             list += &format!("{name} {length}\n");
             (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + length);
+        }
+        if has_history {
+            self.link_history(to).map_err(DiskError::io("linking the history into", to))?;
         }
         copy_shards_file(&self.dir, to)?;
         let layout = self.dir.join("layout");
@@ -169,66 +198,12 @@ impl DataDirectory {
 }
 
 /// Copies [`SHARDS_FILE`], if there is one.
-fn copy_shards_file(from: &Path, to: &Path) -> Result<(), DiskError> {
+pub(super) fn copy_shards_file(from: &Path, to: &Path) -> Result<(), DiskError> {
     match fs::read_to_string(from.join(SHARDS_FILE)) {
         Ok(text) => write_whole(&to.join(SHARDS_FILE), &text),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(DiskError::io("reading", &from.join(SHARDS_FILE))(error)),
     }
-}
-
-/// Copies a backup into a new directory, in which a node can start, with any number of cores. With `until`, changes
-/// after that moment are left out.
-///
-/// # Errors
-/// [`DiskError`]: it is no backup, a file is missing or too short, a snapshot in it is newer than `until`, or the new
-/// directory is not empty. The new directory is empty again then.
-pub fn restore(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary, DiskError> {
-    make_empty(to)?;
-    let restored = copy_all(backup, to).and_then(|summary| {
-        let Some(until) = until else { return Ok(summary) };
-        let bytes = summary.bytes - cut_back(to, until)?;
-        Ok(BackupSummary { bytes, made: until.min(summary.made), ..summary })
-    });
-    if restored.is_err() {
-        // It was empty before.
-        let _ = fs::remove_dir_all(to);
-    }
-    restored
-}
-
-/// Shortens the logs to what was written until a moment. Returns the number of bytes removed.
-fn cut_back(dir: &Path, until: Millis) -> Result<u64, DiskError> {
-    let place = reopen(dir)?;
-    let names = place.names()?;
-    let mut removed = 0;
-    for name in &names {
-        let mut frames = LogFrames::open(&place, name)?;
-        // Frames without a time are the first parts of a long turn.
-        let (mut end, mut newest, mut is_later) = (frames.position(), Hlc::ZERO, false);
-        while let Some((frame, _)) = frames.next()? {
-            is_later |= frame.hlc.millis() > until;
-            newest = newest.max(frame.hlc);
-            if !is_later && frame.hlc != Hlc::ZERO {
-                end = frames.position();
-            }
-        }
-        if !is_later {
-            continue;
-        }
-        if name.kind == FileKind::Snapshot {
-            return Err(DiskError::TooNew { since: newest.millis() });
-        }
-        let path = place.path(name);
-        let cut = || {
-            let file = File::options().write(true).open(&path)?;
-            file.set_len(end)?;
-            file.sync_all()
-        };
-        cut().map_err(DiskError::io("shortening", &path))?;
-        removed += frames.len() - end;
-    }
-    Ok(removed)
 }
 
 /// The files in the text of a backup's list, with their lengths.
@@ -239,54 +214,6 @@ pub(super) fn listed_files<'a>(path: &Path, list: &'a str) -> Result<Vec<(&'a st
         file.ok_or_else(|| DiskError::damaged(path, 0, format!("{line:?} is no file")))
     };
     list.lines().filter(|line| !line.contains('=')).map(parse).collect()
-}
-
-fn copy_all(backup: &Path, to: &Path) -> Result<BackupSummary, DiskError> {
-    let path = backup.join(LIST);
-    let list = fs::read_to_string(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => DiskError::NoBackup(backup.to_owned()),
-        _ => DiskError::io("reading", &path)(error),
-    })?;
-    let format = number_in(&list, "format");
-    if format != Some(FORMAT) {
-        let why = format!("its format is {format:?}, but this version reads only format {FORMAT}");
-        return Err(DiskError::Layout { path, why });
-    }
-    let mut summary =
-        BackupSummary { path: to.to_owned(), files: 0, bytes: 0, made: number_in(&list, "made").unwrap_or(0) };
-    let mut copy = |name: &str, length: Option<u64>| -> Result<(), DiskError> {
-        let (from, to) = (backup.join(name), to.join(name));
-        let file = File::open(&from).map_err(|error| match error.kind() {
-            ErrorKind::NotFound => DiskError::Missing(from.clone()),
-            _ => DiskError::io("opening", &from)(error),
-        })?;
-        let copied = || {
-            let mut new = File::create(&to)?;
-            let bytes = io::copy(&mut file.take(length.unwrap_or(u64::MAX)), &mut new)?;
-            new.sync_all()?;
-            Ok(bytes)
-        };
-        let bytes = copied().map_err(DiskError::io("copying", &from))?;
-        if length.is_some_and(|length| bytes < length) {
-            return Err(DiskError::damaged(&from, bytes, "it is shorter than when the backup was made"));
-        }
-        (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + bytes);
-        Ok(())
-    };
-    for (name, length) in listed_files(&path, &list)? {
-        copy(name, Some(length))?;
-    }
-    // The lists of older backups name no cold files.
-    for cold in cold_names(backup)?.iter().map(ToString::to_string).filter(|name| !to.join(name).exists()) {
-        copy(&cold, None)?;
-    }
-    copy_shards_file(backup, to)?;
-    sync_directory(to).map_err(DiskError::io("syncing", to))?;
-    let layout = backup.join("layout");
-    let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
-    // A node starts only where there is a layout, so not in half of a copy.
-    write_whole(&to.join("layout"), &text)?;
-    Ok(summary)
 }
 
 /// Makes a directory that must not have any files yet.

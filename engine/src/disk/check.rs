@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup::make_empty;
-use super::cold::ColdFiles;
+use super::cold::{ColdFiles, has_cold_files};
 use super::log::Log;
 use super::names::{FileKind, Newest};
 use super::read::{LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
 use super::{DataDirectory, DiskError, reopen};
-use crate::backend::{FILE_BACKEND, Registry};
+use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdValues};
 use crate::hlc::Hlc;
 use crate::journal::{Changes, JournalChange};
@@ -23,6 +23,9 @@ use crate::store::{Store, StoreConfig};
 
 /// Pause while a snapshot waits for the disk.
 const FOR_THE_DISK: Duration = Duration::from_millis(1);
+
+/// Memory for saving a directory with cold files. Further values go to new ones.
+const SALVAGE_MEMORY: u64 = if cfg!(test) { 32 << 10 } else { 64 << 20 };
 
 /// The state of a file.
 #[derive(Debug)]
@@ -170,7 +173,7 @@ fn examine(
 /// one. Of a damaged file everything before the damage is used; with `beyond` whole frames behind it, too. Those may
 /// bring back old values of entries whose later changes were lost.
 ///
-/// The entries must fit into memory, as in a node.
+/// The entries must fit into memory, as in a node; if there are cold files, only the keys.
 ///
 /// # Errors
 /// [`DiskError`]: the old directory is in use or has no layout, or the new one is not empty or cannot be written.
@@ -181,8 +184,10 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
     fs::copy(&layout, to.join("layout")).map_err(DiskError::io("copying", &layout))?;
     let place = Arc::new(reopen(to)?);
     let keyspace = place.keyspace();
-    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
-    let backend = Registry::default().make(FILE_BACKEND, &config.backend()).expect("the backend exists");
+    let (backend, max_memory) =
+        if has_cold_files(from)? { (TIERED_BACKEND, SALVAGE_MEMORY) } else { (FILE_BACKEND, 0) };
+    let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_memory, ..StoreConfig::default() };
+    let backend = Registry::default().make(backend, &config.backend()).expect("the backend exists");
     let mut store = Store::new(config, backend);
     let (mut log, _) = Log::open(&place, &mut store, || {})?;
 

@@ -41,6 +41,11 @@ impl FileList {
         text + &format!("check {check:016x}\n")
     }
 
+    /// Its files, with the least length of each.
+    pub(super) fn files(&self) -> impl Iterator<Item = (Name, u64)> {
+        self.0.iter().map(|(name, len)| (*name, *len))
+    }
+
     /// Adds a file, or changes its length.
     pub(super) fn add(&mut self, name: Name, len: u64) {
         self.0.insert(name, len);

@@ -16,6 +16,7 @@ use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
 use super::names::{FileKind, Name};
 use super::read::{self, Restored};
+use super::space::{LogSpace, is_full};
 use super::writers::{LogFile, LogWriters, QueuedFrame, SyncState, Wake};
 use super::{DataDirectory, DiskError, HEAD};
 use crate::hlc::Hlc;
@@ -58,6 +59,8 @@ pub struct Log {
     /// How far a sync was requested.
     asked: u64,
     most_queued: u64,
+    /// The latest time of a frame.
+    latest: Hlc,
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
@@ -111,7 +114,9 @@ impl Log {
         room: &dyn Fn(usize) -> Result<(), String>,
     ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
-        let writers = LogWriters::start(place.writer_cpus(), owned.start, &wake)
+        let space = LogSpace::new(place, owned.len());
+        let cores = space.cores;
+        let writers = LogWriters::start(space, owned.start, &wake)
             .map_err(DiskError::io("starting a thread for", place.dir()))?;
         let mut cold = None;
         if store.is_tiered() {
@@ -124,6 +129,7 @@ impl Log {
         }
         let restored = read::read(place, store, cold.as_deref(), room)?;
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
+        let _loan = place.lend_for_start(cores);
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };
         let log = Log {
@@ -133,9 +139,12 @@ impl Log {
             writers,
             asked: 0,
             most_queued: MOST_QUEUED,
+            latest: Hlc::ZERO,
             cold,
             stats,
         };
+        log.look_for_room();
+        log.wait_for_appends();
         Ok((log, restored))
     }
 
@@ -164,6 +173,7 @@ impl Log {
 
     /// Passes a frame to the thread. Returns its length.
     fn queue(&mut self, records: Vec<u8>, hlc: Hlc) -> u64 {
+        self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
         // How much of this file is known to be on disk.
         let synced = self.synced().saturating_sub(self.file.before).saturating_add(HEAD as u64).min(position);
@@ -171,6 +181,28 @@ impl Log {
         self.file.position += grown;
         self.stats.written += grown;
         grown
+    }
+
+    /// The time for a frame that follows all present ones, when the store's clock says `hlc`.
+    pub(super) fn time_of(&self, hlc: Hlc) -> Hlc {
+        hlc.max(self.latest)
+    }
+
+    /// Bytes that the log can take even if the disk is full.
+    pub fn room(&self) -> u64 {
+        self.writers.shared.room_upto().saturating_sub(self.written())
+    }
+
+    /// Whether the disk has refused the log or a cold file more space. Stop making changes then: a frame for which
+    /// there is no room waits until there is, and all later ones with it.
+    #[inline]
+    pub fn is_short_of_room(&self) -> bool {
+        self.writers.shared.is_short()
+    }
+
+    /// Has the log's thread ask the disk for space again.
+    pub fn look_for_room(&self) {
+        self.writers.hold(self.file(), self.file.position);
     }
 
     /// Waits until all frames are appended, or the log has failed.
@@ -229,13 +261,19 @@ impl Log {
     /// # Errors
     /// As [`Log::sync_now`].
     pub fn close(&mut self, hlc: Hlc) -> Result<(), String> {
+        self.writers.shared.give_up_waiting();
         self.sync_now()?;
         if self.stats.written == 0 {
             return Ok(());
         }
-        self.queue(Vec::new(), hlc);
+        self.queue(Vec::new(), self.time_of(hlc));
+        self.writers.release();
         self.sync_now()?;
-        self.place.list(&self.file.name, self.file.position).map_err(|error| error.to_string())
+        match self.place.list(&self.file.name, self.file.position) {
+            // All data is on disk. The list only helps to notice a later loss.
+            Err(DiskError::Io { source, .. }) if is_full(&source) => Ok(()),
+            listed => listed.map_err(|error| error.to_string()),
+        }
     }
 
     /// Where the log is now, for a backup.
@@ -295,7 +333,7 @@ impl Log {
         // old file, and ends before.
         self.last = Arc::downgrade(&old.file);
         self.writers.sync(old.file);
-        self.append(&mut records, hlc);
+        self.append(&mut records, self.time_of(hlc));
     }
 }
 
@@ -303,6 +341,9 @@ impl Drop for Log {
     /// Removes a log that is still empty. Otherwise a node that is restarted again and again, and fails each time,
     /// would leave a file each time.
     fn drop(&mut self) {
+        self.writers.shared.give_up_waiting();
+        self.writers.release();
+        self.wait_for_appends();
         if self.stats.written == 0 && self.place.take_off_list(&self.file.name).is_ok() {
             let _ = std::fs::remove_file(&self.file.file.path);
         }

@@ -9,6 +9,8 @@
 //!   <dir>/files       the files that must be there
 //!   <dir>/shards      which shards of a cluster are here
 //!   <dir>/backups/    links to the files of earlier moments
+//!   <dir>/history/    files that snapshots have replaced, for a while
+//!   <dir>/reserve     empty; holds space for the case of a full disk
 //!   <dir>/*.new       not finished; removed at the next start
 //! ```
 //!
@@ -38,14 +40,18 @@ mod device;
 mod direct;
 mod durable;
 mod entries;
+mod history;
 mod list;
 mod log;
 mod names;
 mod read;
+mod restore;
 mod scratch;
 mod snapshot;
+mod space;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod writers;
 
 use std::fs::{self, File};
@@ -55,7 +61,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-pub use self::backup::{BackupSummary, LogCut, is_backup_name, restore};
+pub use self::backup::{BackupSummary, LogCut, is_backup_name};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
 pub use self::cold::has_cold_files;
 pub use self::direct::{BlockFile, FileRead};
@@ -64,12 +70,19 @@ pub use self::durable::{FileRole, create_file, make_directory, replace_file, syn
 pub use self::entries::read_entries;
 pub use self::log::{Log, LogStats};
 pub use self::read::Restored;
+pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};
+#[doc(hidden)]
+pub use self::space::DiskSpace;
+#[doc(hidden)]
+pub use self::upkeep::DiskUpkeep;
 
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
+use self::history::FileHistory;
 use self::list::FileList;
 use self::names::{FileKind, Name, Newest};
+use self::space::DiskReserve;
 use crate::Millis;
 use crate::hash::{Keyspace, ShardCount};
 use crate::journal::FRAME_HEAD;
@@ -146,7 +159,7 @@ impl DiskError {
             DiskError::Io { source, .. } if source.kind() == ErrorKind::PermissionDenied => {
                 "give the user that runs the node read and write access to it".into()
             }
-            DiskError::Io { source, .. } if source.kind() == ErrorKind::StorageFull => {
+            DiskError::Io { source, .. } if space::is_full(source) => {
                 "free some space on that disk and start again; no stored data is lost".into()
             }
             DiskError::Io { source, .. } if source.kind() == ErrorKind::OutOfMemory => {
@@ -187,6 +200,8 @@ pub struct DataDirectory {
     changing: Mutex<()>,
     listed: Mutex<FileList>,
     cold: ColdNumbers,
+    history: FileHistory,
+    reserve: DiskReserve,
     /// Whether its files are removed at the end.
     is_scratch: bool,
     /// The CPUs of the thread that opened it.
@@ -206,11 +221,13 @@ impl DataDirectory {
             let why = "it is a backup; `gridkv-node restore` makes a directory for a node of it".to_owned();
             return Err(DiskError::Layout { path: dir.to_owned(), why });
         }
-        let place = DataDirectory::open_damaged(dir, shards, seed, random)?;
+        let mut place = DataDirectory::open_damaged(dir, shards, seed, random)?;
         if let Some(fault) = place.faults()?.into_iter().next() {
             return Err(fault);
         }
         place.remove_unfinished()?;
+        space::trim_logs(dir);
+        (place.history, place.reserve) = (FileHistory::found_in(dir), DiskReserve::found_in(dir));
         Ok(place)
     }
 
@@ -239,7 +256,12 @@ impl DataDirectory {
             }
             Err(error) => return Err(DiskError::io("reading", &path)(error)),
         };
-        let (listed, cold) = (Mutex::new(read_list(&dir.join(LIST))?), ColdNumbers::open(dir)?);
+        let listed = match read_list(&dir.join(LIST)) {
+            // It is one of the faults, and no data is lost with it.
+            Err(DiskError::Damaged { .. }) => FileList::default(),
+            listed => listed?,
+        };
+        let (listed, cold) = (Mutex::new(listed), ColdNumbers::open(dir)?);
         let mut place = DataDirectory {
             dir: dir.to_owned(),
             keyspace,
@@ -248,6 +270,8 @@ impl DataDirectory {
             changing: Mutex::default(),
             listed,
             cold,
+            history: FileHistory::default(),
+            reserve: DiskReserve::default(),
             is_scratch: false,
             cpus: Cpus::of_thread(),
             _lock: lock,
@@ -298,6 +322,7 @@ impl DataDirectory {
         let names = self.names()?;
         let (newest, mut faults) = (Newest::new(&names), Vec::new());
         let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        faults.extend(read_list(&self.dir.join(LIST)).err());
         let mut needed: Vec<_> = listed.needed(&newest).map(|(name, least)| (self.path(name), least)).collect();
         let of_backup = self.dir.join(backup::LIST);
         if let Ok(list) = fs::read_to_string(&of_backup) {
@@ -370,6 +395,9 @@ impl DataDirectory {
         device::sync(file).map_err(DiskError::io("syncing", &unfinished))?;
         let len = file.metadata().map_err(DiskError::io("reading", &unfinished))?.len();
         let _changing = (name.kind == FileKind::Snapshot).then(|| self.lock_changes());
+        if name.kind == FileKind::Snapshot {
+            self.add_to_history(name);
+        }
         device::rename(&unfinished, &self.path(name)).map_err(DiskError::io("renaming", &unfinished))?;
         self.sync()?;
         self.list(name, len)
@@ -398,6 +426,18 @@ impl DataDirectory {
     }
 }
 
+impl Drop for DataDirectory {
+    fn drop(&mut self) {
+        if self.is_scratch {
+            // What stays is removed at the next start.
+            let _ = scratch::remove_all(&self.dir);
+        } else {
+            // The logs have given their space back, and the next start may need it.
+            self.fill_reserve(0);
+        }
+    }
+}
+
 /// The file in which a node of a cluster notes which shards it has. Backups and restores carry it along.
 pub const SHARDS_FILE: &str = "shards";
 
@@ -420,8 +460,9 @@ fn names_in(dir: &Path) -> Result<Vec<Name>, DiskError> {
 
 /// The list of files; empty if an earlier version made the directory.
 fn read_list(path: &Path) -> Result<FileList, DiskError> {
-    match fs::read_to_string(path) {
-        Ok(text) => FileList::parse(&text).ok_or_else(|| DiskError::damaged(path, 0, "it is not what was written")),
+    match fs::read(path) {
+        Ok(text) => FileList::parse(&String::from_utf8_lossy(&text))
+            .ok_or_else(|| DiskError::damaged(path, 0, "it is not what was written")),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(FileList::default()),
         Err(error) => Err(DiskError::io("reading", path)(error)),
     }

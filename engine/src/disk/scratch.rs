@@ -42,22 +42,16 @@ impl DataDirectory {
     }
 }
 
-impl Drop for DataDirectory {
-    fn drop(&mut self) {
-        if self.is_scratch {
-            // What stays is removed at the next start.
-            let _ = remove_all(&self.dir);
-        }
-    }
-}
-
 /// Removes the data in a directory, but not its lock and its mark.
-fn remove_all(dir: &Path) -> Result<(), DiskError> {
+pub(super) fn remove_all(dir: &Path) -> Result<(), DiskError> {
     for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
         let path = entry.map_err(DiskError::io("reading", dir))?.path();
         let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
         let name = name.strip_suffix(".new").unwrap_or(name);
-        if ["layout", super::LIST].contains(&name) || Name::parse(name).is_some() || is_cold_name(name) {
+        if ["layout", super::LIST, super::space::RESERVE].contains(&name)
+            || Name::parse(name).is_some()
+            || is_cold_name(name)
+        {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(DiskError::io("removing", &path)(error));

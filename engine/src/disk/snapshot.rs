@@ -166,7 +166,7 @@ impl Snapshot {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let last = Slice::Last { entries: self.entries, hlc: store.last_hlc(), log: log.file(), cold };
+            let last = Slice::Last { entries: self.entries, hlc: log.time_of(store.last_hlc()), log: log.file(), cold };
             return Ok(self.send(last));
         }
         if self.large.strong_count() > 0 {
@@ -247,6 +247,7 @@ fn write(
     todo: &Receiver<Slice>,
     says: &Sender<Said>,
 ) -> Result<Option<u64>, DiskError> {
+    let _loan = place.lend_for_snapshot();
     // Syncs the old log early; only what is appended in the next moment is left for the sync at the end.
     sync(old)?;
     let _ = says.send(Said::Begun(Box::new(OpenLog::create(place, log)?)));

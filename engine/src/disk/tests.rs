@@ -1,5 +1,7 @@
 //! Stores whose files are killed, torn, damaged and read again, compared with their former contents.
 
+mod space;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -566,6 +568,17 @@ fn what_can_be_read_of_a_damaged_directory_is_saved() {
     assert_eq!(fs::read(&path).unwrap(), bytes, "nothing is touched");
 }
 
+#[test]
+fn a_directory_whose_list_is_damaged_is_checked_and_saved() {
+    let (dir, new) = (Scratch::new(), Scratch::new());
+    kept(&dir);
+    fs::write(dir.0.join(LIST), [0xFF; 9]).unwrap();
+    assert!(matches!(Node::open(&dir, 1), Err(DiskError::Damaged { path, .. }) if path.ends_with(LIST)));
+    let states: Vec<_> = check(&dir.0).unwrap().into_iter().map(|report| report.state).collect();
+    assert!(matches!(states[..], [FileState::Whole, FileState::Faulty(_)]), "{states:?}");
+    assert_eq!(salvage(&dir.0, &new.0, false).unwrap().entries, 21);
+}
+
 /// The node goes on writing and takes snapshots, and the backup stays as it was.
 #[test]
 fn a_backup_has_one_moment_and_survives_its_node() {
@@ -981,7 +994,7 @@ fn a_directory_with_cold_files_needs_the_backend_that_reads_them() {
 
 #[test]
 fn values_on_disk_are_in_backups_and_can_be_saved() {
-    let (dir, copy, saved) = (Scratch::tiered(TIGHT), Scratch::tiered(TIGHT), Scratch::new());
+    let (dir, copy, saved) = (Scratch::tiered(TIGHT), Scratch::tiered(TIGHT), Scratch::tiered(TIGHT));
     let mut node = Node::open(&dir, 1).unwrap();
     fill(&mut node, 1);
     snapshot(&mut node);
@@ -1002,6 +1015,7 @@ fn values_on_disk_are_in_backups_and_can_be_saved() {
     assert!(check(&dir.0).unwrap().iter().all(|report| matches!(report.state, FileState::Whole)));
     let found = salvage(&dir.0, &saved.0, false).unwrap();
     assert_eq!((found.entries, found.lost_bytes), (200, 0));
+    assert!(!saved.files("cold").is_empty(), "more data than memory can be saved");
     assert!(Node::open(&saved, 1).unwrap().held() == last);
     for path in dir.files("cold") {
         let mut bytes = fs::read(&path).unwrap();

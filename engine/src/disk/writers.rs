@@ -9,10 +9,13 @@
 //! Even a write into the page cache may take long: it waits for the journal of the file system, and for the disk when
 //! many pages are dirty. Syncs have a thread of their own, so that frames are written meanwhile.
 //!
-//! The first error ends both threads for good. Not here: what waits for the two positions (the driver's gate).
+//! If the disk is full, the log thread tries again until there is room. The space that it holds (`space.rs`) makes
+//! that rare. Any other error ends both threads for good.
+//!
+//! Not here: what waits for the two positions (the driver's gate).
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -22,12 +25,16 @@ use std::time::{Duration, Instant};
 
 use super::cpus::WriterCpus;
 use super::device;
+use super::space::{LogSpace, is_full};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalFrame};
 
 /// Buffers of written frames that are kept for the next ones, and the most bytes of each.
 const SPARES: usize = 3;
 const SPARE_BYTES: usize = 2 << 20;
+
+/// Time between two attempts to write to a full disk.
+pub(super) const WHILE_FULL: Duration = Duration::from_millis(50);
 
 /// Tells a core that one of its threads has news.
 pub(super) type Wake = Arc<dyn Fn() + Send + Sync>;
@@ -55,6 +62,10 @@ pub(super) struct QueuedFrame {
 enum LogJob {
     Append(QueuedFrame),
     Sync(Arc<LogFile>),
+    /// Takes space behind a file of this length.
+    Hold(Arc<LogFile>, u64),
+    /// Gives that space back.
+    Release,
     /// Dropped when everything before is appended.
     Tell(Sender<()>),
 }
@@ -77,6 +88,13 @@ enum SyncJob {
 pub(super) struct SyncState {
     appended: AtomicU64,
     synced: AtomicU64,
+    /// The log has space on the disk up to there.
+    room_upto: AtomicU64,
+    /// The disk has refused the log more space, or a cold file.
+    is_log_short: AtomicBool,
+    is_cold_full: AtomicBool,
+    /// The core ends: a full disk is an error like any other.
+    is_closing: AtomicBool,
     longest_append_us: AtomicU64,
     failure: OnceLock<String>,
     /// A [`SyncJob::WriteBack`] is queued.
@@ -98,6 +116,30 @@ impl SyncState {
 
     pub(super) fn note_synced(&self, upto: u64) {
         self.synced.fetch_max(upto, Ordering::AcqRel);
+    }
+
+    pub(super) fn room_upto(&self) -> u64 {
+        self.room_upto.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(super) fn is_short(&self) -> bool {
+        self.is_log_short.load(Ordering::Relaxed) | self.is_cold_full.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_cold_full(&self, is_full: bool) {
+        self.is_cold_full.store(is_full, Ordering::Relaxed);
+    }
+
+    pub(super) fn give_up_waiting(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes space behind the present file, which has all frames so far and ends at `end`.
+    fn hold(&self, space: &mut LogSpace, end: u64) {
+        let held = space.hold(end);
+        self.room_upto.store(self.appended() + held.bytes, Ordering::Relaxed);
+        self.is_log_short.store(held.is_short, Ordering::Relaxed);
     }
 
     pub(super) fn longest_append(&self) -> Duration {
@@ -136,14 +178,15 @@ pub(super) struct LogWriters {
 
 impl LogWriters {
     /// Starts the threads of the core whose first shard is `first`.
-    pub(super) fn start(cpus: WriterCpus, first: u16, wake: &Wake) -> io::Result<LogWriters> {
-        let shared = Arc::new(SyncState::default());
+    pub(super) fn start(space: LogSpace, first: u16, wake: &Wake) -> io::Result<LogWriters> {
+        let (shared, cpus) = (Arc::new(SyncState::default()), space.place.writer_cpus());
         let ((jobs, to_append), (syncs, to_sync), (emptied, spares)) = (channel(), channel(), sync_channel(SPARES));
         let (state, woken) = (shared.clone(), wake.clone());
         let syncing = cpus.spawn(format!("gridkv-sync-{first}"), move || sync_all(&to_sync, &state, &*woken))?;
         let (state, woken) = (shared.clone(), wake.clone());
-        let append =
-            move || append_all(LogThreadPlace { cpus, away_for: 0 }, &to_append, &syncs, &emptied, &state, &*woken);
+        let append = move || {
+            append_all(LogThreadPlace { cpus, away_for: 0 }, space, &to_append, &syncs, &emptied, &state, &*woken)
+        };
         let appending = std::thread::Builder::new().name(format!("gridkv-log-{first}")).spawn(append)?;
         Ok(LogWriters { jobs: Some(jobs), spares, shared, threads: vec![appending, syncing] })
     }
@@ -167,6 +210,16 @@ impl LogWriters {
     /// Syncs a file when all frames so far are appended. All earlier files must be synced, or asked to be.
     pub(super) fn sync(&self, log: Arc<LogFile>) {
         self.ask(LogJob::Sync(log));
+    }
+
+    /// Takes space behind the present file, whose length is `end` when all frames so far are appended.
+    pub(super) fn hold(&self, log: Arc<LogFile>, end: u64) {
+        self.ask(LogJob::Hold(log, end));
+    }
+
+    /// Gives that space back. No frame should follow.
+    pub(super) fn release(&self) {
+        self.ask(LogJob::Release);
     }
 
     /// Waits until all frames so far are appended, or the log has failed.
@@ -206,8 +259,34 @@ impl LogThreadPlace {
     }
 }
 
+/// Appends a frame at `position`, the end of its file. On a full disk it uses the reserve, and then waits for room.
+fn append_whole(
+    to: &LogFile,
+    position: u64,
+    parts: [&[u8]; 2],
+    space: &LogSpace,
+    shared: &SyncState,
+) -> io::Result<()> {
+    let ([head, records], mut done, mut loan) = (parts, 0, None);
+    loop {
+        let rest = &records[usize::saturating_sub(done, head.len())..];
+        let error = match device::append(&to.file, head.get(done..).unwrap_or_default(), rest) {
+            Err(error) if is_full(&error) => error,
+            appended => return appended,
+        };
+        shared.is_log_short.store(true, Ordering::Relaxed);
+        done = ((&to.file).stream_position()? - position) as usize;
+        match loan {
+            None => loan = Some(space.place.lend_for_append()),
+            Some(_) if shared.is_closing.load(Ordering::Relaxed) => return Err(error),
+            Some(_) => std::thread::sleep(WHILE_FULL),
+        }
+    }
+}
+
 fn append_all(
     mut place: LogThreadPlace,
+    mut space: LogSpace,
     jobs: &Receiver<LogJob>,
     syncs: &Sender<SyncJob>,
     emptied: &SyncSender<Vec<u8>>,
@@ -219,7 +298,8 @@ fn append_all(
             LogJob::Append(QueuedFrame { to, mut records, position, synced, hlc }) => {
                 place.on_frame(records.len());
                 let (frame, began) = (JournalFrame::new(&records, position, synced, hlc, to.salt), Instant::now());
-                if let Err(error) = device::append(&to.file, &frame.to_bytes(), &records) {
+                space.turn_to(&to);
+                if let Err(error) = append_whole(&to, position, [&frame.to_bytes(), &records], &space, shared) {
                     // Nothing more is appended, because the state of the file's end is unknown.
                     shared.fail(format!("writing {}: {error}", to.path.display()));
                     return wake();
@@ -228,6 +308,7 @@ fn append_all(
                 shared.longest_append_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
                 shared.appended.fetch_add(grown, Ordering::AcqRel);
                 wake();
+                shared.hold(&mut space, position + grown);
                 if records.capacity() <= SPARE_BYTES {
                     records.clear();
                     let _ = emptied.try_send(records);
@@ -240,6 +321,11 @@ fn append_all(
                 }
             }
             LogJob::Sync(log) => _ = syncs.send(SyncJob::Sync { log, upto: shared.appended() }),
+            LogJob::Hold(log, end) => {
+                space.turn_to(&log);
+                shared.hold(&mut space, end);
+            }
+            LogJob::Release => space.release(),
             LogJob::Tell(says) => drop(says),
         }
     }

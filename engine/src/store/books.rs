@@ -43,8 +43,10 @@ pub struct StoreStats {
     pub evicted: u64,
     /// Writes, deletes included, since the start.
     pub writes: u64,
-    /// Writes refused by the memory limit.
+    /// Writes refused by the memory limit or by a full disk.
     pub refused: u64,
+    /// Of these, the writes refused by a full disk.
+    pub refused_by_disk: u64,
 }
 
 #[derive(Debug)]

@@ -197,7 +197,7 @@ impl Store {
     /// Frees the memory that writes have taken above the limit, and room for a refused write. Evicts at most
     /// `entries` entries. Returns whether there is more to do.
     pub fn evict(&mut self, now: Millis, entries: usize) -> bool {
-        if !self.eviction.is_owing {
+        if !self.eviction.is_owing || !self.has_room_for_removals() {
             return false;
         }
         self.settle(now);
@@ -396,8 +396,11 @@ impl Store {
         gone
     }
 
-    /// Removes an entry and leaves only its ghost. False if the backend fails.
+    /// Removes an entry and leaves only its ghost. False if the backend fails or the log has no room.
     fn drop_entry(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> bool {
+        if self.admit_removal(key).is_err() {
+            return false;
+        }
         let Ok(old) = self.backend.remove(shard, hash, key) else { return false };
         if let Some(old) = old {
             self.forget(shard, hash, key, old.meta);

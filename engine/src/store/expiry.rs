@@ -65,6 +65,7 @@ impl Store {
         if !self.config.keep_tombstones {
             self.bury(shard, hash, key, now)?;
         } else if let Some(known) = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone) {
+            self.admit_removal(key)?;
             // The expiry time stays: it tells all replicas alike when the tombstone may be purged.
             let known = known.meta;
             let grave = Meta { tombstone: true, ..known };
@@ -83,7 +84,7 @@ impl Store {
     pub fn sweep(&mut self, now: Millis, budget: usize) -> Swept {
         self.settle(now);
         let mut swept = Swept::default();
-        if self.keeps_expired {
+        if self.keeps_expired || !self.has_room_for_removals() {
             return swept;
         }
         let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();

@@ -2,7 +2,8 @@
 //!
 //! A local write is refused at the limit. An entry from another replica, and a rename to a longer key, may exceed
 //! it by the headroom: replicas fill unevenly, and one that refused entries that the others have would diverge.
-//! Deletes are always accepted, even when the disk is full. No write ends above the headroom because its value is
+//! Deletes are accepted at the limit, and on a full disk as long as the log has room for them.
+//! No write ends above the headroom because its value is
 //! large, and a value that is larger than the whole limit is refused before anything is evicted for it.
 //!
 //! Before a write is refused, memory that is waiting to be freed is freed. With an eviction policy, entries are
@@ -26,6 +27,12 @@ const BESIDES_VALUE: usize = 48;
 const HEADROOM: u64 = 16;
 /// A write that begins below the limit may end so far above it, however small the headroom is.
 const LEAST_HEADROOM: u64 = 64 << 10;
+
+/// Most bytes that the log takes for a removal besides its key, and for an emptied shard.
+const LOGGED_REMOVAL: u64 = 26;
+const LOGGED_CLEARING: u64 = 4;
+/// Removals of single keys leave so much room in the log, for emptying the whole store and for a shutdown.
+const FOR_CLEARING: u64 = 256 << 10;
 
 /// Most bytes of a key and its value under this memory limit.
 pub(super) fn largest_entry(max_memory: u64) -> usize {
@@ -52,6 +59,43 @@ impl Store {
     /// Whether writes that need room on disk are refused.
     pub fn is_disk_full(&self) -> bool {
         self.disk_full
+    }
+
+    /// Sets how many bytes deletes, expiry and eviction may add to the log from now on; at first `u64::MAX`. Beyond
+    /// that, deletes are refused, and expired entries stay unseen until there is room.
+    pub fn set_room_for_removals(&mut self, bytes: u64) {
+        self.removal_room = bytes;
+    }
+
+    pub(super) fn has_room_for_removals(&self) -> bool {
+        self.removal_room > FOR_CLEARING
+    }
+
+    /// Takes the room in the log for the removal of a key.
+    #[inline]
+    pub(super) fn admit_removal(&mut self, key: &[u8]) -> Result<(), StoreError> {
+        if !self.has_room_for_removals() {
+            return Err(StoreError::DiskFull);
+        }
+        self.removal_room = self.removal_room.saturating_sub(LOGGED_REMOVAL + key.len() as u64);
+        Ok(())
+    }
+
+    /// The same for emptying all shards.
+    pub(super) fn admit_clearing(&mut self) -> Result<(), StoreError> {
+        let left = self.removal_room.saturating_sub(LOGGED_CLEARING * self.shards.len() as u64);
+        if left < FOR_CLEARING / 2 {
+            return Err(StoreError::DiskFull);
+        }
+        self.removal_room = left;
+        Ok(())
+    }
+
+    #[cold]
+    pub(super) fn refuse_for_disk(&mut self) -> StoreError {
+        self.stats.refused += 1;
+        self.stats.refused_by_disk += 1;
+        StoreError::DiskFull
     }
 
     /// Changes the memory limit; 0 = none.
@@ -187,8 +231,7 @@ impl Store {
 
     fn admit_within(&mut self, limit: u64) -> Result<(), StoreError> {
         if self.disk_full {
-            self.stats.refused += 1;
-            return Err(StoreError::DiskFull);
+            return Err(self.refuse_for_disk());
         }
         let may = !self.is_over(limit) || self.make_room(limit);
         self.refuse_unless(may)

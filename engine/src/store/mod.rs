@@ -215,6 +215,8 @@ pub struct Store {
     reads: ReadCounts,
     /// Writes that need room on disk are refused.
     disk_full: bool,
+    /// Bytes that removals may still add to the log.
+    removal_room: u64,
     log_behind: bool,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
@@ -263,6 +265,7 @@ impl Store {
             eviction: Eviction::default(),
             reads: ReadCounts::default(),
             disk_full: false,
+            removal_room: u64::MAX,
             log_behind: false,
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
@@ -523,8 +526,7 @@ impl Store {
             return Ok(false);
         }
         if self.disk_full {
-            self.stats.refused += 1;
-            return Err(StoreError::DiskFull);
+            return Err(self.refuse_for_disk());
         }
         let shard = self.shard_of(hash);
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
@@ -645,6 +647,7 @@ impl Store {
 
     /// Removes an entry, leaving a tombstone if they are kept.
     fn bury(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
+        self.admit_removal(key)?;
         let version = self.clock.tick(now);
         if self.config.keep_tombstones {
             return self.write(hash, key, &[], Meta { version, expires_at: 0, tombstone: true });
@@ -682,6 +685,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Backend`].
     pub fn clear(&mut self, now: Millis) -> Result<(), StoreError> {
+        self.admit_clearing()?;
         self.reads.doomed = None;
         let all_at_once = !self.config.keep_tombstones && self.backend.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {

@@ -31,9 +31,9 @@ const TRIES: u32 = 16;
 /// The name of a cold file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::disk) struct ColdName {
-    pub(super) number: u64,
-    pub(super) first: u16,
-    pub(super) end: u16,
+    pub(in crate::disk) number: u64,
+    pub(in crate::disk) first: u16,
+    pub(in crate::disk) end: u16,
 }
 
 impl ColdName {

@@ -4,9 +4,9 @@
 //! writes when it is full (`pieces.rs`). Nothing here is needed to restore a store before a snapshot refers to it:
 //! until then the logs have every value. The snapshot syncs all cold files before it gets its name.
 //!
-//! **Removing**: a snapshot walks all entries, so it learns which files nobody refers to any more. They are removed
-//! when it is finished. Logs never refer to cold files, and older snapshots are not needed then. If several cores have
-//! values in a file, the last one removes it. Files that are hardly needed are emptied before (`gather.rs`).
+//! **Removing**: a snapshot walks all entries, so it learns which files nobody refers to any more. They leave the
+//! directory when it is finished. Logs never refer to cold files, and older snapshots are not needed then. If several
+//! cores have values in a file, the last one removes it. Files that are hardly needed are emptied before (`gather.rs`).
 //!
 //! **Reading**: the driver reads values with the ring of the core's sockets ([`Log::next_read`]), and the request waits
 //! (`fetch.rs`). Full files are read past the page cache, which costs more than the read: memory is what `maxmemory` is
@@ -27,13 +27,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::history::former_cold_files;
 use super::log::Log;
+use super::space::is_full;
 use super::writers::{SyncState, Wake};
 use super::{BlockFile, DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::{COLD_HEAD, ColdError, ColdPlace, ColdValues, LeavingValue};
 use crate::record::prefetch_behind;
 use fetch::Fetches;
-use format::{ColdName, StoredValue, ValueWriter};
+pub(super) use format::ColdName;
+use format::{StoredValue, ValueWriter};
 use gather::ColdGathering;
 pub(super) use pieces::PresentPieces;
 use pieces::{ColdPiece, PieceWriter};
@@ -60,7 +63,9 @@ pub(super) struct ColdNumbers {
 impl ColdNumbers {
     pub(super) fn open(dir: &Path) -> Result<ColdNumbers, DiskError> {
         let names = cold_names(dir)?;
-        let next = names.iter().map(|name| name.number + 1).max().unwrap_or(0);
+        // Snapshots in the history name their files by number, too.
+        let former = former_cold_files(dir).into_iter().map(|(name, _)| name);
+        let next = names.iter().copied().chain(former).map(|name| name.number + 1).max().unwrap_or(0);
         Ok(ColdNumbers { next: next.into(), needed: Mutex::new(names.into_iter().map(|name| (name, 0)).collect()) })
     }
 
@@ -476,7 +481,7 @@ impl ColdFiles {
     fn cannot_write(&self, error: &io::Error) -> ColdError {
         let why = format!("writing a cold file in {}: {error}", self.place.dir().display());
         // If the disk is full, values stay in memory, and writes are refused. Other errors are those of a broken disk.
-        if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        if !is_full(error) {
             self.sync.fail(why.clone());
         }
         ColdError(why)

@@ -14,18 +14,18 @@
 //! error ends the log, and the node with it.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use super::format::ColdName;
 use crate::cold::ColdPlace;
-use crate::disk::writers::{SyncState, Wake};
+use crate::disk::space::{FOR_SMALL_FILES, free_bytes, is_full};
+use crate::disk::writers::{SyncState, WHILE_FULL, Wake};
 use crate::disk::{DataDirectory, device};
 
 /// From this many bytes on, the disk is behind.
@@ -34,8 +34,6 @@ const MANY_BYTES: usize = 8 << 20;
 const MOST_BYTES: usize = 4 * MANY_BYTES;
 /// Buffers that are kept for the next pieces: as many as a busy turn fills.
 const SPARES: usize = 8;
-/// Time between two attempts to write to a full disk.
-const PAUSE: Duration = Duration::from_millis(50);
 
 /// A part of a cold file.
 #[derive(Clone, Debug)]
@@ -162,7 +160,7 @@ impl PieceWriter {
             if self.bytes < self.most_bytes {
                 return Ok(());
             }
-            match self.written.recv_timeout(PAUSE) {
+            match self.written.recv_timeout(WHILE_FULL) {
                 Ok(()) => self.drop_first(),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Err(ended()),
@@ -231,7 +229,7 @@ impl PresentPieces {
     /// They will not be, or the disk has no room for them now.
     pub(in crate::disk) fn wait(&self) -> io::Result<()> {
         loop {
-            match self.written.recv_timeout(PAUSE) {
+            match self.written.recv_timeout(WHILE_FULL) {
                 Ok(()) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) if self.state.is_full.load(Ordering::Acquire) => {
                     return Err(ErrorKind::StorageFull.into());
@@ -249,6 +247,9 @@ fn ended() -> io::Error {
 
 /// Writes a piece to the present `file`, which is created if there is none.
 fn write_piece(place: &DataDirectory, file: &mut Option<File>, piece: &ColdPiece) -> io::Result<()> {
+    if free_bytes(place.dir()) < FOR_SMALL_FILES + piece.bytes.len() as u64 {
+        return Err(ErrorKind::StorageFull.into());
+    }
     let file = match file {
         Some(file) => file,
         None => {
@@ -290,17 +291,19 @@ fn run(
             PieceJob::Write(_) | PieceJob::Finish if is_closing() => {}
             PieceJob::Write(piece) => {
                 while let Err(error) = write_piece(place, &mut file, &piece) {
-                    if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                    if !is_full(&error) {
                         sync.fail(format!("writing a cold file: {error}"));
                         return wake();
                     }
                     state.is_full.store(true, Ordering::Release);
+                    sync.note_cold_full(true);
                     if is_closing() {
                         break;
                     }
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(WHILE_FULL);
                 }
                 state.is_full.store(false, Ordering::Release);
+                sync.note_cold_full(false);
                 drop(piece);
                 let _ = says.send(());
                 wake();
@@ -310,10 +313,7 @@ fn run(
                     return wake();
                 }
             }
-            PieceJob::Remove(paths) => {
-                // A file that stays is removed after a later start.
-                paths.iter().for_each(|path| _ = fs::remove_file(path));
-            }
+            PieceJob::Remove(paths) => place.retire_cold(&paths),
             PieceJob::Tell(says) => _ = says.send(()),
         }
     }

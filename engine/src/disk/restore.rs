@@ -1,0 +1,218 @@
+//! Makes a data directory of a backup, as of the backup's moment or of an earlier one.
+//!
+//! ```text
+//!   the files in the backup's list ─▶ each snapshot that is too new is exchanged for its step of the history
+//!   ─▶ copy ─▶ cut the logs at the moment ─▶ add the cold files that the older snapshots refer to
+//! ```
+//!
+//! Not here: what a backup has (`backup.rs`, `history.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::backup::{self, BackupSummary, copy_shards_file, listed_files, make_empty};
+use super::cold::cold_names;
+use super::history::{former_cold_files, step_of};
+use super::names::{FileKind, Name, Newest};
+use super::read::{LogFrames, shard_of};
+use super::{DataDirectory, DiskError, LIST, number_in, read_list, reopen, sync_directory, write_whole};
+use crate::Millis;
+use crate::hlc::Hlc;
+use crate::journal::{Changes, FRAME_HEAD, JournalChange, JournalFrame};
+
+/// The files to copy, by name: where each is, and how many of its bytes count if that is known.
+type ChosenFiles = BTreeMap<String, (PathBuf, Option<u64>)>;
+
+/// Copies a backup into a new directory, in which a node can start, with any number of cores. With `until`, changes
+/// after that moment are left out.
+///
+/// # Errors
+/// [`DiskError`]: it is no backup, a file is missing or too short, it has no state as old as `until`, or the new
+/// directory is not empty. The new directory is empty again then.
+pub fn restore(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary, DiskError> {
+    make_empty(to)?;
+    // It was empty before.
+    fill(backup, to, until).inspect_err(|_| _ = fs::remove_dir_all(to))
+}
+
+fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary, DiskError> {
+    let (made, mut files) = contents(backup)?;
+    let has_older_snapshots = until.map_or(Ok(false), |until| go_back(backup, &mut files, until))?;
+    let mut summary = BackupSummary { path: to.to_owned(), files: 0, bytes: 0, made };
+    for (name, (from, length)) in &files {
+        copy(from, *length, &to.join(name), &mut summary)?;
+    }
+    copy_shards_file(backup, to)?;
+    sync_directory(to).map_err(DiskError::io("syncing", to))?;
+    let layout = backup.join("layout");
+    let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
+    // A node starts only where there is a layout, so not in half of a copy.
+    write_whole(&to.join("layout"), &text)?;
+    let Some(until) = until else { return Ok(summary) };
+    let place = reopen(to)?;
+    summary.bytes -= cut_back(&place, until)?;
+    if has_older_snapshots {
+        add_cold_files(backup, &place, &mut summary)?;
+    }
+    Ok(BackupSummary { made: until.min(made), ..summary })
+}
+
+/// When a backup was made, and the files of that moment.
+fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
+    let path = backup.join(backup::LIST);
+    let list = fs::read_to_string(&path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => DiskError::NoBackup(backup.to_owned()),
+        _ => DiskError::io("reading", &path)(error),
+    })?;
+    let format = number_in(&list, "format");
+    if format != Some(backup::FORMAT) {
+        let why = format!("its format is {format:?}, but this version reads only format {}", backup::FORMAT);
+        return Err(DiskError::Layout { path, why });
+    }
+    // The lists of older backups name no cold files.
+    let cold = cold_names(backup)?.into_iter().map(|name| (name.to_string(), None));
+    let listed = listed_files(&path, &list)?.into_iter().map(|(name, length)| (name.to_owned(), Some(length)));
+    let mut files = ChosenFiles::new();
+    for (name, length) in cold.chain(listed) {
+        let from = backup.join(&name);
+        files.insert(name, (from, length));
+    }
+    Ok((number_in(&list, "made").unwrap_or(0), files))
+}
+
+/// Exchanges each snapshot with changes after `until` for the files that it has replaced. Returns whether there was
+/// one.
+fn go_back(backup: &Path, files: &mut ChosenFiles, until: Millis) -> Result<bool, DiskError> {
+    let is_snapshot = |name: &Name| name.kind == FileKind::Snapshot;
+    let mut unseen: Vec<Name> = files.keys().filter_map(|name| Name::parse(name)).filter(is_snapshot).collect();
+    let (mut exchanged, mut since) = (BTreeSet::new(), None);
+    while let Some(snapshot) = unseen.pop() {
+        let name = snapshot.to_string();
+        let end = end_of_snapshot(&files[&name].0)?;
+        if end <= until {
+            continue;
+        }
+        let step = step_of(backup, &snapshot);
+        if !step.join(LIST).exists() {
+            since = since.max(Some(end));
+            continue;
+        }
+        files.remove(&name);
+        exchanged.insert(snapshot);
+        // Several steps have a file of a start with fewer cores.
+        for (older, length) in read_list(&step.join(LIST))?.files() {
+            let name = older.to_string();
+            if !exchanged.contains(&older) && !files.contains_key(&name) {
+                files.insert(name.clone(), (step.join(name), Some(length)));
+                unseen.extend(Some(older).filter(is_snapshot));
+            }
+        }
+    }
+    match since {
+        // People read and type whole seconds.
+        Some(since) => Err(DiskError::TooNew { since: since.next_multiple_of(1000) }),
+        None => Ok(!exchanged.is_empty()),
+    }
+}
+
+/// The time of the newest change in a snapshot, which its last frame tells. [`cut_back`] checks all frames later.
+fn end_of_snapshot(path: &Path) -> Result<Millis, DiskError> {
+    let mut end = Vec::new();
+    JournalChange::End { entries: 0 }.write(&mut end);
+    let file = open(path)?;
+    let len = file.metadata().map_err(DiskError::io("reading", path))?.len();
+    let (at, mut head) = (len.saturating_sub((FRAME_HEAD + end.len()) as u64), [0; FRAME_HEAD]);
+    let frame = file.read_exact_at(&mut head, at).ok().and_then(|()| JournalFrame::from_bytes(&head, at));
+    frame.map(|frame| frame.hlc.millis()).ok_or_else(|| DiskError::damaged(path, at, "the snapshot is incomplete"))
+}
+
+fn open(path: &Path) -> Result<File, DiskError> {
+    File::open(path).map_err(|error| match error.kind() {
+        ErrorKind::NotFound => DiskError::Missing(path.to_owned()),
+        _ => DiskError::io("opening", path)(error),
+    })
+}
+
+fn copy(from: &Path, length: Option<u64>, to: &Path, summary: &mut BackupSummary) -> Result<(), DiskError> {
+    let file = open(from)?;
+    let copied = || {
+        let mut new = File::create(to)?;
+        let bytes = io::copy(&mut file.take(length.unwrap_or(u64::MAX)), &mut new)?;
+        new.sync_all()?;
+        Ok(bytes)
+    };
+    let bytes = copied().map_err(DiskError::io("copying", from))?;
+    if length.is_some_and(|length| bytes < length) {
+        return Err(DiskError::damaged(from, bytes, "it is shorter than when the backup was made"));
+    }
+    (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + bytes);
+    Ok(())
+}
+
+/// Copies the cold files that the snapshots of `place` refer to, and that only the backup's history has.
+fn add_cold_files(backup: &Path, place: &DataDirectory, summary: &mut BackupSummary) -> Result<(), DiskError> {
+    let names = place.names()?;
+    let newest = Newest::new(&names);
+    let mut needed = BTreeSet::new();
+    for name in names.iter().filter(|name| name.kind == FileKind::Snapshot) {
+        let counts: Vec<bool> = (0..place.keyspace.shards.get()).map(|shard| newest.counts(name, shard)).collect();
+        let mut frames = LogFrames::open(place, name)?;
+        while let Some((_, records)) = frames.next()? {
+            for change in Changes::new(records).map_while(Result::ok) {
+                if let JournalChange::Cold { place: at, .. } = change
+                    && counts[usize::from(shard_of(place.keyspace, &change))]
+                {
+                    needed.insert(at.file());
+                }
+            }
+        }
+    }
+    for present in cold_names(place.dir())? {
+        needed.remove(&present.number);
+    }
+    for (name, from) in former_cold_files(backup) {
+        if needed.remove(&name.number) {
+            copy(&from, None, &place.dir().join(name.to_string()), summary)?;
+        }
+    }
+    match needed.first() {
+        Some(number) => Err(DiskError::Missing(backup.join(format!("history/*/{number:010}-*.cold")))),
+        None => place.sync(),
+    }
+}
+
+/// Shortens the logs to what was written until a moment. Returns the number of bytes removed.
+fn cut_back(place: &DataDirectory, until: Millis) -> Result<u64, DiskError> {
+    let names = place.names()?;
+    let mut removed = 0;
+    for name in &names {
+        let mut frames = LogFrames::open(place, name)?;
+        // Frames without a time are the first parts of a long turn.
+        let (mut end, mut newest, mut is_later) = (frames.position(), Hlc::ZERO, false);
+        while let Some((frame, _)) = frames.next()? {
+            is_later |= frame.hlc.millis() > until;
+            newest = newest.max(frame.hlc);
+            if !is_later && frame.hlc != Hlc::ZERO {
+                end = frames.position();
+            }
+        }
+        if !is_later {
+            continue;
+        }
+        if name.kind == FileKind::Snapshot {
+            return Err(DiskError::TooNew { since: newest.millis() });
+        }
+        let path = place.path(name);
+        let cut = || {
+            let file = File::options().write(true).open(&path)?;
+            file.set_len(end)?;
+            file.sync_all()
+        };
+        cut().map_err(DiskError::io("shortening", &path))?;
+        removed += frames.len() - end;
+    }
+    Ok(removed)
+}
