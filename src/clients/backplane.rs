@@ -356,6 +356,12 @@ impl Backplane for CoreBackplane<'_> {
         self.state.following.primary.as_ref().map_or(ClientAccess::Full, |link| link.access())
     }
 
+    fn refused_sentinel(&mut self, why: &'static str) {
+        if let Some(left_out) = self.state.sentinel_lines.due(self.state.now) {
+            tracing::warn!(from = %self.client.addr, why, left_out, "the order of a Sentinel was refused");
+        }
+    }
+
     fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>> {
         self.state.users.login(user, password)
     }

@@ -26,7 +26,9 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
         "config|set",
         "latency|reset",
         "memory|purge",
+        "replicaof",
         "shutdown",
+        "slaveof",
         "slowlog|reset",
     ];
     const QUESTIONS: &[&str] = &["members", "repair-status", "shards", "status"];

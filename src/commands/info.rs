@@ -298,7 +298,8 @@ fn persistence(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &Co
     let saves = disks().map(|disk| disk.snapshots).sum::<u64>();
     // As in Redis, -1 means "never".
     let took = disks().filter_map(|disk| disk.snapshot_took).max().map_or(-1, |took| took.as_secs() as i64);
-    to.none(&["loading", "async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
+    to.line("loading", u8::from(host.primary.as_ref().is_some_and(|link| link.is_incomplete())));
+    to.none(&["async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     to.line("current_fork_perc", "0.00");
     to.none(&["current_save_keys_processed", "current_save_keys_total"]);
     to.line("rdb_changes_since_last_save", total.store.writes.saturating_sub(in_snapshots));
@@ -373,7 +374,7 @@ fn replication(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetri
 
 /// The link to the server that the node follows, in Redis's fields. Returns the position up to which its changes are
 /// applied.
-fn primary(to: &mut Section<'_>, link: &PrimaryLink, now: u64) -> u64 {
+fn primary(to: &mut Section<'_>, link: &PrimaryLink, now: u64) -> i64 {
     let (state, numbers) = (link.state(), link.numbers());
     let seconds_since = |then: u64| now.saturating_sub(then) / 1000;
     to.line("master_host", &link.host);
@@ -381,8 +382,8 @@ fn primary(to: &mut Section<'_>, link: &PrimaryLink, now: u64) -> u64 {
     to.line("master_link_status", if state == LinkState::Up { "up" } else { "down" });
     to.line("master_last_io_seconds_ago", seconds_since(numbers.heard));
     to.line("master_sync_in_progress", u8::from(matches!(state, LinkState::Waiting | LinkState::Copying)));
-    to.line("slave_read_repl_offset", numbers.read);
-    to.line("slave_repl_offset", numbers.applied);
+    to.line("slave_read_repl_offset", numbers.shown(numbers.read));
+    to.line("slave_repl_offset", numbers.shown(numbers.applied));
     if state == LinkState::Copying {
         let (copied, all) = (numbers.copied_bytes, numbers.copy_bytes);
         to.line("master_sync_total_bytes", all);
@@ -392,11 +393,17 @@ fn primary(to: &mut Section<'_>, link: &PrimaryLink, now: u64) -> u64 {
     if state != LinkState::Up {
         to.line("master_link_down_since_seconds", seconds_since(numbers.down_since));
     }
+    // A Sentinel must neither promote this node nor send clients to it: it has only the strings.
+    to.line("slave_priority", 0);
     to.line("slave_read_only", 1);
-    // What Redis does not have: bytes that are read and not applied yet, and what was left out.
+    to.line("replica_announced", 0);
+    // What Redis does not have: bytes that are read and not applied yet, what was left out, and what has failed.
     to.line("slave_lag_bytes", numbers.read - numbers.applied);
     to.line("slave_left_out", numbers.left_out);
-    numbers.applied
+    to.line("slave_copy_incomplete", u8::from(link.is_incomplete()));
+    to.line("master_link_given_up", u8::from(state == LinkState::Ended));
+    to.line("master_link_error", link.failure());
+    numbers.shown(numbers.applied)
 }
 
 fn cpu(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {

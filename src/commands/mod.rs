@@ -155,7 +155,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "flushdb" => databases::flush(core, caller.database, args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,
         "lastsave" => saving::last(core, out).await,
-        "replicaof" | "slaveof" => replication::follow(core, args, out).await,
+        "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, out),
         "time" => time(out),
         "wait" => wait(core, caller, args, out).await,

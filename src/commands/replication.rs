@@ -1,30 +1,45 @@
 //! `REPLICAOF` and `ROLE`: the server that this node follows.
 //!
-//! An order is decided on core 0, where orders of several clients meet. All cores refuse writes of clients before the
-//! first byte of the primary arrives, and accept them again when its last change is applied.
+//! Orders are carried out one at a time. All cores refuse writes of clients before the first byte of the primary
+//! arrives, and accept them again when its last change is applied.
 
 use std::sync::Arc;
+use std::thread;
 
 use gridkv_engine::reply::Reply;
+use gridkv_net::session::sentinel;
 
-use crate::commands::{Answered, Refused, word};
+use crate::clients::Caller;
+use crate::commands::{Answered, Refused, clients, word};
 use crate::cores::CoreRc;
-use crate::cores::gather::{each_core, on_core};
-use crate::follow::{Following, LinkStart, LinkState, PrimaryLink};
+use crate::cores::gather::{all_logged, each_core, on_core};
+use crate::follow::{LinkSettings, LinkStart, LinkState, PrimaryLink};
 
 const STOPPING: &str = "ERR the node is stopping";
 const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
                       node that is alone, and let others join after REPLICAOF NO ONE";
 const NO_PORT: &str = "ERR this node has no port for clients, which REPLICAOF needs: set `listen`";
+const NO_HOST: &str = "ERR this is not the name or the address of a host";
+/// No name in the DNS is longer.
+const LONGEST_HOST: usize = 255;
 
 /// `REPLICAOF host port` and `REPLICAOF NO ONE`.
-pub(crate) async fn follow(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let is_sentinel = sentinel::is_name(&clients::names(core, caller.client).1);
+    let _turn = core.topology.following_orders.turn().await;
+    let old = core.state.borrow().following.primary.clone();
+    if is_sentinel && let Some(why) = sentinel::refusal(args, old.is_some()) {
+        return Err(why.into());
+    }
     if word(args[1], "no") && word(args[2], "one") {
-        stop(core).await?;
-        out.ok();
+        match stop(core, old).await? {
+            true => out.ok(),
+            false => out.simple("OK The copy was not complete: this node is empty now"),
+        }
         return Ok(());
     }
-    let host = String::from_utf8(args[1].to_vec()).map_err(|_| "ERR the name of the host is not text")?;
+    let is_host = |host: &&str| (1..=LONGEST_HOST).contains(&host.len()) && host.bytes().all(|b| b.is_ascii_graphic());
+    let host = std::str::from_utf8(args[1]).ok().filter(is_host).ok_or(NO_HOST)?;
     let port = std::str::from_utf8(args[2]).ok().and_then(|port| port.parse::<u16>().ok());
     let port = port.filter(|port| *port != 0).ok_or("ERR Invalid master port")?;
     if core.topology.flushes.is_shared() {
@@ -33,45 +48,30 @@ pub(crate) async fn follow(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -
     if core.connections.borrow().is_none() {
         return Err(NO_PORT.into());
     }
-    match begin(core, host, port).await? {
-        true => out.ok(),
-        false => out.simple("OK Already connected to specified master"),
-    }
-    Ok(())
-}
-
-/// Follows a server instead of the present one. Returns false if it is the same.
-async fn begin(core: &CoreRc, host: String, port: u16) -> Result<bool, Refused> {
-    let (link, alive) = PrimaryLink::new(host, port);
-    let changed = on_core(core, 0, move |core| {
-        let following = &mut core.state.borrow_mut().following;
-        let old = following.primary.clone();
-        let is_same = |old: &Arc<PrimaryLink>| !old.has_ended() && (&old.host, old.port) == (&link.host, link.port);
-        if old.as_ref().is_some_and(is_same) {
-            return None;
-        }
-        *following = Following { number: following.number + 1, primary: Some(link) };
-        Some((old, following.clone()))
-    });
-    let Some((old, following)) = changed.await.ok_or(STOPPING)? else { return Ok(false) };
     if let Some(old) = old {
+        if old.state() != LinkState::Ended && (&*old.host, old.port) == (host, port) {
+            out.simple("OK Already connected to specified master");
+            return Ok(());
+        }
         old.stop();
         old.ended().await;
     }
-    let number = following.number;
-    each_core(core, move |core| core.state.borrow_mut().follow(&following)).await;
+    begin(core, host.to_owned(), port).await?;
+    out.ok();
+    Ok(())
+}
+
+/// Follows a server. No other link is running.
+async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
+    let settings = LinkSettings::of(&core.state.borrow().settings.config);
+    let (link, alive) = PrimaryLink::new(host, port, core.topology.lifecycle.copy.clone(), settings);
+    tell_cores(core, Some(link.clone())).await;
+    let started = link.clone();
     let begun = on_core(core, 0, move |core| {
         let start = {
-            let state = core.state.borrow();
-            // Another order may have come meanwhile.
-            let Some(link) = state.following.primary.clone().filter(|_| state.following.number == number) else {
-                return Ok(());
-            };
-            let config = &state.settings.config;
-            let login = (config.masteruser.clone(), config.masterauth.clone());
-            let listens = state.settings.facts.listen.map_or(0, |addr| addr.port());
-            let keyspace = core.topology.owners.keyspace();
-            LinkStart::new(link, alive, login, listens, keyspace, config.limits.max_value)
+            let settings = &core.state.borrow().settings;
+            let listens = settings.facts.listen.map_or(0, |addr| addr.port());
+            LinkStart::new(started, alive, listens, core.topology.owners.keyspace(), settings.config.limits.max_value)
         };
         let fd = start.begin()?;
         let mut connections = core.connections.borrow_mut();
@@ -81,28 +81,65 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Result<bool, Refused> 
         taken
     });
     if let Err(error) = begun.await.ok_or(STOPPING)? {
-        stop(core).await?;
+        link.stop();
+        link.ended().await;
+        link.give_up(&error.to_string());
+        if !core.topology.lifecycle.copy.is_incomplete() {
+            tell_cores(core, None).await;
+        }
         return Err(format!("ERR this node cannot follow a server: {error}").into());
     }
-    Ok(true)
+    Ok(())
 }
 
-/// Follows nobody any more, when everything that the server has sent is applied.
-async fn stop(core: &CoreRc) -> Result<(), Refused> {
-    let current = on_core(core, 0, |core| core.state.borrow().following.clone()).await.ok_or(STOPPING)?;
-    let Some(link) = current.primary else { return Ok(()) };
+/// Follows nobody any more, when everything that the server has sent is applied. Returns whether the data is kept.
+async fn stop(core: &CoreRc, link: Option<Arc<PrimaryLink>>) -> Result<bool, Refused> {
+    let Some(link) = link else { return Ok(true) };
+    let was_up = link.state() == LinkState::Up;
     link.stop();
     link.ended().await;
-    let nobody = on_core(core, 0, move |core| {
-        let following = &mut core.state.borrow_mut().following;
-        if following.number == current.number {
-            *following = Following { number: current.number + 1, primary: None };
+    let is_whole = !core.topology.lifecycle.copy.is_incomplete();
+    if !is_whole {
+        if let Err(refused) = empty(core).await {
+            link.give_up(&refused.to_string());
+            return Err(refused);
         }
-        following.clone()
-    });
-    let nobody = nobody.await.ok_or(STOPPING)?;
-    each_core(core, move |core| core.state.borrow_mut().follow(&nobody)).await;
-    Ok(())
+        tracing::warn!("the copy of the primary's data was not complete: this node is empty now");
+    } else if !was_up {
+        tracing::warn!(
+            "the link to the primary was not up: this node may lack the primary's data, or its last changes"
+        );
+    }
+    tell_cores(core, None).await;
+    Ok(is_whole)
+}
+
+/// Removes an incomplete copy, and then its mark.
+async fn empty(core: &CoreRc) -> Answered {
+    let failed = |why: &dyn std::fmt::Display| format!("ERR the copy is not complete, and cannot be removed: {why}");
+    let flushes = &core.topology.flushes;
+    if !flushes.begin(1) {
+        return Err(failed(&"other nodes have joined; stop all, and empty their directories").into());
+    }
+    let _part = flushes.part();
+    let clear = |core: &CoreRc| {
+        let state = &mut *core.state.borrow_mut();
+        state.store.clear(state.now).map(drop)
+    };
+    let cleared = each_core(core, clear).await;
+    if cleared.len() < core.topology.cores() || !all_logged(core).await {
+        return Err(STOPPING.into());
+    }
+    cleared.into_iter().collect::<Result<(), _>>().map_err(|error| failed(&error))?;
+    // A core must not wait for the disk.
+    let (copy, (tell, told)) = (core.topology.lifecycle.copy.clone(), flume::bounded(1));
+    let thread = thread::Builder::new().name("gridkv-follow".to_owned()).spawn(move || drop(tell.send(copy.clear())));
+    thread.map_err(|error| failed(&error))?;
+    told.recv_async().await.map_err(|_| STOPPING)?.map_err(|error| failed(&error).into())
+}
+
+async fn tell_cores(core: &CoreRc, primary: Option<Arc<PrimaryLink>>) {
+    each_core(core, move |core| core.state.borrow_mut().follow(primary.clone())).await;
 }
 
 /// `ROLE`: a master without replicas, or a replica with its master.
@@ -119,10 +156,12 @@ pub(crate) fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     out.bulk(link.host.as_bytes());
     out.integer(link.port.into());
     out.bulk(match link.state() {
+        LinkState::Ended => b"none",
         LinkState::Down => b"connect",
         LinkState::Waiting | LinkState::Copying => b"sync",
         LinkState::Up => b"connected",
     });
-    out.integer(link.numbers().applied as i64);
+    let numbers = link.numbers();
+    out.integer(numbers.shown(numbers.applied));
     Ok(())
 }

@@ -31,6 +31,7 @@ const MOMENTS: usize = 10;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Longest pause after a scheduled backup that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
+const INCOMPLETE: &str = "ERR no backup was made: this node has an incomplete copy of its primary's data";
 const UNDER_WAY: &str = "ERR Background save already in progress";
 
 /// `BGSAVE [SCHEDULE]` and `BGREWRITEAOF`: every core starts a snapshot in the background.
@@ -100,6 +101,8 @@ pub(crate) async fn back_up_by_schedule(core: CoreRc, schedule: BackupSchedule) 
 /// much longer than the node does.
 async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedule>) -> Result<BackupSummary, Refused> {
     let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(NOT_KEPT)?;
+    let copy = &core.topology.lifecycle.copy;
+    let whole_since = copy.whole_since().ok_or(INCOMPLETE)?;
     let ((hold, is_held), (tell, told), (end, ended)) = (flume::bounded(1), flume::bounded(1), flume::bounded(1));
     let make = move || {
         let cuts = || {
@@ -120,6 +123,7 @@ async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedul
     thread.map_err(|error| format!("ERR no thread for the backup can be started: {error}"))?;
     if is_held.recv_async().await.is_ok()
         && let Some(cuts) = cut_all(core).await
+        && copy.whole_since() == Some(whole_since)
     {
         let _ = tell.send(cuts);
     }

@@ -103,6 +103,16 @@ pub struct Config {
     pub masteruser: String,
     /// The password for that server.
     pub masterauth: Option<Secret>,
+    /// Whether the link to that server uses TLS. Default: false.
+    pub tls_replication: bool,
+    /// The authorities of that server's certificate: a PEM file. Default: `None`, those of the system.
+    pub tls_replication_ca: Option<PathBuf>,
+    /// The certificate that the node shows to that server: a PEM file. Default: `None`, [`Config::tls_cert`].
+    pub tls_replication_cert: Option<PathBuf>,
+    /// The private key of that certificate: a PEM file.
+    pub tls_replication_key: Option<PathBuf>,
+    /// The name in that server's certificate. Default: empty, the host that `REPLICAOF` names.
+    pub tls_replication_name: String,
     /// The file with the secret of the cluster. All nodes have the same one; whoever has it is a node. Everything
     /// between nodes is then encrypted. Default: `None`.
     pub secret_file: Option<PathBuf>,
@@ -367,6 +377,11 @@ impl Default for Config {
             requirepass: None,
             masteruser: String::new(),
             masterauth: None,
+            tls_replication: false,
+            tls_replication_ca: None,
+            tls_replication_cert: None,
+            tls_replication_key: None,
+            tls_replication_name: String::new(),
             secret_file: None,
             peers: LinkProtection::Secure,
             tls: None,

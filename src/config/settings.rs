@@ -100,6 +100,8 @@ pub(crate) struct Settings {
     pub(crate) active_expire: bool,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
+    /// Whether a primary decides which keys there are.
+    pub(crate) follows: bool,
     pub(crate) facts: Arc<Facts>,
     serials: [u64; SETTINGS.len()],
 }
@@ -114,7 +116,14 @@ const MAX_LOG: usize = 1 << 20;
 
 impl Settings {
     pub(crate) fn new(config: &Config, facts: Arc<Facts>) -> Settings {
-        Settings { config: config.clone(), active_expire: true, copies: 1, facts, serials: [0; SETTINGS.len()] }
+        Settings {
+            config: config.clone(),
+            active_expire: true,
+            copies: 1,
+            follows: false,
+            facts,
+            serials: [0; SETTINGS.len()],
+        }
     }
 
     /// Whether a command that took this long must be recorded; see [`crate::metrics::notes`].
@@ -184,6 +193,7 @@ impl Settings {
         let why = match policy {
             EvictionPolicy::NoEviction => return None,
             _ if self.config.is_tiered() => "the backend moves values to disk and evicts no key".to_owned(),
+            _ if self.follows => "the node follows a primary".to_owned(),
             _ if copies > 1 => format!("each shard has {copies} copies"),
             _ => return None,
         };
@@ -194,7 +204,7 @@ impl Settings {
     pub(crate) fn limit(&self, store: &mut Store) {
         let config = &self.config;
         store.set_max_memory(self.max_memory_of_core());
-        store.set_eviction(config.eviction);
+        store.set_eviction(if self.follows { EvictionPolicy::NoEviction } else { config.eviction });
         store.spare_restored(config.is_memory_automatic);
         // Each is in memory twice, and once more in its reply.
         store.set_most_brought(config.limits.maxmemory_clients / 4);

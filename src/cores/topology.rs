@@ -10,6 +10,7 @@ use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
 use crate::executor;
+use crate::follow::FollowingOrders;
 
 /// The cores of a running node, shared by all of them.
 pub(crate) struct Topology {
@@ -18,6 +19,7 @@ pub(crate) struct Topology {
     pub(crate) inboxes: Box<[CoreInbox]>,
     /// Whether FLUSHALL may run.
     pub(crate) flushes: Arc<Flushes>,
+    pub(crate) following_orders: FollowingOrders,
 }
 
 impl Topology {
@@ -28,6 +30,7 @@ impl Topology {
             lifecycle: Lifecycle::new(signals, !clustered),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
+            following_orders: FollowingOrders::new(),
         }
     }
 

@@ -5,7 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use gridkv_net::signal::Signal;
 
-/// Each fact is set once and never reset, except `in_trouble` and `keys_unusable`. A count only grows.
+use crate::follow::CopyMark;
+
+/// Each fact is set once and never reset, except `in_trouble`, `keys_unusable` and `copy`. A count only grows.
 pub(crate) struct Lifecycle {
     /// One per core; a core checks this struct after its signal was posted.
     signals: Box<[Arc<Signal>]>,
@@ -18,6 +20,8 @@ pub(crate) struct Lifecycle {
     answered: AtomicUsize,
     /// Why the node cannot go on, if that is why it stops.
     failure: OnceLock<&'static str>,
+    /// Whether the data is only a part of a primary's.
+    pub(crate) copy: Arc<CopyMark>,
 }
 
 impl Lifecycle {
@@ -33,6 +37,7 @@ impl Lifecycle {
             keys_unusable: AtomicBool::new(false),
             answered,
             failure: OnceLock::new(),
+            copy: Arc::default(),
         }
     }
 
@@ -79,9 +84,9 @@ impl Lifecycle {
     }
 
     /// Whether clients may use this node: it was once found ready (a node that stands alone is ready
-    /// from the start), and it is not in trouble.
+    /// from the start), it is not in trouble, and its data is whole.
     pub(crate) fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed) && !self.in_trouble.load(Ordering::Relaxed)
+        self.ready.load(Ordering::Relaxed) && !self.in_trouble.load(Ordering::Relaxed) && !self.copy.is_incomplete()
     }
 
     /// Sets whether the node is cut off, has a wrong clock, or will stop.

@@ -39,7 +39,7 @@ use serve::Serving;
 use waiters::{ReplyTo, Waiters};
 
 use crate::config::settings::Settings;
-use crate::follow::Following;
+use crate::follow::{Following, PrimaryLink};
 use crate::metrics::CoreMetrics;
 use crate::metrics::latency::Monitor;
 use crate::metrics::notes::Notes;
@@ -92,6 +92,8 @@ pub(crate) struct CoreState {
     pub(crate) strangers: Seldom,
     /// The same for FLUSHALL and FLUSHDB.
     pub(crate) flush_lines: Seldom,
+    /// The same for refused orders of Sentinels.
+    pub(crate) sentinel_lines: Seldom,
     /// Whether no other node holds a copy of this core's shards, so that requests are function calls.
     pub(crate) solo: bool,
     /// Shared by the node; here for code without access to the topology.
@@ -162,16 +164,21 @@ impl CoreState {
         Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold, room, pace: None }
     }
 
-    /// Applies the settings to the store.
+    /// Applies the settings to the store, and to the link to a primary.
     pub(crate) fn follow_settings(&mut self) {
         self.settings.limit(&mut self.store);
         self.tell_eviction();
+        if let Some(link) = self.following.primary.as_ref().filter(|_| self.mesh.here() == CoreId(0)) {
+            link.configure(&self.settings.config);
+        }
     }
 
-    /// Takes over whom the node follows, if that is newer.
-    pub(crate) fn follow(&mut self, following: &Following) {
-        self.following.adopt(following);
-        self.store.keep_expired(self.following.primary.is_some());
+    /// Takes over whom the node follows.
+    pub(crate) fn follow(&mut self, primary: Option<Arc<PrimaryLink>>) {
+        self.settings.follows = primary.is_some();
+        self.store.keep_expired(primary.is_some());
+        self.following.primary = primary;
+        self.follow_settings();
     }
 
     /// Evicts a slice of entries if writes have exceeded the memory limit. Returns whether there is more to do.

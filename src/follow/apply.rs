@@ -74,6 +74,7 @@ fn judge(
             && !(matches!(about, Applied::Change(_)) && OF_THE_COMMAND.iter().any(|start| text.starts_with(start)))
         {
             refusals.has_gap.store(true, Ordering::Relaxed);
+            link.copy.raise();
             refusals.reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| text.clone());
         }
         let has_gap = refusals.has_gap.load(Ordering::Relaxed);

@@ -10,32 +10,41 @@
 //! changes take the ordinary path, in order, into the log on disk too. The thread may block; no core waits for it.
 //!
 //! The primary also decides when keys end. Nothing expires here by itself meanwhile, because its changes come late: one
-//! may prolong a key whose time is over when it arrives.
+//! may prolong a key whose time is over when it arrives. Nothing is evicted either: a change may build on any value.
 //!
 //! | file | decides |
 //! |---|---|
-//! | `link` | connecting, copying, and what happens after a failure |
-//! | `failure` | why a connection to the primary ends |
+//! | `link` | when the node copies, and when it continues |
+//! | `socket` | one connection: TLS, logging in, the handshake |
+//! | `failure` | why a connection ends, and when the next one is tried |
+//! | `copy` | whether the data is only a part of the primary's, across restarts too |
 //! | `apply` | how the snapshot and the changes reach this node |
 //! | this file | what the cores know about it |
 
 mod apply;
+mod copy;
 mod failure;
 mod link;
+mod socket;
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::thread;
+use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::Keyspace;
 use gridkv_net::session::ClientAccess;
 
 use crate::Error;
 use crate::clock::unix_ms;
-use crate::config::Secret;
+use crate::config::{Config, Secret};
+
+pub(crate) use copy::CopyMark;
 
 /// How far the link to the primary is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +58,44 @@ pub(crate) enum LinkState {
     Copying,
     /// Changes arrive and are applied.
     Up,
+    /// Nothing is tried any more until an operator acts.
+    Ended,
+}
+
+/// The settings that a new connection to the primary uses. A change of them ends a pause.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LinkSettings {
+    user: String,
+    password: Option<Secret>,
+    tls: Option<LinkTls>,
+    /// Only compared: more memory is a reason to try again.
+    max_memory: u64,
+}
+
+/// See the settings that begin with `tls_replication`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LinkTls {
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    name: String,
+}
+
+impl LinkSettings {
+    pub(crate) fn of(config: &Config) -> LinkSettings {
+        // As in Redis, the certificate for clients serves if there is no other.
+        let (cert, key) = match (&config.tls_replication_cert, &config.tls_replication_key) {
+            (None, None) => (config.tls_cert.clone(), config.tls_key.clone()),
+            (cert, key) => (cert.clone(), key.clone()),
+        };
+        let (ca, name) = (config.tls_replication_ca.clone(), config.tls_replication_name.clone());
+        LinkSettings {
+            user: config.masteruser.clone(),
+            password: config.masterauth.clone(),
+            tls: config.tls_replication.then_some(LinkTls { ca, cert, key, name }),
+            max_memory: config.max_memory,
+        }
+    }
 }
 
 /// The link to a primary, as its thread and all cores see it. Counters are updated by the thread.
@@ -58,8 +105,13 @@ pub(crate) struct PrimaryLink {
     pub(crate) port: u16,
     stop: AtomicBool,
     state: AtomicU8,
-    /// The node has only a part of the primary's data.
-    is_partial: AtomicBool,
+    settings: ArcSwap<LinkSettings>,
+    /// Why the link is not up, in one line; empty if nothing has failed since it was.
+    failure: ArcSwap<String>,
+    /// Belongs to the node, and outlives this link.
+    copy: Arc<CopyMark>,
+    /// Whether `read` and `applied` describe the data of this node.
+    has_position: AtomicBool,
     /// The position in the primary's history up to which changes were read, and applied.
     read: AtomicU64,
     applied: AtomicU64,
@@ -78,8 +130,6 @@ pub(crate) struct PrimaryLink {
 /// What a thread needs to follow a primary.
 pub(crate) struct LinkStart {
     pub(crate) link: Arc<PrimaryLink>,
-    pub(crate) user: String,
-    pub(crate) password: Option<Secret>,
     /// The port of this node that the primary shows.
     pub(crate) listens: u16,
     pub(crate) keyspace: Keyspace,
@@ -91,14 +141,22 @@ pub(crate) struct LinkStart {
 
 impl PrimaryLink {
     /// A link that is not started yet. Whoever drops the sender ends it.
-    pub(crate) fn new(host: String, port: u16) -> (Arc<PrimaryLink>, flume::Sender<()>) {
+    pub(crate) fn new(
+        host: String,
+        port: u16,
+        copy: Arc<CopyMark>,
+        settings: LinkSettings,
+    ) -> (Arc<PrimaryLink>, flume::Sender<()>) {
         let (alive, ended) = flume::bounded(0);
         let link = PrimaryLink {
             host,
             port,
             stop: AtomicBool::new(false),
             state: AtomicU8::new(LinkState::Down as u8),
-            is_partial: AtomicBool::new(false),
+            settings: ArcSwap::from_pointee(settings),
+            failure: ArcSwap::default(),
+            copy,
+            has_position: AtomicBool::new(false),
             read: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             heard: AtomicU64::new(unix_ms()),
@@ -116,20 +174,73 @@ impl PrimaryLink {
             1 => LinkState::Waiting,
             2 => LinkState::Copying,
             3 => LinkState::Up,
+            4 => LinkState::Ended,
             _ => LinkState::Down,
         }
     }
 
     fn set_state(&self, state: LinkState) {
-        if state == LinkState::Down && self.state() != LinkState::Down {
+        if state == LinkState::Up {
+            self.failure.store(Arc::default());
+        } else if self.state() == LinkState::Up {
             self.down_since.store(unix_ms(), Ordering::Relaxed);
         }
         self.state.store(state as u8, Ordering::Relaxed);
     }
 
-    /// What other clients may do: write never, and read unless the data is being replaced.
+    fn settings(&self) -> LinkSettings {
+        LinkSettings::clone(&self.settings.load())
+    }
+
+    /// Gives the next connection these settings.
+    pub(crate) fn configure(&self, config: &Config) {
+        self.settings.store(Arc::new(LinkSettings::of(config)));
+    }
+
+    /// Why the link is not up; empty if nothing has failed.
+    pub(crate) fn failure(&self) -> Arc<String> {
+        self.failure.load_full()
+    }
+
+    /// Keeps a cause for INFO. Returns whether it is new.
+    fn keep_failure(&self, why: &str) -> bool {
+        // It may quote the primary.
+        let why = Arc::new(why.replace(char::is_control, " "));
+        self.failure.swap(why.clone()) != why
+    }
+
+    /// Says why an attempt has failed. The log does not repeat it each second.
+    fn note_failure(&self, why: &str, pause: Duration) {
+        if self.keep_failure(why) || pause.as_secs() > 1 {
+            let why = self.failure();
+            tracing::warn!(host = self.host, port = self.port, ?pause, "no link to the primary, trying again: {why}");
+        }
+    }
+
+    /// Says why no attempt follows.
+    pub(crate) fn give_up(&self, why: &str) {
+        self.keep_failure(why);
+        tracing::error!(
+            host = self.host,
+            port = self.port,
+            "this node has given up following its primary: {}; remove the cause, then send REPLICAOF again",
+            self.failure()
+        );
+        self.set_state(LinkState::Ended);
+    }
+
+    /// Whether the node has only a part of the primary's data.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.copy.is_incomplete()
+    }
+
+    /// What other clients may do: write never, and read only a whole copy.
     pub(crate) fn access(&self) -> ClientAccess {
-        if self.is_partial.load(Ordering::Relaxed) { ClientAccess::Loading } else { ClientAccess::ReadOnly }
+        match self.is_incomplete() {
+            false => ClientAccess::ReadOnly,
+            true if matches!(self.state(), LinkState::Waiting | LinkState::Copying) => ClientAccess::Loading,
+            true => ClientAccess::Incomplete,
+        }
     }
 
     /// Tells the thread to end when it has applied what it has read.
@@ -147,16 +258,13 @@ impl PrimaryLink {
         let _ = self.ended.recv_async().await;
     }
 
-    /// Whether the thread has ended.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.ended.is_disconnected()
-    }
-
     /// How far the link is, in numbers.
     pub(crate) fn numbers(&self) -> LinkNumbers {
         let at = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let has_position = self.has_position.load(Ordering::Acquire) && !self.is_incomplete();
         let (read, applied) = (at(&self.read), at(&self.applied));
         LinkNumbers {
+            has_position,
             read,
             applied: applied.min(read),
             heard: at(&self.heard),
@@ -171,6 +279,7 @@ impl PrimaryLink {
 /// See the fields of [`PrimaryLink`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LinkNumbers {
+    has_position: bool,
     pub(crate) read: u64,
     pub(crate) applied: u64,
     pub(crate) heard: Millis,
@@ -180,20 +289,54 @@ pub(crate) struct LinkNumbers {
     pub(crate) left_out: u64,
 }
 
-/// Whom the node follows. Every core has a copy, and takes only newer ones.
+impl LinkNumbers {
+    /// A position for clients: -1, which no primary has, unless this node holds the primary's state there.
+    pub(crate) fn shown(&self, position: u64) -> i64 {
+        if self.has_position { position.cast_signed() } else { -1 }
+    }
+}
+
+/// Whom the node follows. Every core has a copy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Following {
-    /// Counts the changes.
-    pub(crate) number: u64,
+    /// Never `None` while the copy is incomplete.
     pub(crate) primary: Option<Arc<PrimaryLink>>,
 }
 
 impl Following {
-    /// Takes over a newer state.
-    pub(crate) fn adopt(&mut self, other: &Following) {
-        if other.number > self.number {
-            *self = other.clone();
-        }
+    /// The link of a node that has found an incomplete copy on disk. It does not begin by itself: if the copy has
+    /// killed the process, each restart would make the primary fork.
+    pub(crate) fn left_over(copy: &Arc<CopyMark>) -> Option<Arc<PrimaryLink>> {
+        let (host, port) = copy.found()?.clone();
+        let (link, _) = PrimaryLink::new(host, port, copy.clone(), LinkSettings::default());
+        link.keep_failure("this node was restarted with an incomplete copy");
+        link.set_state(LinkState::Ended);
+        Some(link)
+    }
+}
+
+/// Lets one order about following run at a time, whichever cores they come to.
+#[derive(Debug)]
+pub(crate) struct FollowingOrders(flume::Sender<()>, flume::Receiver<()>);
+
+/// The next order may run when this is dropped.
+pub(crate) struct FollowingTurn<'a>(&'a FollowingOrders);
+
+impl FollowingOrders {
+    pub(crate) fn new() -> FollowingOrders {
+        let (enter, leave) = flume::bounded(1);
+        FollowingOrders(enter, leave)
+    }
+
+    pub(crate) async fn turn(&self) -> FollowingTurn<'_> {
+        self.0.send_async(()).await.expect("both ends live as long");
+        FollowingTurn(self)
+    }
+}
+
+impl Drop for FollowingTurn<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.1.try_recv();
     }
 }
 
@@ -201,12 +344,11 @@ impl LinkStart {
     pub(crate) fn new(
         link: Arc<PrimaryLink>,
         alive: flume::Sender<()>,
-        (user, password): (String, Option<Secret>),
         listens: u16,
         keyspace: Keyspace,
         max_value: usize,
     ) -> LinkStart {
-        LinkStart { link, user, password, listens, keyspace, max_value, _alive: alive }
+        LinkStart { link, listens, keyspace, max_value, _alive: alive }
     }
 
     /// Starts the thread. Returns the other end of its connection to this node, to be taken by a core.

@@ -25,8 +25,8 @@ use crate::clients::{ClientAddresses, Clients, ConnectionKeys};
 use crate::clock::unix_ms;
 use crate::cluster::control::{ControlDriver, Opening};
 use crate::cluster::part::{self, ClusterPart};
-use crate::config::Config;
 use crate::config::settings::{Facts, Settings};
+use crate::config::{Config, SCRATCH_BACKEND};
 use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
@@ -93,6 +93,9 @@ pub(crate) fn start_core(
         executor.run(async move {
             match build(start, ring) {
                 Ok(core) => {
+                    if let Some(link) = Following::left_over(&core.topology.lifecycle.copy) {
+                        core.state.borrow_mut().follow(Some(link));
+                    }
                     background::start(&core);
                     watch::start(&core, pulse);
                     if core.clustered {
@@ -136,6 +139,9 @@ fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -
 fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     let backend: Box<dyn Backend> = start.config.new_backend(&start.store)?;
     let mut store = Store::new(start.store.clone(), backend);
+    if let Some(place) = start.place.as_ref().filter(|_| start.config.backend != SCRATCH_BACKEND) {
+        start.topology.lifecycle.copy.open(place.dir());
+    }
     let kept = start.place.take().map(|place| open_kept(&start, &place, &mut store)).transpose()?;
     let ring = match ring {
         // The ring also reads values from disk, which a backend of the application may have.
@@ -194,6 +200,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             strangers: Seldom::default(),
             following: Following::default(),
             flush_lines: Seldom::default(),
+            sentinel_lines: Seldom::default(),
             solo: !clustered,
             told_eviction: false,
             flushes: start.topology.flushes.clone(),

@@ -16,13 +16,24 @@ pub struct RedisServer {
 
 impl RedisServer {
     pub fn start(flags: &[&str]) -> RedisServer {
+        RedisServer::with_file("bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
+    }
+
+    /// A Sentinel that watches a server under the name `old`.
+    pub fn sentinel(server: &RedisServer) -> RedisServer {
+        let file = format!("bind 127.0.0.1\nsentinel monitor old 127.0.0.1 {} 1\n", server.address.port());
+        RedisServer::with_file(&file, &["--sentinel"])
+    }
+
+    fn with_file(configuration: &str, flags: &[&str]) -> RedisServer {
         let address = free_address();
         let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("redis-{}", address.port()));
         std::fs::create_dir_all(&directory).expect("a directory in target/tmp");
+        std::fs::write(directory.join("redis.conf"), configuration).expect("a file in target/tmp");
         // Another server may be named for these tests.
         let program = std::env::var("GRIDKV_TEST_REDIS").unwrap_or("redis-server".to_owned());
         let child = Command::new(program)
-            .args(["--port", &address.port().to_string(), "--save", "", "--bind", "127.0.0.1"])
+            .args(["./redis.conf", "--port", &address.port().to_string()])
             .args(flags)
             .current_dir(&directory)
             .stdout(Stdio::null())

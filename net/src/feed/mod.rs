@@ -41,7 +41,8 @@ pub enum FeedReply {
 
 /// Whether a node that answers a write with this error would refuse all others, too.
 pub fn refuses_all(error: &str) -> bool {
-    ["NOAUTH", "NOPERM", "OOM", "MISCONF", "READONLY"].contains(&error.split(' ').next().unwrap_or_default())
+    const OF_THE_NODE: [&str; 6] = ["NOAUTH", "NOPERM", "OOM", "MISCONF", "READONLY", "LOADING"];
+    OF_THE_NODE.contains(&error.split(' ').next().unwrap_or_default())
 }
 
 /// A connection to a node that takes commands. `T` is what the caller wants to know again when the reply comes.

@@ -14,7 +14,9 @@ use super::databases::numbered;
 use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::replies::Loudness;
 use super::transaction::{self, Packer, Watched};
-use super::{Backplane, Blame, CROSS_SLOT, CommandOutcome, Multi, Queued, Session, Watching, touch_of};
+use super::{
+    Backplane, Blame, CROSS_SLOT, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel, touch_of,
+};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::Request;
@@ -203,6 +205,14 @@ impl Session {
         if let Some(text) = multi.queue.iter().find_map(|step| self.withheld(step.spec.flags, back)) {
             self.end_multi();
             self.refuse(text, loudness, back, out);
+            return CommandOutcome::Done;
+        }
+        if let Some(why) =
+            sentinel::refusal_of_queue(&self.client.name, &multi.queue, back.access() != ClientAccess::Full)
+        {
+            self.end_multi();
+            back.refused_sentinel(why);
+            self.refuse(&transaction::discarded(why), loudness, back, out);
             return CommandOutcome::Done;
         }
         let wide = multi.queue.iter().find(|step| matches!(step.spec.route, Route::Every(_) | Route::Node));

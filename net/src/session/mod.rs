@@ -36,6 +36,7 @@ mod exec;
 mod memory;
 mod reads;
 mod replies;
+pub mod sentinel;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -98,6 +99,8 @@ pub enum ClientAccess {
     ReadOnly,
     /// Nothing, because it is being replaced by the primary's.
     Loading,
+    /// Nothing, because it is a part of the primary's, and no copy is under way.
+    Incomplete,
 }
 
 /// What a session needs from its core.
@@ -242,6 +245,8 @@ pub trait Backplane {
     fn access(&self) -> ClientAccess {
         ClientAccess::Full
     }
+    /// Notes that the order of a Sentinel was refused.
+    fn refused_sentinel(&mut self, _why: &'static str) {}
     /// The user with that name, if the password is right and the user may log in.
     fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>>;
     /// Whether clients must log in.
@@ -1031,6 +1036,7 @@ impl Session {
             ClientAccess::Full => None,
             _ if self.client.is_primary => None,
             ClientAccess::Loading if !flags.contains(Flags::LOADING) => Some(LOADING),
+            ClientAccess::Incomplete if !flags.contains(Flags::LOADING) => Some(INCOMPLETE),
             _ if flags.contains(Flags::WRITE) => Some(READ_ONLY),
             _ => None,
         }
@@ -1395,6 +1401,8 @@ const MOST_SCANS: u8 = 16;
 /// Redis's texts; clients know the first word.
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 const LOADING: &str = "LOADING GridKV is copying the data of its primary";
+const INCOMPLETE: &str = "LOADING the copy of the primary's data is incomplete (INFO replication says why): REPLICAOF \
+                          host port copies again, REPLICAOF NO ONE empties this node";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 /// Redis Cluster's text, with advice.
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; \

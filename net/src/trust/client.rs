@@ -1,5 +1,7 @@
 //! TLS for tools that connect to a node: they trust the certificate of its cluster, and look for its name or address.
 
+mod primary;
+
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,0 +1,110 @@
+//! Whether the data of this node is only a part of a primary's. The mark outlives links, and on disk the process.
+//!
+//! ```text
+//!   write and sync `incomplete` ─▶ remove the old data ─▶ copy ─▶ sync the logs ─▶ remove `incomplete`
+//! ```
+//!
+//! So wherever a process or the power fails, a directory without that file has a whole state. The file is no part of
+//! the stored format: releases that do not know it open the directory as any other.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use gridkv_engine::disk::{FileRole, replace_file, sync_directory};
+
+/// The file in the data directory. It holds the host and the port of the primary.
+const FILE: &str = "incomplete";
+
+/// The mark of a node. Only one thread at a time changes it.
+#[derive(Debug, Default)]
+pub(crate) struct CopyMark {
+    /// Counts the changes; odd while the copy is incomplete.
+    changes: AtomicU64,
+    /// The data directory, if its files outlive the process.
+    dir: OnceLock<PathBuf>,
+    /// The primary of a copy that an earlier process has not completed.
+    found: OnceLock<(String, u16)>,
+}
+
+impl CopyMark {
+    /// Looks for the mark of an earlier process. Each core calls it at its start; the first one looks.
+    pub(crate) fn open(&self, dir: &Path) {
+        self.dir.get_or_init(|| {
+            self.find(&dir.join(FILE));
+            dir.to_owned()
+        });
+    }
+
+    fn find(&self, path: &Path) {
+        let text = match fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return,
+            // The name alone counts.
+            read => read.unwrap_or_default(),
+        };
+        let mut words = text.split_whitespace();
+        let (host, port) = (words.next().unwrap_or("?"), words.next().and_then(|port| port.parse().ok()).unwrap_or(0));
+        tracing::error!(
+            host,
+            port,
+            mark = ?path,
+            "the data on disk is an incomplete copy of a primary, so it is not served: REPLICAOF host port copies \
+             again, REPLICAOF NO ONE empties this node; to serve the part as it is, remove the mark and start again"
+        );
+        self.found.get_or_init(|| (host.to_owned(), port));
+        self.raise();
+    }
+
+    /// The primary that [`CopyMark::open`] has found.
+    pub(super) fn found(&self) -> Option<&(String, u16)> {
+        self.found.get()
+    }
+
+    #[inline]
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.whole_since().is_none()
+    }
+
+    /// A number that stays the same for as long as the data stays whole; `None` if it is not.
+    #[inline]
+    pub(crate) fn whole_since(&self) -> Option<u64> {
+        Some(self.changes.load(Ordering::Acquire)).filter(|changes| changes.is_multiple_of(2))
+    }
+
+    /// Stops readers at once. The disk does not know it yet.
+    pub(super) fn raise(&self) {
+        self.changes.fetch_or(1, Ordering::AcqRel);
+    }
+
+    /// Writes the file. Blocks.
+    pub(super) fn write(&self, host: &str, port: u16) -> io::Result<()> {
+        let Some(dir) = self.dir.get() else { return Ok(()) };
+        replace_file(&dir.join(FILE), format!("{host} {port}\n").as_bytes(), FileRole::Data)
+    }
+
+    /// Declares the data whole. The logs must have all of it; whatever `fsync` says, they are synced. Blocks.
+    ///
+    /// # Errors
+    /// The system's error. The mark stays then.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        if let Some(dir) = self.dir.get() {
+            for entry in fs::read_dir(dir)? {
+                let path = entry?.path();
+                if path.extension().is_some_and(|kind| kind == "log") {
+                    // A snapshot that replaces a log is synced before the log goes.
+                    unless_gone(File::open(path).and_then(|log| log.sync_data()))?;
+                }
+            }
+            unless_gone(fs::remove_file(dir.join(FILE)))?;
+            sync_directory(dir)?;
+        }
+        self.changes.fetch_add(u64::from(self.is_incomplete()), Ordering::AcqRel);
+        Ok(())
+    }
+}
+
+fn unless_gone(done: io::Result<()>) -> io::Result<()> {
+    done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
