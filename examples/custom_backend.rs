@@ -10,9 +10,9 @@
 
 use std::collections::BTreeMap;
 
-use gridkv::engine::backend::{Backend, BackendConfig, BackendError, Old, ValuePart, conformance};
-use gridkv::engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv::engine::record::{Entry, Meta};
+use gridkv::backend::{
+    Backend, BackendConfig, BackendError, Entry, KeyHash, Keyspace, Meta, Old, ShardId, ValuePart, conformance,
+};
 use gridkv::{Error, GridKv};
 
 /// Bytes of an entry besides its key and value, roughly.

@@ -65,6 +65,7 @@
 //! | [`GridKv::on_core`] | your code beside the data, where a read is a function call |
 //! | [`Level`] | how many copies must answer, and what that guarantees |
 //! | [`GridKv::stats`] | metrics of the node, for your log or your monitoring |
+//! | [`backend`] | a storage backend of your own |
 //!
 //! # How it works
 //!
@@ -79,6 +80,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+pub mod backend;
 mod clients;
 mod clock;
 pub mod cluster;
@@ -90,6 +92,9 @@ mod error;
 mod executor;
 mod follow;
 mod handle;
+#[doc(hidden)]
+#[deprecated(note = "a node serves its own pages: see `Builder::http`")]
+pub mod http;
 pub mod metrics;
 mod node;
 mod turn;
@@ -112,8 +117,12 @@ pub use handle::scan::{Scan, ScanKeys};
 pub use handle::{Blocking, GridKv, SetOptions, SetOutcome};
 pub use metrics::NodeMetrics as Stats;
 
-pub use gridkv_engine as engine;
 pub use gridkv_engine::evict::EvictionPolicy;
+
+// Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
+#[doc(hidden)]
+pub use gridkv_engine as engine;
+#[doc(hidden)]
 pub use gridkv_net::trust;
 
 /// Compiles the code examples of the README with the tests.

@@ -1,5 +1,7 @@
 //! The pure protocols of a GridKV cluster: which nodes are there, which hold what, and how copies stay equal.
 //!
+//! An internal crate: any version may change it. Programs use the crate `gridkv`.
+//!
 //! Two hubs, which route and decide nothing, and the state machines behind them:
 //!
 //! | module | decides |

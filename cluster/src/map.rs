@@ -37,6 +37,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
 
+// Deprecated names, which programs of a release may use.
+#[doc(hidden)]
+pub use {MapChange as Change, MapRefusal as Refusal, ShardStep as Step};
+
 /// Most members of a cluster.
 pub const MAX_MEMBERS: usize = 1024;
 /// Most copies of a shard.
@@ -421,6 +425,7 @@ fn invalid(text: impl Into<String>) -> MapRefusal {
 
 impl Map {
     /// The first map of a new cluster, in which the creator holds everything.
+    #[doc(hidden)]
     pub fn create(cluster: u64, seed: u64, shards: u16, quorums: Quorums, creator: Candidate) -> Map {
         let no = NodeNo(1);
         let placement = Placement {
@@ -564,6 +569,7 @@ impl Map {
     ///
     /// # Errors
     /// A [`MapRefusal`]. The result depends only on the map and the change, so every node gets the same map.
+    #[doc(hidden)]
     pub fn apply(&self, change: &MapChange) -> Result<Map, MapRefusal> {
         let mut next = self.clone();
         next.epoch += 1;

@@ -34,6 +34,10 @@ use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
+// Deprecated names, which programs of a release may use.
+#[doc(hidden)]
+pub use {JournalChange as Change, JournalFrame as Frame, MalformedChange as Malformed};
+
 /// Bytes of a frame's header.
 pub const FRAME_HEAD: usize = 40;
 /// The first bytes of a frame.

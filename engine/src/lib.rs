@@ -1,5 +1,7 @@
 //! The data of one core of a GridKV node: records, tables, commands, versions, expiry.
 //!
+//! An internal crate: any version may change it. Programs use the crate `gridkv`.
+//!
 //! **Pure**, except for [`disk`]. Nothing else here reads a clock, draws a random number, starts a thread or opens
 //! a file: `now` and random numbers are arguments. So a core's data can be tested, fuzzed and simulated exactly as
 //! it runs in production.

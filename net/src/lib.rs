@@ -1,5 +1,7 @@
 //! Bytes, sockets and cores of a GridKV node.
 //!
+//! An internal crate: any version may change it. Programs use the crate `gridkv`.
+//!
 //! This crate has everything between a byte on a wire and a call into the engine: the RESP codec, the session of a
 //! connection, the socket ring of a core, and the batches of frames between cores. It knows no executor: the
 //! driver in the facade crate calls these parts, so each can be tested, fuzzed and measured alone.

@@ -167,6 +167,7 @@ fn write(page: &mut MetricsPage, view: &ClusterView, gossiped: &Gossiped, cores:
             "1 while this node coordinates no writes because its clock is wrong.",
             view.quarantined.into(),
         ),
+        ("clock_offset_ms", Gauge, "Deprecated: use gridkv_cluster_clock_offset_seconds.", view.clock_offset_ms),
         ("leader", Gauge, "1 if this node believes that it plans the changes of the map.", leads(view).into()),
         (
             "disk_failed",

@@ -111,7 +111,7 @@ impl Core {
         let state = &mut *self.state.borrow_mut();
         state.metrics.count_in_place();
         let mut metrics = state.metrics.clone();
-        metrics.store = state.store.stats();
+        metrics.set_store(state.store.stats());
         metrics.max_memory = state.store.max_memory();
         metrics.inbox_depth = self.inbox.len() as u64;
         metrics.lane_depth = state.mesh.in_flight();

@@ -36,8 +36,10 @@ use gridkv_net::mesh::CoreId;
 use hdrhistogram::Histogram;
 
 pub(crate) use commands::Watch;
-pub use commands::{Called, MEAN_INTERVAL, TIME_CLASSES, Times};
+pub use commands::{Called, Times};
 use commands::{Commands, is_refusal, place};
+#[doc(hidden)]
+pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
 use rates::Rates;
 pub use rates::Traffic;
 
@@ -157,10 +159,14 @@ pub struct CoreMetrics {
     pub max_memory: u64,
     /// The store's metrics; filled in when a copy is made.
     pub store: StoreStats,
+    /// Entries evicted to make room.
+    #[deprecated(note = "use `store.evicted`")]
+    pub evicted: u64,
 }
 
 impl CoreMetrics {
     /// Creates metrics that are all zero.
+    #[expect(deprecated, reason = "every field needs a value")]
     pub fn new() -> CoreMetrics {
         let id = |name: &[u8]| command::lookup(name).map_or(0, |spec| usize::from(spec.id.0));
         CoreMetrics {
@@ -199,35 +205,41 @@ impl CoreMetrics {
             client_memory_bytes: 0,
             max_memory: 0,
             store: StoreStats::default(),
+            evicted: 0,
         }
     }
 
     /// Counts `count` calls of `spec`. Returns whether the last of them should be timed as a sample, with
     /// `Watch::sample`.
     #[inline]
+    #[doc(hidden)]
     pub fn record_command(&mut self, spec: &Spec, count: u64) -> bool {
         self.commands.count(place(spec.id), count)
     }
 
     /// Counts `count` reads that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
+    #[doc(hidden)]
     pub fn record_gets(&mut self, count: u64) -> bool {
         self.commands.count(self.get, count)
     }
 
     /// Uncounts a read that was begun and has to wait: it is counted again when it runs.
+    #[doc(hidden)]
     pub fn take_back_get(&mut self) {
         self.commands.take_back(self.get);
     }
 
     /// Counts `count` writes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
+    #[doc(hidden)]
     pub fn record_sets(&mut self, count: u64) -> bool {
         self.commands.count(self.set, count)
     }
 
     /// Counts `count` deletes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
+    #[doc(hidden)]
     pub fn record_deletes(&mut self, count: u64) -> bool {
         self.commands.count(self.delete, count)
     }
@@ -279,11 +291,13 @@ impl CoreMetrics {
     }
 
     /// Counts a request that was refused before it ran. [`CoreMetrics::record_error`] counts its error text.
+    #[doc(hidden)]
     pub fn record_rejected(&mut self, id: CommandId) {
         self.commands.reject(place(id));
     }
 
     /// Counts a failed call, which was already counted as a call. [`CoreMetrics::record_error`] counts its error text.
+    #[doc(hidden)]
     pub fn record_failed(&mut self, id: CommandId) {
         self.commands.fail(place(id));
     }
@@ -292,6 +306,7 @@ impl CoreMetrics {
     /// counts as rejected and no longer as a call; otherwise it has failed. Returns whether it is still a call.
     /// [`CoreMetrics::record_error`] counts the text itself.
     #[cold]
+    #[doc(hidden)]
     pub fn record_end(&mut self, id: CommandId, text: &[u8]) -> bool {
         let ran = !is_refusal(prefix_of(text));
         if ran {
@@ -313,6 +328,7 @@ impl CoreMetrics {
 
     /// Counts an error reply to a client; `text` begins with its prefix.
     #[cold]
+    #[doc(hidden)]
     pub fn record_error(&mut self, text: &[u8]) {
         let prefix = prefix_of(text);
         let kind = ERROR_KINDS.iter().position(|kind| kind.as_bytes() == prefix).unwrap_or(ERROR_KINDS.len() - 1);
@@ -321,6 +337,7 @@ impl CoreMetrics {
 
     /// Records that `count` requests of clients were answered, each `elapsed` after it was read.
     #[inline]
+    #[doc(hidden)]
     pub fn record_latency(&mut self, elapsed: Duration, count: u64) {
         let ns = (elapsed.as_nanos() as u64).max(1);
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(ns.saturating_mul(count));
@@ -329,6 +346,7 @@ impl CoreMetrics {
 
     /// Records the end of a turn: whether it had work, the batches sent, and the siblings woken.
     #[inline]
+    #[doc(hidden)]
     pub fn record_turn(&mut self, busy: bool, batches: u32, wakes: u32) {
         if busy {
             self.busy_turns += 1;
@@ -350,12 +368,14 @@ impl CoreMetrics {
 
     /// Counts a batch of `count` replies from a sibling.
     #[inline]
+    #[doc(hidden)]
     pub fn record_replies(&mut self, _from: CoreId, count: usize) {
         self.hops += count as u64;
     }
 
     /// Counts a batch of `count` requests from a sibling.
     #[inline]
+    #[doc(hidden)]
     pub fn record_served(&mut self, count: usize) {
         self.hops_served += count as u64;
         self.batch_sizes.record(count as u64);
@@ -363,6 +383,7 @@ impl CoreMetrics {
 
     /// Counts a batch of `count` requests from a foreign thread.
     #[inline]
+    #[doc(hidden)]
     pub fn record_foreign(&mut self, count: usize) {
         self.foreign += count as u64;
     }
@@ -406,6 +427,7 @@ impl CoreMetrics {
     }
 
     /// Resets every counter to zero. States (connections, depths, data) stay.
+    #[doc(hidden)]
     pub fn reset(&mut self) {
         let CoreMetrics { connections, inbox_depth, lane_depth, output_bytes, max_memory, store, .. } = *self;
         *self =
@@ -430,6 +452,12 @@ impl CoreMetrics {
             sum.keys += part.keys;
             sum.expiring += part.expiring;
         }
+        self.set_store(self.store);
+    }
+
+    #[expect(deprecated, reason = "the deprecated field follows the one that replaces it")]
+    pub(crate) fn set_store(&mut self, store: StoreStats) {
+        (self.store, self.evicted) = (store, store.evicted);
     }
 }
 
@@ -487,6 +515,7 @@ const SIZE_CLASSES: usize = 16;
 impl Sizes {
     /// Records a batch of `size` requests; an empty one counts like size 1.
     #[inline]
+    #[doc(hidden)]
     pub fn record(&mut self, size: u64) {
         let class = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
         self.classes[class.min(SIZE_CLASSES - 1)] += 1;
@@ -640,6 +669,8 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     page.sample("gridkv_cores", &[], node.cores.len());
 
     page.numbers(&NUMBERS, cores, &total);
+    let help = "Deprecated, always 0: there are no change logs.";
+    page.both("change_log_entries", "gauge", help, cores, &total, |page, name, labels, _| page.sample(name, labels, 0));
     let help = "The longest turn of the event loop since the start or CONFIG RESETSTAT.";
     page.both("longest_turn_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.longest_turn.as_secs_f64());
@@ -691,11 +722,16 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
         let buckets = LATENCY_BOUNDS.iter().zip(counts).map(|(ns, count)| ((*ns as f64 / 1e9).to_string(), count));
         page.histogram(name, labels, buckets, metrics.latency().len(), metrics.latency_sum_ns as f64 / 1e9);
     });
-    let name = "gridkv_request_latency_seconds";
-    page.family(name, "summary", "Quantiles of the time of all requests since the start, accurate to 1 %.");
-    for quantile in QUANTILES {
-        let ns = total.latency.value_at_quantile(quantile);
-        page.sample(name, &[("quantile", &quantile.to_string())], ns as f64 / 1e9);
+    let help = "Quantiles of the time of all requests since the start, accurate to 1 %.";
+    for (name, kind, help) in [
+        ("gridkv_request_latency_seconds", "summary", help),
+        ("gridkv_request_duration_quantile_seconds", "gauge", "Deprecated: use gridkv_request_latency_seconds."),
+    ] {
+        page.family(name, kind, help);
+        for quantile in QUANTILES {
+            let ns = total.latency.value_at_quantile(quantile);
+            page.sample(name, &[("quantile", &quantile.to_string())], ns as f64 / 1e9);
+        }
     }
     page
 }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`fault`] | which faults there are: the place for new ones |
 //! | [`schedule`] | in which order, to how many nodes, and how long |
+//! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
 //! | [`verdict`] | the promises, and whether they were kept |
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
@@ -17,6 +18,7 @@ mod clients;
 mod copies;
 mod counter;
 mod course;
+mod deprecated;
 mod entries;
 mod fault;
 mod fills;
@@ -33,10 +35,10 @@ use serde_json::json;
 
 use self::clients::ClientArgs;
 use self::course::{ChaosRecord, Incident};
+use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
 use self::fault::ChaosFault;
 use self::network::SplitNetwork;
-use self::schedule::ScheduledFault;
 use self::verdict::{AskedLoad, Quantiles, Verdict};
 use crate::figures::failure::RunFailure;
 use crate::figures::units;
@@ -52,9 +54,9 @@ const WHOLE: Duration = Duration::from_secs(180);
 pub(crate) struct ChaosArgs {
     /// Faults to cause, in this order, such as kill:3 or pause/2
     #[arg(required = true, value_name = "FAULT", long_help = schedule::help())]
-    faults: Vec<ScheduledFault>,
+    faults: Vec<FaultWord>,
     /// Number of nodes at the start
-    #[arg(long, default_value = "5", value_parser = count, value_name = "COUNT")]
+    #[arg(long, default_value = "5", default_value_ifs = deprecated::three_nodes(), value_parser = count, value_name = "COUNT")]
     nodes: usize,
     /// Copies of each shard
     #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
@@ -77,12 +79,15 @@ pub(crate) struct ChaosArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    deprecated: DeprecatedChaosArgs,
 }
 
-pub(crate) fn run(args: ChaosArgs) -> Result<(), RunFailure> {
+pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
+    let faults = deprecated::schedule(&mut args)?;
     let mut random = seeded(args.load.seed, u64::MAX);
-    let planned = schedule::plan(&args.faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
-    let count = args.nodes + schedule::joins(&args.faults);
+    let planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
+    let count = args.nodes + schedule::joins(&faults);
     // The nodes are dropped before their network.
     let network = match planned.iter().any(|planned| planned.fault == ChaosFault::Partition) {
         true => Some(SplitNetwork::new(count)?),

@@ -30,6 +30,10 @@ use tiered::{Tier, TierSize, no_keeper};
 pub use tiered::WantedEntries;
 pub(crate) use tiered::{Warmed, can_leave};
 
+// Deprecated names, which programs of a release may use.
+#[doc(hidden)]
+pub use ValuePart as Part;
+
 /// The backend failed to do something. Its state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("storage backend: {0}")]

@@ -77,6 +77,10 @@ pub use self::space::DiskSpace;
 #[doc(hidden)]
 pub use self::upkeep::DiskUpkeep;
 
+// Deprecated names, which programs of a release may use.
+#[doc(hidden)]
+pub use self::{DataDirectory as Place, SnapshotStep as Step};
+
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
 use self::history::FileHistory;

@@ -15,6 +15,7 @@
 use serde::Serialize;
 
 use super::projection::RequestCost;
+use crate::figures::chart::ChartSeries;
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::figures::latency::median;
@@ -72,6 +73,16 @@ impl ScalingCurve {
         let n = cores as f64;
         (cores > 1).then_some(())?;
         Some((n / self.at(cores)? - 1.0 / self.at(1)?) * n / (n - 1.0) * 1e9)
+    }
+
+    pub(super) fn series(&self) -> ChartSeries {
+        let most = self.points.last().map_or(1, |point| point.0) as f64;
+        let samples = (0..=100).map(|step| 1.0 + (most - 1.0) * f64::from(step) / 100.0);
+        ChartSeries {
+            name: self.load.to_owned(),
+            points: self.points.iter().map(|&(cores, rate)| (cores as f64, rate)).collect(),
+            curve: self.law.iter().flat_map(|law| samples.clone().map(|cores| (cores, law.at(cores)))).collect(),
+        }
     }
 
     /// What an operation costs on that many cores.

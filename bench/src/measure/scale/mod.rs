@@ -16,7 +16,7 @@ mod projection;
 use std::path::PathBuf;
 
 use crate::figures::failure::RunFailure;
-use crate::figures::interrupt;
+use crate::figures::{chart, interrupt};
 use crate::load::options::{DataArgs, count};
 use crate::load::workload::OperationMix;
 use crate::measure::rounds::RoundArgs;
@@ -41,6 +41,9 @@ pub(crate) struct ScaleArgs {
     /// Requests in flight per connection; each number gets its own rounds
     #[arg(long, default_value = "1,16,64", value_delimiter = ',', value_parser = count, value_name = "LIST")]
     pipelines: Vec<usize>,
+    /// Write a chart of the embedded rates to this file
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
     #[command(flatten)]
     rounds: RoundArgs,
     #[command(flatten)]
@@ -55,16 +58,23 @@ enum ScaledWay {
 
 /// Measures and prints.
 pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
-    let ScaleArgs { max, only, node, mix, pipelines, rounds, data } = &args;
+    let ScaleArgs { max, only, node, mix, pipelines, svg, rounds, data } = &args;
     let cpus = pin::allowed()?;
     let max = max.unwrap_or(cpus.len());
-    if !(2..=cpus.len()).contains(&max) {
-        let may = cpus.len();
-        return Err(RunFailure::Usage(format!("--max must be at least 2, and this process may use {may} CPUs")));
+    if !(1..=cpus.len()).contains(&max) {
+        return Err(RunFailure::Usage(format!("--max must be from 1 to {}, the CPUs of this process", cpus.len())));
+    }
+    if *only == Some(ScaledWay::Clients) && (max == 1 || svg.is_some()) {
+        return Err(RunFailure::Usage("--only clients needs at least 2 cores, and has no chart for --svg".into()));
     }
     let (counts, mut curves, mut costs) = (counts(max), Vec::new(), Vec::new());
     if *only != Some(ScaledWay::Clients) {
         curves = embedded::measure(&counts, rounds, data)?;
+    }
+    if let Some(path) = svg {
+        let series: Vec<_> = curves.iter().map(embedded::ScalingCurve::series).collect();
+        std::fs::write(path, chart::svg("Operations per second over cores", &series))
+            .map_err(RunFailure::io(format!("writing {}", path.display())))?;
     }
     if *only != Some(ScaledWay::Embedded) {
         let load = ClientLoad { node: node.as_deref(), mix, pipelines, rounds, data };
