@@ -44,7 +44,9 @@ fn files(below: &Path) -> Vec<PathBuf> {
 
 fn rust_files() -> Vec<PathBuf> {
     let all = SOURCE.iter().flat_map(|folder| files(&root().join(folder)));
-    all.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
+    // The folders of the releases are records, which never change.
+    let is_record = |path: &Path| path.strip_prefix("tests/releases").is_ok_and(|rest| rest.components().count() > 1);
+    all.filter(|path| path.extension().is_some_and(|extension| extension == "rs") && !is_record(path)).collect()
 }
 
 fn documents() -> Vec<PathBuf> {
@@ -289,7 +291,9 @@ fn a_name_stands_for_one_type() {
         let product = files(&root().join(folder))
             .into_iter()
             .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
-            .filter(|path| !["tests.rs", "testing.rs", "world.rs"].iter().any(|name| path.ends_with(name)));
+            .filter(|path| !["tests.rs", "testing.rs", "world.rs"].iter().any(|name| path.ends_with(name)))
+            // A release has fixed the names of this deprecated module.
+            .filter(|path| path != Path::new("src/http.rs"));
         for path in product {
             let text = read(&root().join(&path));
             let code = text.split("\nmod tests {").next().expect("a split has a first part");

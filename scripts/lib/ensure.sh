@@ -184,6 +184,12 @@ ensure_python_client() {
     say "  installed redis-py and pytest in .venv"
 }
 
+ensure_python_lints() {
+    "$ROOT/.venv/bin/pip" install -q --disable-pip-version-check ruff==0.17.8 mypy==2.5.0 ||
+        die "pip could not install ruff and mypy"
+    say "  have      ruff and mypy in .venv"
+}
+
 ensure_node_client() {
     need node "the Node.js client tests" nodejs
     need npm "the Node.js client tests" npm
