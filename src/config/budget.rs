@@ -61,6 +61,7 @@ impl Config {
     /// gets the largest one that fits, and `cores`, `max_value`, `maxmemory_clients` and `max_connections` are lowered
     /// to match. With a `maxmemory` only the last two are lowered. Either way a node of a cluster gets its
     /// [`Config::memory_for_peers`]. With a `maxmemory` of 0 nothing changes.
+    #[doc(hidden)]
     pub fn fit_into_group(&mut self, group: u64, is_given: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let cores = self.expected_cores();
         self.fit_with_cores(group, cores, &is_given)
@@ -149,6 +150,7 @@ impl Config {
     }
 
     /// A warning for the log if the system may end the process before the node reaches its memory limit.
+    #[doc(hidden)]
     pub fn memory_warning(&self, system: SystemMemory) -> Option<String> {
         let total = system.total()?;
         let whose = if system.group.is_some() { "control group" } else { "machine" };

@@ -9,6 +9,7 @@ mod hints;
 mod path;
 pub(crate) mod settings;
 mod system;
+#[doc(hidden)]
 pub mod table;
 mod units;
 mod value;
@@ -30,9 +31,12 @@ use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
+#[doc(hidden)]
 pub use path::parse_path;
 use subtle::ConstantTimeEq;
+#[doc(hidden)]
 pub use system::SystemMemory;
+#[doc(hidden)]
 pub use units::{format_size, parse_size};
 
 use crate::error::{ConfigError, Error, StartError};
@@ -84,18 +88,22 @@ pub struct Config {
     pub max_memory: u64,
     /// Whether `max_memory` follows from a control group ([`Config::fit_into_group`]). Nobody has chosen such a limit,
     /// so it evicts no entry that was read from disk. Default: false.
+    #[doc(hidden)]
     pub is_memory_automatic: bool,
     /// Bytes that each core may hold for other nodes: hints, queues of links, and answers that wait for the log.
     /// [`Config::fit_into_group`] sets it in a small group. Default: `None`, each of them has a fixed limit.
+    #[doc(hidden)]
     pub memory_for_peers: Option<usize>,
     /// Which entries to evict at that limit; in force only if each shard has one copy. Default: none, writes fail.
     pub eviction: EvictionPolicy,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
     /// the part for data. For a process that only runs a node; `gridkv-node` sets it. Default: false.
+    #[doc(hidden)]
     pub is_whole_process: bool,
     /// Makes the allocator return idle memory to the system. Each core calls it for `MEMORY PURGE`, and when the
     /// process uses much more memory than its data. Default: does nothing, because most allocators return memory
     /// by themselves.
+    #[doc(hidden)]
     pub give_memory_back: fn(),
     /// Password of the user `default`, which RESP clients must give (`AUTH`). Default: no password.
     pub requirepass: Option<Secret>,
@@ -689,6 +697,7 @@ impl Config {
 
     /// Derives settings from others: lowers the limit on values to what the node can hold, and resolves the backend
     /// name `cache`. Every node does this at its start; call it in a program that shows the settings before.
+    #[doc(hidden)]
     pub fn complete(&mut self) {
         self.advertise_client = self.advertised_to_clients();
         self.limits.max_value = self.limits.max_value.min(self.longest_value());
@@ -730,6 +739,7 @@ impl Config {
 }
 
 /// Whether a backend of that name keeps data in a directory.
+#[doc(hidden)]
 pub fn is_on_disk(backend: &str) -> bool {
     backend == FILE_BACKEND || TIERED_NAMES.contains(&backend)
 }
