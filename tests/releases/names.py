@@ -174,7 +174,7 @@ def refused_settings(programs: Path, printed: Path) -> Iterator[str]:
     for name, typed in re.findall(r'^(\w+) = "?(.*?)"? +#', printed.read_text(), re.MULTILINE):
         variable = f"GRIDKV_{name.upper()}"
         code, text = run(programs, ["gridkv-node", "--print-config"], {variable: typed})
-        if code or not re.search(f"environment: {variable}|deprecated", text):
+        if code or not re.search(f"environment: {variable}|# {name} has no effect", text):
             yield f"variable {variable}={typed}"
 
 

@@ -280,6 +280,8 @@ impl ChildServer {
             Err(_) => Command::new(&recipe.program),
         };
         command.args(recipe.filled(port, port2, cores)).current_dir(env::temp_dir());
+        // Figures of disk space count no replaced files. As a flag, it would keep older nodes from starting.
+        command.env("GRIDKV_KEEP_HISTORY", "0");
         // It gets its own process group. So Ctrl-C in the terminal ends only this program, which prints its
         // results and then ends the server.
         command.stdin(Stdio::null()).stdout(copy()?).stderr(copy()?).process_group(0);
