@@ -229,7 +229,9 @@ fn few_files_name_an_operating_system() {
 fn only_keys_handshakes_and_records_name_the_tls_library() {
     let name = format!("rust{}", "ls::");
     let is_meant = |path: &PathBuf| {
-        ["net/src/trust", "net/src/ring/tls.rs", "net/src/ring/records.rs"].iter().any(|place| path.starts_with(place))
+        ["net/src/trust", "net/src/ring/tls.rs", "net/src/ring/records.rs", "net/src/ring/overflow.rs"]
+            .iter()
+            .any(|place| path.starts_with(place))
     };
     let named = rust_files().into_iter().filter(|path| !is_meant(path) && read(&root().join(path)).contains(&name));
     let named: Vec<String> = named.map(|path| path.display().to_string()).collect();

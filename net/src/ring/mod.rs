@@ -54,6 +54,7 @@ mod error;
 mod kernel;
 mod listen;
 mod local;
+mod overflow;
 mod poll;
 mod records;
 mod socket;
@@ -707,6 +708,11 @@ impl RingPort<'_> {
             Some(place) if place.may_send() && !buf.is_empty() => {
                 match &mut place.tls {
                     Some(tls) if !tls.is_undecided() => {
+                        if !tls.admits(buf.len()) {
+                            tracing::warn!("a connection ends: its keys of TLS 1.2 are worn out; TLS 1.3 changes them");
+                            self.finish(conn);
+                            return Err(buf);
+                        }
                         tls.put(buf);
                         self.inner.pump(conn);
                         return Ok(());

@@ -25,7 +25,7 @@ use ring::aead::{AES_128_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::client::ClientConnectionData;
 use rustls::kernel::KernelConnection;
 use rustls::server::ServerConnectionData;
-use rustls::{AlertDescription, ConnectionTrafficSecrets, Error as TlsLibraryError, ExtractedSecrets};
+use rustls::{AlertDescription, ConnectionTrafficSecrets, Error as TlsLibraryError, ExtractedSecrets, InvalidMessage};
 
 use crate::copy;
 
@@ -42,7 +42,7 @@ const RECORDS_PER_KEY: u64 = 1 << 23;
 const MOST_UPDATES: u8 = 4;
 
 /// The types of content.
-const ALERT: u8 = 21;
+pub(super) const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
 /// How every sealed record begins.
@@ -51,7 +51,7 @@ const MARK: [u8; 3] = [DATA, 3, 3];
 const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
 const CLOSE_NOTIFY: [u8; 2] = [1, 0];
 /// The level of an alert about an error.
-const FATAL: u8 = 2;
+pub(super) const FATAL: u8 = 2;
 /// An alert that Java sends before that one.
 const USER_CANCELED: u8 = 90;
 
@@ -118,10 +118,13 @@ fn violation(what: &str) -> TlsLibraryError {
 
 /// Bytes of the record at the start of `bytes`, if its head is complete.
 fn record_len(bytes: &[u8]) -> Result<Option<usize>, TlsLibraryError> {
-    let Some(&[mark @ .., high, low]) = bytes.first_chunk::<RECORD_HEAD>() else { return Ok(None) };
-    let len = usize::from(u16::from_be_bytes([high, low]));
-    let fits = mark == MARK && (TAG + 1..=MOST_SEALED).contains(&len);
-    if fits { Ok(Some(RECORD_HEAD + len)) } else { Err(violation("a record that is not sealed")) }
+    // The version must be ignored (§5.1). It is authenticated, and a record that is too short fails in the same way.
+    let Some(&[kind, _, _, high, low]) = bytes.first_chunk::<RECORD_HEAD>() else { return Ok(None) };
+    match usize::from(u16::from_be_bytes([high, low])) {
+        _ if kind != DATA => Err(violation("a record that is not sealed")),
+        len if len > MOST_SEALED => Err(TlsLibraryError::PeerSentOversizedRecord),
+        len => Ok(Some(RECORD_HEAD + len)),
+    }
 }
 
 impl TlsRecords {
@@ -163,6 +166,9 @@ impl TlsRecords {
         let alert = match error {
             TlsLibraryError::AlertReceived(_) => return,
             TlsLibraryError::DecryptError => AlertDescription::BadRecordMac,
+            TlsLibraryError::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
+            TlsLibraryError::InvalidMessage(InvalidMessage::InvalidKeyUpdate) => AlertDescription::IllegalParameter,
+            TlsLibraryError::InvalidMessage(_) => AlertDescription::DecodeError,
             _ => AlertDescription::UnexpectedMessage,
         };
         self.sending.seal(ALERT, &[FATAL, alert.into()], wire);
@@ -216,10 +222,13 @@ impl TlsRecords {
         let nonce = self.receiving.next_nonce();
         let opened = self.receiving.key.open_within(nonce, Aad::from(head), bytes, at + RECORD_HEAD..);
         let opened = &*opened.map_err(|_| TlsLibraryError::DecryptError)?;
-        // Zeros may follow the type.
+        // Zeros may follow the type, and count for the limit (§5.4).
+        if opened.len() > MOST_CONTENT + 1 {
+            return Err(TlsLibraryError::PeerSentOversizedRecord);
+        }
         let len = opened.iter().rposition(|byte| *byte != 0).ok_or_else(|| violation("a record without a type"))?;
         match (opened[len], &opened[..len]) {
-            (DATA, _) if len <= MOST_CONTENT => return Ok(len),
+            (DATA, _) => return Ok(len),
             (HANDSHAKE, _) if self.updates == MOST_UPDATES => return Err(violation("too many changes of its key")),
             (HANDSHAKE, &[24, 0, 0, 1, is_requested @ (0 | 1)]) => {
                 self.updates += 1;
@@ -231,6 +240,11 @@ impl TlsRecords {
                     self.update_at = 0;
                 }
             }
+            (HANDSHAKE, [24, 0, 0, 1, _]) => return Err(InvalidMessage::InvalidKeyUpdate.into()),
+            (HANDSHAKE, &[24, high, middle, low, ..]) if [high, middle, low] != [0, 0, 1] => {
+                return Err(InvalidMessage::TrailingData("KeyUpdate").into());
+            }
+            (ALERT, [_] | [_, _, _, ..]) => return Err(InvalidMessage::TrailingData("Alert").into()),
             (ALERT, [_, 0]) => self.has_ended = true,
             (ALERT, [_, USER_CANCELED]) => {}
             (ALERT, &[_, alert]) => return Err(TlsLibraryError::AlertReceived(AlertDescription::from(alert))),

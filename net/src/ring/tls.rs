@@ -33,10 +33,14 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedConnectionCommon, UnbufferedStatus,
 };
-use rustls::{AlertDescription, CipherSuite, Error as TlsLibraryError, PeerIncompatible};
+use rustls::{
+    AlertDescription, CipherSuite, Error as TlsLibraryError, InvalidMessage, PeerIncompatible, SupportedCipherSuite,
+};
 
+use super::overflow;
 use super::records::{KeySchedule, RECORD_HEAD, TlsRecords};
 use crate::trust::TlsKeys;
+use crate::trust::wear::KeyWear;
 
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -156,6 +160,8 @@ pub struct Tls {
     may_leave: bool,
     /// A notice of the end must leave after everything else.
     ending: bool,
+    /// Only with TLS 1.2.
+    wear: KeyWear,
     /// See [`Tls::on_cut`].
     is_cut: bool,
     /// The ring goes on with the handshake in the next turn.
@@ -183,6 +189,7 @@ impl Tls {
             up: false,
             may_leave: false,
             ending: false,
+            wear: KeyWear::default(),
             is_cut: false,
             waits: false,
             fault: None,
@@ -329,13 +336,33 @@ impl Tls {
         Ok(OpenedBytes::Tls { up: self.up && !was_up, eof, in_place: 0 })
     }
 
-    fn has_usual_cipher(&self) -> bool {
-        let suite = match &self.side {
+    /// The cipher, while the library has the connection.
+    fn suite(&self) -> Option<SupportedCipherSuite> {
+        match &self.side {
             TlsSide::Client(conn) => conn.negotiated_cipher_suite(),
             TlsSide::Server(conn) => conn.negotiated_cipher_suite(),
             TlsSide::Undecided(_) | TlsSide::Own(..) => None,
+        }
+    }
+
+    fn has_usual_cipher(&self) -> bool {
+        self.suite().is_some_and(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256)
+    }
+
+    /// Corrects the alert that the library has just made for a record that is too long. Nothing is sealed after it.
+    #[cold]
+    fn say_overflow(&mut self) {
+        let (Some(suite), true) = (self.suite(), self.up) else { return overflow::replace_plain(&mut self.own) };
+        self.up = false;
+        let secrets = match std::mem::replace(&mut self.side, TlsSide::Undecided(Encryption::Plain)) {
+            TlsSide::Client(conn) => conn.dangerous_into_kernel_connection().map(|(secrets, _)| secrets),
+            TlsSide::Server(conn) => conn.dangerous_into_kernel_connection().map(|(secrets, _)| secrets),
+            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has named its cipher"),
         };
-        suite.is_some_and(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256)
+        // Without the keys the library's alert stays, and ends the connection as well.
+        if let Ok(secrets) = secrets {
+            overflow::replace_sealed(&mut self.own, suite, secrets.tx);
+        }
     }
 
     /// Takes over the keys of a connection whose handshake is complete.
@@ -373,8 +400,17 @@ impl Tls {
                 TlsFault::Untrusted("it is a port for clients: name a --peer-listen address")
             }
             TlsLibraryError::AlertReceived(AlertDescription::AccessDenied) if dialled => TlsFault::NoSecret,
+            TlsLibraryError::InvalidMessage(InvalidMessage::MessageTooLarge) => {
+                self.say_overflow();
+                explain(TlsLibraryError::PeerSentOversizedRecord)
+            }
             error => explain(error),
         })
+    }
+
+    /// Whether the keys may seal a buffer of this length. If not, the connection must end.
+    pub(super) fn admits(&mut self, bytes: usize) -> bool {
+        !matches!(self.suite(), Some(SupportedCipherSuite::Tls12(_))) || self.wear.admits(bytes)
     }
 
     /// Takes the owner's next buffer.
@@ -820,9 +856,8 @@ mod tests {
         assert!(hear(&mut two, &mut flood).unwrap_err().to_string().contains("too many changes"));
     }
 
-    /// Whatever a client offers, it is understood: by the library, or with the usual cipher by our own records.
-    #[test]
-    fn a_client_is_served_with_each_version_and_cipher() {
+    /// For each cipher, a client that offers no other, and the node's end of its connection.
+    fn clients() -> impl Iterator<Item = (SupportedCipherSuite, Box<Tls>, Box<Tls>)> {
         let secret = ClusterSecret::random().unwrap();
         let keys = Arc::new(TlsKeys::new(
             certificate::made_from(&secret, &["localhost".into()], None, SystemTime::now()).unwrap(),
@@ -830,14 +865,84 @@ mod tests {
         let roots =
             Arc::new(crate::trust::client::roots(certificate::authorities(&secret).unwrap().as_bytes()).unwrap());
         let is_for_ecdsa = |suite: &rustls::SupportedCipherSuite| !format!("{suite:?}").contains("_RSA_");
-        for suite in cryptography().cipher_suites.into_iter().filter(is_for_ecdsa) {
+        cryptography().cipher_suites.into_iter().filter(is_for_ecdsa).map(move |suite| {
             let provider = rustls::crypto::CryptoProvider { cipher_suites: vec![suite], ..cryptography() };
             let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider))
                 .with_protocol_versions(&[suite.version()]);
             let config = Arc::new(config.unwrap().with_root_certificates(roots.clone()).with_no_client_auth());
             let conn = UnbufferedClientConnection::new(config, ServerName::try_from("localhost").unwrap()).unwrap();
-            let (mut client, mut node) = (Tls::new(TlsSide::Client(conn)), Tls::accept(&door(&keys)).unwrap());
+            let mut client = Tls::new(TlsSide::Client(conn));
             hear(&mut client, &mut []).unwrap();
+            (suite, client, Tls::accept(&door(&keys)).unwrap())
+        })
+    }
+
+    #[test]
+    fn a_record_that_is_too_long_is_called_so_with_each_version_and_cipher() {
+        let head = |kind| [kind, 3, 3, 0xff, 0xff];
+        for has_spoken in [false, true] {
+            for (suite, mut client, mut node) in clients() {
+                talk(&mut client, &mut node, &[]).unwrap();
+                if has_spoken {
+                    greet(&mut client, &mut node);
+                }
+                assert!(hear(&mut node, &mut head(23)).is_err());
+                let alert = hear(&mut client, &mut output(&mut node)).unwrap_err().to_string();
+                assert!(alert.ends_with("RecordOverflow"), "{suite:?}: {alert}");
+            }
+        }
+        let (_, mut greeted) = pair();
+        assert!(hear(&mut greeted, &mut head(HANDSHAKE)).is_err());
+        assert_eq!(output(&mut greeted), [21, 3, 3, 0, 2, 2, 22]);
+    }
+
+    #[test]
+    fn each_wrong_record_gets_the_alert_that_the_standard_names() {
+        let alert = |wrong: &dyn Fn(&mut TlsRecords) -> Vec<u8>| {
+            let [mut one, mut two] = link_with_library([false; 2]);
+            let TlsSide::Own(own, _) = &mut one.side else { unreachable!() };
+            hear(&mut two, &mut wrong(own)).unwrap_err();
+            hear(&mut one, &mut output(&mut two)).unwrap_err().to_string()
+        };
+        let padded = [&b"x\x17"[..], &[0; 16 << 10]].concat();
+        for (kind, content, name) in [
+            (23, &[7; (16 << 10) + 1][..], "RecordOverflow"),
+            (23, &[7; 17_000], "RecordOverflow"),
+            (0, &padded, "RecordOverflow"),
+            (0, &[], "UnexpectedMessage"),
+            (20, &[1], "UnexpectedMessage"),
+            (21, &[], "UnexpectedMessage"),
+            (21, &[1, 0, 0], "DecodeError"),
+            (22, &[4, 0, 0, 0], "UnexpectedMessage"),
+            (22, &[24, 0, 0, 1, 2], "IllegalParameter"),
+            (22, &[24, 0, 0, 2, 0, 0], "DecodeError"),
+            (22, &[24, 0, 0, 1, 0, 24], "UnexpectedMessage"),
+        ] {
+            let said = alert(&|own| own.any_record(kind, content));
+            assert!(said.ends_with(name), "{kind}, {} bytes: {said}", content.len());
+        }
+        assert!(alert(&|_| vec![23, 3, 3, 0, 1, 0]).ends_with("BadRecordMac"));
+        assert!(alert(&|_| vec![20, 3, 3, 0, 1, 1]).ends_with("UnexpectedMessage"));
+    }
+
+    /// TLS 1.2 cannot change its keys. Short records wear them little, so their number ends no connection.
+    #[test]
+    fn keys_of_the_older_version_last_by_their_bytes_and_not_by_their_records() {
+        for (suite, mut client, mut node) in clients() {
+            greet(&mut client, &mut node);
+            if let Some(SupportedCipherSuite::Tls12(used)) = node.suite() {
+                assert_eq!(used.common.confidentiality_limit, u64::MAX, "{suite:?}");
+            }
+            node.wear = KeyWear::NEARLY_OUT;
+            assert!(node.admits(1 << 20), "a buffer is sent whole");
+            assert_eq!(node.admits(1), suite.tls13().is_some(), "{suite:?}");
+        }
+    }
+
+    /// Whatever a client offers, it is understood: by the library, or with the usual cipher by our own records.
+    #[test]
+    fn a_client_is_served_with_each_version_and_cipher() {
+        for (suite, mut client, mut node) in clients() {
             let said = [b"answer".repeat(9000), b"question".repeat(9000)];
             node.put(said[0].clone());
             client.put(said[1].clone());

@@ -29,6 +29,7 @@ pub mod exposure;
 #[doc(hidden)]
 pub mod identity;
 mod pem;
+pub(crate) mod wear;
 
 use std::fmt;
 use std::sync::Arc;
@@ -373,6 +374,7 @@ impl KeyRoot {
 pub(crate) fn cryptography() -> CryptoProvider {
     let mut all = provider::default_provider();
     all.cipher_suites.sort_by_key(|suite| *suite != provider::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    all.cipher_suites.iter_mut().for_each(|suite| *suite = wear::lasting(*suite));
     CryptoProvider { kx_groups: vec![provider::kx_group::X25519, provider::kx_group::SECP256R1], ..all }
 }
 
