@@ -12,6 +12,7 @@ use clap::{Arg, ArgMatches, value_parser};
 use gridkv::trust::client::{TlsStream, TrustedServers};
 use gridkv::trust::{TrustError, exposure, identity};
 use gridkv_net::feed::{FeedReply, read_reply};
+use gridkv_net::line::OneLine;
 use gridkv_net::text::{
     self,
     password::{self, PasswordFile},
@@ -173,13 +174,13 @@ impl NodeAccess {
             true => "the node refuses this TLS client: give a certificate of its present secret; its log says more",
             false => "is the node running? Give its address for Redis clients, with the port",
         };
-        Refusal::new(format!("no answer from {}: {error}", self.node)).with_hint(hint)
+        Refusal::new(format!("no answer from {}: {}", self.node, OneLine(error))).with_hint(hint)
     }
 }
 
 /// The error of a node, as a refusal.
 pub(crate) fn refused(text: &str) -> Refusal {
-    Refusal::new(text.trim_start_matches("ERR ").to_owned())
+    Refusal::new(OneLine(text.trim_start_matches("ERR ")).to_string())
 }
 
 /// Connects to a node within a few seconds.

@@ -1,13 +1,19 @@
 //! The node's log: one line per event on standard error, as text or as JSON.
 //!
 //! A panic of any thread is logged too, in the same format and with its place. This module does not decide what is
-//! logged.
+//! logged. It makes sure that no field ends its line or steers a terminal, whoever chose its text.
 
-use std::io::IsTerminal;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
+use std::io::{self, IsTerminal};
 use std::str::FromStr;
 
 use gridkv::ConfigError;
+use gridkv_net::line::{OneLine, OneLineWriter, json_line};
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::prelude::*;
 
 /// The format of log lines.
@@ -65,23 +71,56 @@ fn filter(text: &str) -> Option<Targets> {
     text.replace(' ', "").parse().ok()
 }
 
+/// Writes the message and the fields of an event as text, on one line.
+struct OneLineFields;
+
+impl<'w> FormatFields<'w> for OneLineFields {
+    fn format_fields<R: RecordFields>(&self, writer: Writer<'w>, fields: R) -> fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut OneLineWriter(writer)), fields)
+    }
+}
+
+/// Standard error, for JSON: each write is one event. JSON itself escapes only the control characters of ASCII.
+struct JsonLines;
+
+impl io::Write for JsonLines {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let line = json_line(String::from_utf8_lossy(event).trim_end_matches('\n')) + "\n";
+        io::stderr().write_all(line.as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Starts logging. Call it once, before any other thread exists.
 pub(crate) fn start(level: &str, format: Format) {
     let log = tracing_subscriber::registry().with(filter(level).expect("`check_level` has accepted it"));
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    // A line that cannot be written, as after the terminal has closed, is dropped: reporting that would panic.
+    let lines = tracing_subscriber::fmt::layer().log_internal_errors(false);
     match format {
-        Format::Text => log.with(lines.with_target(false).with_ansi(std::io::stderr().is_terminal())).init(),
-        Format::Json => log.with(lines.json().flatten_event(true)).init(),
+        Format::Text => {
+            let lines = lines.with_target(false).with_ansi(io::stderr().is_terminal());
+            log.with(lines.fmt_fields(OneLineFields).with_writer(io::stderr)).init();
+        }
+        Format::Json => log.with(lines.json().flatten_event(true).with_writer(|| JsonLines)).init(),
     }
-    let default = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
+    // The usual hook is not called: it prints the message as it is, and that may quote a request.
+    std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
         let payload = panic.payload();
         let text = payload.downcast_ref::<&str>().copied();
         let message = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("without a text");
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        tracing::error!(thread = thread.name().unwrap_or("?"), place, "panicked: {message}");
-        default(panic);
+        let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
+        let backtrace = trace.map(|trace| trace.to_string());
+        if tracing::enabled!(tracing::Level::ERROR) {
+            tracing::error!(thread = thread.name().unwrap_or("?"), place, backtrace, "panicked: {message}");
+        } else {
+            let line = format!("panicked at {place}: {}\n{}", OneLine(message), backtrace.unwrap_or_default());
+            let _ = io::Write::write_all(&mut io::stderr(), line.as_bytes());
+        }
     }));
 }
 

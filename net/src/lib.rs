@@ -12,6 +12,7 @@
 //! | [`feed`] | how many commands are sent to a node at once, from outside |
 //! | [`frame`] | how a request or reply between cores is laid out, read in place |
 //! | [`gossip`] | datagrams between nodes: one socket, bounded, never fatal |
+//! | [`line`](mod@line) | how the text of others is kept on its line |
 //! | [`mesh`] | lanes between cores, their bounds and their back-pressure |
 //! | [`peer`] | links between cores of different nodes: who may connect, frames, when a silent peer is given up |
 //! | [`request`] | what one core asks of another |
@@ -31,6 +32,7 @@ mod copy;
 pub mod feed;
 pub mod frame;
 pub mod gossip;
+pub mod line;
 pub mod mesh;
 pub mod peer;
 pub mod request;

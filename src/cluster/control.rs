@@ -23,6 +23,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::StoreConfig;
 use gridkv_net::gossip::{Gossip, GossipCounters};
+use gridkv_net::line::OneLine;
 use gridkv_net::peer::{LinkEvent, Links, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
 
@@ -513,7 +514,7 @@ impl ControlDriver {
             }
             ClusterEvent::Refused(text) => {
                 if let Some(verdict) = self.verdict.take() {
-                    let _ = verdict.send(Err(StartError::refused(text).into()));
+                    let _ = verdict.send(Err(StartError::refused(&OneLine(text).to_string()).into()));
                 } else if self.admitted.is_some() {
                     lifecycle.fail("it was removed from its cluster, and is not admitted again; the log says why");
                 }

@@ -6,7 +6,7 @@
 use gridkv_engine::command::Spec;
 
 use crate::clients::Caller;
-use crate::commands::{Answered, clients, word};
+use crate::commands::{Answered, Refused, clients, word};
 use crate::cores::CoreRc;
 use crate::metrics::slowlog;
 use crate::users::shown_rule;
@@ -31,7 +31,7 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
         "slaveof",
         "slowlog|reset",
     ];
-    const QUESTIONS: &[&str] = &["members", "repair-status", "shards", "status"];
+    const QUESTIONS: &[&str] = &["cost", "members", "repair-status", "shards", "status"];
     match spec.name {
         "cluster|gridkv" => !QUESTIONS.iter().any(|question| word(args[2], question)),
         "acl|log" => args.len() > 2 && word(args[2], "reset"),
@@ -41,8 +41,9 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
 
 /// Logs an order.
 pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]], result: &Answered) {
-    if spec.name == "flushdb" {
-        return core.state.borrow_mut().log_flush(caller.user_name(), || sender(core, caller), "FLUSHDB");
+    if matches!(spec.name, "flushdb" | "flushall") {
+        let order = spec.name.to_ascii_uppercase();
+        return core.state.borrow_mut().log_flush(caller.user_name(), || sender(core, caller), &order);
     }
     if !is_order(spec, args) {
         return;
@@ -54,7 +55,10 @@ pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]],
         Err(_) if spec.name == "config|set" && slowlog::shown(args).iter().any(|word| word == slowlog::REDACTED) => {
             tracing::info!(target: "gridkv::audit", user, from, order, "an order was refused");
         }
-        Err(why) => tracing::info!(target: "gridkv::audit", user, from, order, %why, "an order was refused"),
+        // As a string it is quoted, also by the subscriber of an application.
+        Err(Refused(why)) => {
+            tracing::info!(target: "gridkv::audit", user, from, order, why = &**why, "an order was refused");
+        }
     }
 }
 

@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use gridkv_engine::Millis;
+use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{self};
 use gridkv_engine::reply::Reply;
+use gridkv_net::line::OneLine;
 
 use crate::clients::{Caller, ClientView};
 use crate::commands::{Answered, Refused, SYNTAX, word};
@@ -36,7 +38,7 @@ impl ClientView {
             self.input_bytes,
             self.output_bytes,
             self.input_bytes + self.output_bytes,
-            self.user,
+            OneLine(&self.user),
             self.protocol.flag(),
             self.lib_name,
             self.lib_ver,
@@ -101,7 +103,9 @@ impl Filter {
                 filter.of_type(value)?;
                 rest = more;
             } else if word(option, "id") {
-                let ids = rest[1..].iter().map(|id| client_id(id).ok_or("ERR Invalid client ID".into()));
+                // No client has the number 0.
+                let id = |text: &&[u8]| parse_i64(text).map(|id| u64::try_from(id).unwrap_or(0));
+                let ids = rest[1..].iter().map(|text| id(text).ok_or("ERR Invalid client ID".into()));
                 filter.ids = Some(ids.collect::<Result<_, Refused>>()?);
                 rest = &[];
             } else {
@@ -135,8 +139,9 @@ impl Filter {
                 }
                 filter.user = text();
             } else if word(option, "maxage") {
-                let age = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-                filter.max_age = Some(age.ok_or("ERR maxage is not an integer or out of range")?);
+                let age = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
+                let age = u64::try_from(age).ok().filter(|age| *age > 0);
+                filter.max_age = Some(age.ok_or("ERR maxage should be greater than 0")?);
             } else if word(option, "skipme") && (word(value, "yes") || word(value, "no")) {
                 filter.not = word(value, "yes").then_some(me);
             } else {

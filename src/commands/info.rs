@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::KeyCount;
+use gridkv_net::line::OneLine;
 
 use crate::commands::Answered;
 use crate::config::settings::Settings;
@@ -192,7 +193,7 @@ struct Section<'a> {
 
 impl Section<'_> {
     fn line(&mut self, name: impl Display, value: impl Display) {
-        write!(self.text, "{name}:{value}\r\n").expect("a String takes everything");
+        write!(self.text, "{}:{}\r\n", OneLine(name), OneLine(value)).expect("a String takes everything");
     }
 
     /// Writes 0 for fields about things that do not exist here.

@@ -15,9 +15,11 @@
 //! | push | `*n` | `>n` |
 //!
 //! Writing only appends. Statuses and errors are one line. A line break inside can only come from a client's
-//! input, and becomes a space, as in Redis.
+//! input, and becomes a space, as in Redis. In errors, so does all else that steers a terminal.
 
 use gridkv_engine::reply::Reply;
+
+use crate::line::is_steering;
 
 /// The version of the protocol that a connection speaks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +67,15 @@ impl<'a> Writer<'a> {
 
     /// An error whose text may be any bytes.
     pub fn error_bytes(&mut self, text: &[u8]) {
-        self.line(b'-', text);
+        self.out.push(b'-');
+        for part in text.utf8_chunks() {
+            for (at, piece) in part.valid().split(is_steering).enumerate() {
+                self.out.extend((at > 0).then_some(b' '));
+                self.out.extend_from_slice(piece.as_bytes());
+            }
+            self.out.extend_from_slice(part.invalid());
+        }
+        self.out.extend_from_slice(b"\r\n");
     }
 
     #[inline]
@@ -113,7 +123,7 @@ impl Reply for Writer<'_> {
     }
 
     fn error(&mut self, text: &str) {
-        self.line(b'-', text.as_bytes());
+        self.error_bytes(text.as_bytes());
     }
 
     #[inline]
@@ -212,7 +222,7 @@ mod tests {
             (|w| w.ok(), "+OK\r\n", "+OK\r\n"),
             (|w| w.simple("PONG"), "+PONG\r\n", "+PONG\r\n"),
             (|w| w.error("ERR a\r\nb"), "-ERR a  b\r\n", "-ERR a  b\r\n"),
-            (|w| w.error_bytes(b"ERR x"), "-ERR x\r\n", "-ERR x\r\n"),
+            (|w| w.error_bytes(b"ERR \x1b[Kx"), "-ERR  [Kx\r\n", "-ERR  [Kx\r\n"),
             (|w| w.integer(7), ":7\r\n", ":7\r\n"),
             (|w| w.integer(-1), ":-1\r\n", ":-1\r\n"),
             (|w| w.integer(i64::MIN), ":-9223372036854775808\r\n", ":-9223372036854775808\r\n"),
