@@ -4,7 +4,7 @@
 //! (`logging`), starts the node and waits for its end. `gridkv-node admin` sends requests to a running node (`admin`),
 //! and `gridkv-node import` the data of a file (`import`), both over `client`. `gridkv-node secret` makes the secret of
 //! a cluster (`secret`), and `gridkv-node health` asks whether a node is ready (`health`). Other orders are about data
-//! on disk (`offline`).
+//! on disk (`offline`). SIGHUP makes a node read its keys and users again (`reload`).
 //!
 //! ```text
 //!   exit code 0   after SIGTERM, SIGINT or SHUTDOWN, when every core has ended
@@ -23,6 +23,7 @@ mod import;
 mod logging;
 mod offline;
 mod refusal;
+mod reload;
 mod secret;
 mod settings;
 mod settings_file;
@@ -40,6 +41,7 @@ use futures_lite::future::block_on;
 use gridkv::config::{Config, format_size, is_on_disk};
 use gridkv::{Builder, Error, GridKv};
 use refusal::Refusal;
+use reload::Hangups;
 use settings::{Order, Settings};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -83,6 +85,8 @@ fn main() -> ExitCode {
 }
 
 fn run(settings: Settings) -> Result<(), Refusal> {
+    let deaf = |error| Refusal::new(format!("cannot listen for signals: {error}"));
+    let hangups = Hangups::listen().map_err(deaf)?;
     logging::start(&settings.log_level, settings.log_format);
     if let Some(fitted) = &settings.fitted {
         tracing::info!("{fitted}");
@@ -92,7 +96,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     }
     let (sender, ends) = mpsc::channel();
     // Before the cores start, so that a signal during the start is not lost.
-    watch_signals(sender.clone()).map_err(|error| Refusal::new(format!("cannot listen for signals: {error}")))?;
+    watch_signals(sender.clone()).map_err(deaf)?;
     let config = Config {
         allocator: "mimalloc",
         give_memory_back: allocator::give_back,
@@ -101,6 +105,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
     let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
+    let has_aclfile = config.aclfile.is_some();
     // A node may wait a minute for its cluster. A signal ends the wait; nothing is lost, because the node has no
     // clients yet.
     let starter = sender.clone();
@@ -118,6 +123,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     };
     announce(&db, &backend, shards, limit, core_ports, unixsocket.as_deref());
     systemd::tell_when_ready(&db);
+    hangups.follow(&db, has_aclfile);
 
     let watched = db.clone();
     std::thread::spawn(move || {

@@ -460,7 +460,14 @@ impl GridKv {
         Ok(Stats { cores, uptime: self.running.started.elapsed() })
     }
 
-    /// Deletes every key on every core.
+    /// Reads the files with the secret and the certificates now, and waits for that. Returns whether their keys are in
+    /// use; `None` without such files.
+    #[doc(hidden)]
+    pub fn reload_keys(&self) -> Option<bool> {
+        self.running.reload_keys()
+    }
+
+    /// Deletes every key on every core. In a cluster with one copy of each shard, those are the keys of this node.
     ///
     /// # Errors
     /// [`Error::Closed`]. [`Error::Reply`] while other nodes hold copies: nothing is deleted.

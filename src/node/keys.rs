@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use gridkv_net::seal::Seal;
@@ -229,11 +229,23 @@ impl NodeKeys {
     }
 
     /// Looks at the files until the node has ended.
-    pub(crate) fn watch(mut self, topology: &Topology, ended: &flume::Receiver<()>) {
+    pub(crate) fn watch(keys: &Mutex<NodeKeys>, topology: &Topology, ended: &flume::Receiver<()>) {
         while let Err(flume::RecvTimeoutError::Timeout) = ended.recv_timeout(LOOK) {
-            self.look(topology);
-            topology.lifecycle.set_keys_unusable(self.is_unreadable || self.refused.is_some());
+            keys.lock().unwrap_or_else(PoisonError::into_inner).follow_files(topology);
         }
+    }
+
+    /// Looks at the files now, and logs again what is wrong with them. Returns whether their keys are in use.
+    pub(crate) fn reload(&mut self, topology: &Topology) -> bool {
+        (self.refused, self.is_unreadable) = (None, false);
+        self.follow_files(topology)
+    }
+
+    fn follow_files(&mut self, topology: &Topology) -> bool {
+        self.look(topology);
+        let are_unusable = self.is_unreadable || self.refused.is_some();
+        topology.lifecycle.set_keys_unusable(are_unusable);
+        !are_unusable
     }
 
     fn look(&mut self, topology: &Topology) {

@@ -67,6 +67,8 @@ pub(crate) struct RunningNode {
     pub(crate) events: Option<flume::Receiver<ClusterEvent>>,
     /// Nothing is ever sent: the channel disconnects when every core has ended.
     pub(crate) ended: flume::Receiver<()>,
+    /// The keys, if they come from files. No core locks them.
+    keys: Option<Arc<Mutex<NodeKeys>>>,
     /// Taken by the first caller that joins. Only the control path locks it, never a core.
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// What keeps others from the node's addresses, until its cores have ended.
@@ -74,6 +76,11 @@ pub(crate) struct RunningNode {
 }
 
 impl RunningNode {
+    /// See [`NodeKeys::reload`]; `None` without files of keys.
+    pub(crate) fn reload_keys(&self) -> Option<bool> {
+        Some(self.keys.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner).reload(&self.topology))
+    }
+
     /// Waits until every core's thread has ended.
     pub(crate) fn join(&self) -> Result<(), Error> {
         let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(|e| e.into_inner()));
@@ -176,6 +183,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
         peer_addr: member.map(|(_, peer)| peer),
         events,
         ended,
+        keys: None,
         threads: Mutex::new(Vec::new()),
         addresses: Mutex::new((patience.into_claims(), local.clone())),
     };
@@ -226,9 +234,10 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).push(watch);
     if keys.has_files() {
         let (topology, ended) = (running.topology.clone(), running.ended.clone());
+        let keys = running.keys.insert(Arc::new(Mutex::new(keys))).clone();
         let watch = thread::Builder::new().name(format!("{}-keys", config.thread_name));
-        let watch =
-            watch.spawn(move || keys.watch(&topology, &ended)).map_err(|e| Error::os("starting a thread", e))?;
+        let watch = watch.spawn(move || NodeKeys::watch(&keys, &topology, &ended));
+        let watch = watch.map_err(|e| Error::os("starting a thread", e))?;
         running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).push(watch);
     }
     for _ in &cpus {
