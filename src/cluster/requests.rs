@@ -30,7 +30,7 @@ use gridkv_cluster::quorum::Level;
 use gridkv_cluster::shards::{Operation, Shards};
 use gridkv_cluster::wire::{Ask, Why};
 use gridkv_engine::Millis;
-use gridkv_engine::command::{self, CommandId, Flags, Spec};
+use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
@@ -39,7 +39,7 @@ use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
-use gridkv_net::resp::Protocol;
+use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::returns;
 use gridkv_net::session::PART_WRITTEN;
 use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded, version_bytes};
@@ -431,7 +431,11 @@ impl Requests {
                 return Err(origin);
             }
             let token = self.insert(request(RequestStage::Reading, frame.payload));
-            self.run(lent, token);
+            let asks_uses = frame.kind == FrameKind::Command && spec.is_some_and(|spec| spec.name == "object|freq");
+            match asks_uses.then(|| own_uses(lent, frame)).flatten() {
+                Some(reply) => self.reply(token, ReplyStatus::Encoded, 0, reply, lent),
+                None => self.run(lent, token),
+            }
             return Ok(());
         }
         match Request::read(frame, &mut Vec::new()) {
@@ -596,6 +600,10 @@ impl Requests {
         }
         self.scratch.take_reads();
         self.scratch.refuse_as(lent.store);
+        if self.scratch.config().eviction != lent.store.config().eviction {
+            // For `OBJECT FREQ`. Without a memory limit it evicts nothing.
+            self.scratch.set_eviction(lent.store.config().eviction);
+        }
         let runner = Runner { store: &mut self.scratch, metrics: lent.metrics, now: wall, own: None };
         let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None, room: None, pace: None };
         if kind == FrameKind::Exec && room::is_limited(&head) && !matches!(origin, Origin::Foreign(..)) {
@@ -1016,6 +1024,22 @@ fn class(spec: &Spec, args: &[&[u8]]) -> CommandClass {
         }
         _ => CommandClass::Ordered,
     }
+}
+
+/// The reply to `OBJECT FREQ` if this node has a copy of the key. Each copy counts for itself, and a read of the
+/// replicas would be one more use.
+#[cold]
+fn own_uses(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Option<Vec<u8>> {
+    let (mut args, mut reply, now) = (Vec::new(), Vec::new(), lent.now.wall);
+    let Ok(Request::Command(spec, args, Some(protocol))) = Request::read(frame, &mut args) else { return None };
+    let key = args.get(2)?;
+    let hash = lent.store.locate(key);
+    if !lent.store.owns(hash) || !lent.store.exists(hash, key, now) {
+        return None;
+    }
+    let out = &mut Writer::new(protocol, &mut reply);
+    spec.run?(&mut CommandContext { store: lent.store, args, now, out, aux: 0 });
+    Some(reply)
 }
 
 #[cfg(test)]

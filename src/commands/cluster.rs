@@ -320,7 +320,7 @@ fn slots(view: &ClusterView, out: &mut dyn Reply) {
         out.bulk(endpoint.ip().to_string().as_bytes());
         out.integer(endpoint.port().into());
         out.bulk(endpoint.id(&view.map).as_bytes());
-        out.array(0);
+        out.map(0);
     }
 }
 

@@ -20,7 +20,9 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
     let found = matching(&args[2..]);
     out.map(found.len());
     for parameter in found {
-        out.bulk(parameter.name().as_bytes());
+        // A client looks for the name as it has written it.
+        let name = parameter.name().as_bytes();
+        out.bulk(args[2..].iter().copied().find(|asked| asked.eq_ignore_ascii_case(name)).unwrap_or(name));
         out.bulk(parameter.get(&state.settings).as_bytes());
     }
     Ok(())

@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(run("command docs get nope").matches(r#""summary": "#).count(), 1);
         assert_eq!(run("command docs nope"), "{}");
         let docs = run("command docs object|freq");
-        assert!(docs.starts_with(r#"{"object|freq": {"summary": "Refused"#), "{docs}");
+        assert!(docs.starts_with(r#"{"object|freq": {"summary": "Uses"#), "{docs}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::failure::{CommandFailure, or_error};
 use super::{CommandContext, glob, number};
 use crate::Millis;
 use crate::database::Database;
+use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
 use crate::record::Entry;
 use crate::reply::Reply;
@@ -238,15 +239,22 @@ pub(super) fn object_idletime(ctx: &mut CommandContext<'_>) {
     object(ctx, |entry, now, out| out.integer((now.saturating_sub(entry.version.hlc.millis()) / 1000) as i64));
 }
 
-/// `OBJECT FREQ key`
+/// `OBJECT FREQ key`: the count by which keys are evicted.
 pub(super) fn object_freq(ctx: &mut CommandContext<'_>) {
-    object(ctx, |_, _, out| out.error(NO_LFU));
+    let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
+    let policy = ctx.store.config().eviction;
+    match policy {
+        _ if !ctx.store.exists(hash, key, ctx.now) => ctx.out.null(),
+        EvictionPolicy::AllkeysLfu | EvictionPolicy::VolatileLfu => ctx.out.integer(ctx.store.uses(hash, key).into()),
+        _ => ctx.out.error(NO_LFU),
+    }
 }
 
-/// Replies with a fact about the value under the second argument, or null.
+/// Replies with a fact about the value under the second argument, or null. That is no use of the key: a tool that looks
+/// at all keys would change which are evicted.
 fn object(ctx: &mut CommandContext<'_>, tell: fn(Entry<'_>, Millis, &mut dyn Reply)) {
     let key = ctx.args[2];
-    match ctx.store.get(ctx.store.locate(key), key, ctx.now) {
+    match ctx.store.peek(ctx.store.locate(key), key, ctx.now) {
         Some(entry) => tell(entry, ctx.now, ctx.out),
         None => ctx.out.null(),
     }

@@ -192,7 +192,7 @@ impl Spec {
             }),
             "del" | "unlink" | "exists" | "touch" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime"
             | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "strlen" | "setnx" | "setex" | "psetex"
-            | "mset" | "memory|usage" => false,
+            | "mset" | "memory|usage" | "object|freq" => false,
             _ => true,
         }
     }

@@ -255,7 +255,7 @@ const ROWS: [Spec; 165] = commands! {
     "object|encoding" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_encoding); "generic" "2.2.3" "O(1)" "How Redis would encode the value."
     "object|refcount" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_refcount); "generic" "2.2.3" "O(1)" "Always 1: values are not shared."
     "object|idletime" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the last write of the value; reads are not tracked."
-    "object|freq" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_freq); "generic" "4.0.0" "O(1)" "Refused: uses are not counted per key."
+    "object|freq" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_freq); "generic" "4.0.0" "O(1)" "Uses of the key on this node, up to 7; needs an LFU policy."
     "object|help" 2 "loading stale" (0 0 0) "keyspace" Session, None; "generic" "6.2.0" "O(1)" "Prints this help."
 };
 

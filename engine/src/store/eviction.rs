@@ -162,6 +162,12 @@ impl Store {
         self.look_for_room();
     }
 
+    /// How often an entry was used, as far as the policy counts that. Asking is no use.
+    pub(crate) fn uses(&self, hash: KeyHash, key: &[u8]) -> u8 {
+        let Chosen::InMemory(tables) = &self.backend else { return 0 };
+        tables.record(hash, key).map_or(0, Record::uses)
+    }
+
     /// The policy in force.
     fn policy(&self) -> EvictionPolicy {
         if self.is_tiered() { EvictionPolicy::AllkeysLfu } else { self.config.eviction }

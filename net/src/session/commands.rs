@@ -25,6 +25,11 @@ pub(super) fn runs_inside_multi(spec: &Spec) -> bool {
 }
 
 impl Session {
+    /// Whether a command would turn replies off or on in the middle of the array that EXEC has announced.
+    pub(super) fn would_tear_exec(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        spec.name == "client|reply" && (self.reply_mode != ReplyMode::On || !args[2].eq_ignore_ascii_case(b"on"))
+    }
+
     pub(super) fn ok(&mut self, loudness: Loudness, out: &mut Vec<u8>) {
         self.reply(loudness, out, |out| out.extend_from_slice(b"+OK\r\n"));
     }
@@ -288,6 +293,7 @@ impl Session {
         self.client.name.clear();
         (self.client.no_evict, self.client.no_touch, self.client.level) = (false, false, 0);
         back.set_level(0);
+        let loudness = if self.reply_mode == ReplyMode::SkipNext { Loudness::Quiet } else { Loudness::Heard };
         self.reply_mode = ReplyMode::On;
         let certified = self.certified.as_deref().and_then(|user| back.user(Some(user)));
         self.authenticated = certified.is_some() || !back.needs_password();
@@ -295,7 +301,7 @@ impl Session {
             self.act_as(user, back);
         }
         self.update_plain();
-        self.say(Loudness::Heard, out, |w| w.simple("RESET"));
+        self.say(loudness, out, |w| w.simple("RESET"));
     }
 
     /// CLIENT CONSISTENCY: sets how many replicas must answer this connection. Without an argument, replies with

@@ -5,7 +5,9 @@
 //! libraries that wrap their pipelines in MULTI. With watched keys it is refused, because the client then needs
 //! atomicity.
 
+use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{Route, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::Reply;
 
@@ -15,7 +17,8 @@ use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::replies::Loudness;
 use super::transaction::{self, Packer, Watched};
 use super::{
-    Backplane, Blame, CROSS_SLOT, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel, touch_of,
+    Backplane, Blame, CROSS_SLOT, Client, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel,
+    touch_of,
 };
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
@@ -33,6 +36,34 @@ enum TransactionPlace {
     /// In one shard; `None` if there are no keys.
     One(Option<KeyHash>),
     Several,
+}
+
+/// What the session's own commands in a transaction can change. They run before it is known whether EXEC is aborted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ClientChoices {
+    database: Database,
+    level: u32,
+    names: [String; 3],
+    flags: [bool; 2],
+}
+
+impl ClientChoices {
+    fn of(client: &Client) -> ClientChoices {
+        let names = [&client.name, &client.lib_name, &client.lib_ver].map(String::clone);
+        ClientChoices {
+            database: client.database,
+            level: client.level,
+            names,
+            flags: [client.no_evict, client.no_touch],
+        }
+    }
+
+    pub(super) fn restore(self, client: &mut Client, back: &mut impl Backplane) {
+        (client.database, client.level) = (self.database, self.level);
+        [client.name, client.lib_name, client.lib_ver] = self.names;
+        [client.no_evict, client.no_touch] = self.flags;
+        back.set_level(self.level);
+    }
 }
 
 /// Whether the reply to an EXEC shows that the commands ran: it is neither null nor an error.
@@ -254,9 +285,12 @@ impl Session {
                 }
                 let watched = std::mem::take(&mut self.watched);
                 let queue = self.end_multi().expect("seen above").queue;
-                let before = self.client.database;
+                let has_own = queue.iter().any(|step| step.spec.route == Route::Session);
+                let before = has_own.then(|| ClientChoices::of(&self.client));
                 let Some(packed) = self.pack(&watched, queue, back) else {
-                    self.client.database = before;
+                    if let Some(before) = before {
+                        before.restore(&mut self.client, back);
+                    }
                     let text = "EXECABORT the replies of this transaction's own commands are too large; run them apart";
                     self.refuse(text, loudness, back, out);
                     return CommandOutcome::Done;
@@ -268,14 +302,14 @@ impl Session {
                         back.exec(&packed, protocol, out);
                         has_run(&out[at..])
                     });
-                    if !ran {
-                        self.client.database = before;
+                    if let Some(before) = before.filter(|_| !ran) {
+                        before.restore(&mut self.client, back);
                     }
                 } else {
                     let slot = self.replies.wait(protocol, loudness);
-                    if self.client.database != before {
+                    if let Some(before) = before.filter(|before| *before != ClientChoices::of(&self.client)) {
                         // Later commands depend on whether this EXEC is aborted.
-                        (self.selecting, self.barrier) = (Some(before), Some(slot));
+                        (self.before_exec, self.barrier) = (Some(Box::new(before)), Some(slot));
                     }
                     self.claim(slot, keys, touch, back);
                     let hash = hash.unwrap_or(KeyHash::MIN);
@@ -345,7 +379,11 @@ impl Session {
     /// Runs the next command of an EXEC whose commands run one by one.
     pub(super) fn run_queued(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
         let Some(step) = self.running.pop_front() else { return CommandOutcome::Done };
-        let args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
+        let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
+        if step.spec.name == "wait" && parse_i64(args[1]).is_some() {
+            // Nothing blocks in a transaction: it gets the number of replicas at once.
+            args[1] = b"0";
+        }
         let loudness = if self.is_silent() { Loudness::Quiet } else { Loudness::Heard };
         self.blame = Blame::Refused(step.spec.id);
         let done = match self.forbids_queued(&step, back) {

@@ -125,6 +125,10 @@ pub trait Backplane {
     fn may_overtake(&self) -> bool {
         false
     }
+    /// Whether a command for all cores is passed to [`Backplane::node`] at present.
+    fn runs_as_task(&self, _spec: &Spec) -> bool {
+        false
+    }
     /// Whether a request that [`Backplane::runs`] has to wait, because a value is on disk. Then it is sent instead,
     /// like one to another core. Requests for the same key keep their order.
     #[inline]
@@ -447,8 +451,8 @@ pub struct Session {
     watched_bytes: usize,
     /// A WATCH that waits for versions.
     watching: Option<Watching>,
-    /// Set while an EXEC with a SELECT is pending: the database to return to if EXEC is aborted.
-    selecting: Option<Database>,
+    /// Set while an EXEC is pending that has changed the connection: what to return to if it is aborted.
+    before_exec: Option<Box<exec::ClientChoices>>,
     /// The remaining commands of an EXEC that runs them one by one.
     running: VecDeque<Queued>,
     running_bytes: usize,
@@ -491,7 +495,7 @@ impl Session {
             watched: Vec::new(),
             watched_bytes: 0,
             watching: None,
-            selecting: None,
+            before_exec: None,
             running: VecDeque::new(),
             running_bytes: 0,
             barrier: None,
@@ -671,10 +675,10 @@ impl Session {
             self.claims.release(slot);
             if self.barrier == Some(slot) {
                 self.barrier = None;
-                if let Some(before) = self.selecting.take()
+                if let Some(before) = self.before_exec.take()
                     && !exec::has_run(answer.bytes)
                 {
-                    self.client.database = before;
+                    before.restore(&mut self.client, back);
                 }
             }
         }
@@ -972,7 +976,14 @@ impl Session {
             Ok(spec) => spec,
             Err(refusal) => {
                 self.blame = refusal.command().map_or(Blame::Counted, Blame::Refused);
-                self.refuse(refusal.text(), loudness, back, out);
+                if refusal.command().and_then(command::by_id).is_some_and(|spec| spec.name == "exec") {
+                    // Its sender takes the transaction for ended, whatever the reply.
+                    self.end_multi();
+                    let why = refusal.text().trim_start_matches("ERR ");
+                    self.refuse(&transaction::discarded(why), loudness, back, out);
+                } else {
+                    self.refuse(refusal.text(), loudness, back, out);
+                }
                 self.after_skip(skipping);
                 return CommandOutcome::Done;
             }
@@ -985,7 +996,8 @@ impl Session {
         if step == CommandOutcome::Done {
             self.client.last = Some(spec.id);
             self.client.commands += 1;
-            self.after_skip(skipping);
+            // A second SKIP is about the command behind it.
+            self.after_skip(skipping && (spec.name != "client|reply" || !args[2].eq_ignore_ascii_case(b"skip")));
         }
         step
     }
@@ -1085,7 +1097,7 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         if self.multi.is_some() && !commands::runs_inside_multi(spec) {
-            if spec.flags.contains(Flags::NO_MULTI) {
+            if spec.flags.contains(Flags::NO_MULTI) || self.would_tear_exec(spec, args) {
                 self.refuse("ERR Command not allowed inside a transaction", loudness, back, out);
                 return CommandOutcome::Done;
             }
@@ -1111,6 +1123,10 @@ impl Session {
                 self.one(spec, args, hash, loudness, back, out)
             }
             Route::Shard => {
+                if spec.name == "msetnx" && args.len().is_multiple_of(2) {
+                    self.refuse(command::CommandRefusal::arity(spec).text(), loudness, back, out);
+                    return CommandOutcome::Done;
+                }
                 let keyspace = back.keyspace();
                 let mut hashes = spec.keys(args).map(|at| keyspace.locate(args[at]));
                 let first = hashes.next().expect("a command without its keys was refused");
@@ -1121,8 +1137,8 @@ impl Session {
                 self.one(spec, args, first, loudness, back, out)
             }
             Route::Split(merge) => self.split(spec, args, merge, loudness, back, out),
-            Route::Every(merge) => self.every(spec, args, merge, loudness, back, out),
-            Route::Node => {
+            Route::Every(merge) if !back.runs_as_task(spec) => self.every(spec, args, merge, loudness, back, out),
+            Route::Every(_) | Route::Node => {
                 if self.replies.open() > 0 {
                     return CommandOutcome::Later;
                 }
