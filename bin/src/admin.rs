@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv_net::feed::FeedReply;
+use gridkv_net::line::{is_steering, json_line};
 use serde_json::{Value, json};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess};
@@ -22,13 +23,16 @@ const STANDSTILL: Duration = Duration::from_secs(30);
 
 const BACKUP: &str = "backup";
 const TAKEOVER: &str = "takeover";
+/// Orders that may cost copies or data. The node is asked for that first.
+const COSTLY: [&str; 4] = ["drain", "remove", "accept-loss", TAKEOVER];
+const DRY_RUN: &str = "dry-run";
 
 /// The orders: name, argument if any, and help text.
 const WORDS: [(&str, Option<&str>, &str); 11] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
-    ("drain", Some("ID"), "Move all shards away from a member, so that it can be stopped"),
+    ("drain", Some("ID"), "Move all shards away from a member, so that it can be stopped; warns if copies are lost"),
     ("undrain", Some("ID"), "End the drain: let the member hold shards again"),
     ("remove", Some("ID"), "Remove a member that was drained or will not come back"),
     (REPAIR, None, "Compare this node's copies with all others now, and wait until they are equal"),
@@ -56,6 +60,7 @@ const WORDS: [(&str, Option<&str>, &str); 11] = [
 pub(crate) struct Request {
     access: NodeAccess,
     json: bool,
+    is_dry_run: bool,
     word: String,
     about: Option<String>,
 }
@@ -69,7 +74,9 @@ pub(crate) fn command() -> Command {
         .disable_help_subcommand(true)
         .args(client::options("node").into_iter().chain([json]).map(|option| option.global(true)));
     WORDS.iter().fold(command, |command, &(word, about, help)| {
-        let sub = Command::new(word).about(help);
+        let dry_run = Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue);
+        let dry_run = dry_run.help("Only say what this would cost in copies and data");
+        let sub = Command::new(word).about(help).args(COSTLY.contains(&word).then_some(dry_run));
         command.subcommand(match about {
             Some(name) => sub.arg(Arg::new("about").value_name(name).required(true)),
             None if word == REPAIR => sub.arg(
@@ -89,6 +96,7 @@ pub(crate) fn request(matches: &ArgMatches) -> Request {
     Request {
         access: NodeAccess::from(below, "node"),
         json: below.get_flag("json"),
+        is_dry_run: COSTLY.contains(&word) && below.get_flag(DRY_RUN),
         word: word.to_owned(),
         about: below.try_get_one::<String>("about").ok().flatten().cloned(),
     }
@@ -120,6 +128,31 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
     };
     let mut words = vec!["CLUSTER", "GRIDKV", &request.word];
     words.extend(request.about.as_deref());
+    let mut cost = Value::Null;
+    if COSTLY.contains(&request.word.as_str()) {
+        match ask(&[&words[..2], &["COST"], &words[2..]].concat())? {
+            FeedReply::Value(Some(text)) => {
+                cost = serde_json::from_slice::<Value>(&text).unwrap_or_default()["cost"].clone()
+            }
+            FeedReply::Error(text) if request.is_dry_run => return Err(refused(text)),
+            // An older node does not know the question. Any other refusal comes again for the order.
+            _ => {}
+        }
+    }
+    if request.is_dry_run {
+        return Ok(match cost {
+            _ if request.json => as_json(&json!({ "cost": cost })),
+            Value::Null => "nothing was changed; this would cost no copy and no data\n".to_owned(),
+            _ => format!("nothing was changed; this would cost: {}\n", plain(&cost)),
+        });
+    }
+    let warning = if cost.is_null() { String::new() } else { format!("warning: {}\n", plain(&cost)) };
+    let done = |mut result: Value| {
+        if !cost.is_null() {
+            result["cost"] = cost.clone();
+        }
+        as_json(&result)
+    };
     let mut answer = ask(&words)?;
     if request.word == REPAIR {
         let mut shown = Progress::default();
@@ -155,7 +188,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             let value = serde_json::from_slice(&text)
                 .map_err(|error| Refusal::new(format!("{} did not answer with JSON: {error}", access.node)))?;
             Ok(match request.word.as_str() {
-                _ if request.json => String::from_utf8_lossy(&text).into_owned() + "\n",
+                _ if request.json => as_json(&value),
                 "status" => status(&with_node(value, &access.node)),
                 "members" => members(&value),
                 REPAIR => repaired(&value),
@@ -166,15 +199,15 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 _ => shards(&value),
             })
         }
-        FeedReply::Done if request.json => Ok(json!({ "ok": true }).to_string() + "\n"),
+        FeedReply::Done if request.json => Ok(done(json!({ "ok": true }))),
         FeedReply::Done if request.word == TAKEOVER => {
-            Ok("done: the cluster goes on with the nodes in reach; `gridkv-node admin status` names the next step\n"
-                .to_owned())
+            let next = "`gridkv-node admin status` names the next step";
+            Ok(format!("done: the cluster goes on with the nodes in reach; {next}\n{warning}"))
         }
-        FeedReply::Done => Ok("done\n".to_owned()),
+        FeedReply::Done => Ok(format!("done\n{warning}")),
         FeedReply::Number(count) if request.json => {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
-            Ok(json!({ "ok": true, counted: count }).to_string() + "\n")
+            Ok(done(json!({ "ok": true, counted: count })))
         }
         FeedReply::Number(0) if request.word == LINKS => {
             Ok("no link of this node began with an old secret; ask every node\n".to_owned())
@@ -182,8 +215,15 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         FeedReply::Number(count) if request.word == LINKS => Ok(format!(
             "{count} links of this node began with an old secret and were replaced; go on with the other nodes\n"
         )),
-        FeedReply::Number(count) => Ok(format!("done: {count} shards continue with the copies that are left\n")),
+        FeedReply::Number(count) => {
+            Ok(format!("done: {count} shards continue with the copies that are left\n{warning}"))
+        }
     }
+}
+
+/// One line of JSON.
+fn as_json(value: &Value) -> String {
+    json_line(&value.to_string()) + "\n"
 }
 
 /// A value in readable form: texts without quotes, lists with commas, nothing as `-`.
@@ -191,12 +231,12 @@ fn plain(value: &Value) -> String {
     match value {
         Value::String(text) if text.is_empty() => "-".to_owned(),
         // Texts from other nodes must not control the terminal.
-        Value::String(text) => text.chars().map(|c| if c.is_control() { '?' } else { c }).collect(),
+        Value::String(text) => text.chars().map(|c| if is_steering(c) { '?' } else { c }).collect(),
         Value::Null => "-".to_owned(),
         Value::Array(list) if list.is_empty() => "-".to_owned(),
         Value::Array(list) => list.iter().map(plain).collect::<Vec<_>>().join(","),
         Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
-        other => other.to_string(),
+        other => json_line(&other.to_string()),
     }
 }
 
@@ -459,6 +499,7 @@ mod tests {
                 ..NodeAccess::default()
             },
             json: true,
+            is_dry_run: false,
             word: "drain".into(),
             about: Some("3".into()),
         };

@@ -212,6 +212,10 @@ impl Backplane for CoreBackplane<'_> {
         self.state.short().set(hash, key, value, 0, asker(self.client), reply);
     }
 
+    fn runs_as_task(&self, spec: &Spec) -> bool {
+        empties(spec) && self.core.flushes.is_shared()
+    }
+
     fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str> {
         if !empties(spec) {
             return Ok(());

@@ -163,6 +163,8 @@ pub(crate) struct ControlDriver {
     /// The map that the cores adopt at the moment: its epoch, whether it leaves every shard to this node alone,
     /// and how many cores have not adopted it yet.
     adopting: Option<(u64, bool, usize)>,
+    /// In the newest map each shard has one copy, and none of this node's is moving.
+    has_sole_copies: bool,
     /// That map, until it may go to the cores: see [`crate::data::flush`].
     held: Option<(Arc<Map>, NodeNo)>,
     out: ControlOutput,
@@ -219,6 +221,7 @@ impl ControlDriver {
             spoken: BTreeMap::new(),
             look_at: 0,
             adopting: None,
+            has_sole_copies: false,
             held: None,
             out: ControlOutput::default(),
             touched: true,
@@ -477,6 +480,8 @@ impl ControlDriver {
                 self.history.on_map(self.now().mono, map, self.control.alive()).iter().for_each(MapLine::log);
             }
             let alone = map.placements.iter().all(|placement| is_alone(placement, *me));
+            let is_sole = |placement| is_alone(placement, *me) || !placement.names(*me);
+            self.has_sole_copies = map.quorums.n == 1 && map.placements.iter().all(is_sole);
             self.adopting = Some((map.epoch, alone, self.cores));
             self.held = out.adopt;
         }
@@ -591,6 +596,8 @@ impl ControlDriver {
         if *left == 0 {
             if *alone {
                 flushes.unshare();
+            } else if self.has_sole_copies {
+                flushes.allow_slices();
             }
             self.adopting = None;
             self.control.on_adopted(now, epoch);

@@ -9,6 +9,7 @@
 //! | `REPAIR-STATUS` | JSON: its progress or result |
 //! | `LINKS RESET` | how many links this node replaces, one by one, because they began with an old secret |
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
+//! | `COST order …` | JSON: what that order would cost in copies and data, or why it is refused; changes nothing |
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
@@ -32,24 +33,55 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::{advice, takeover_elsewhere};
+use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere};
 use crate::commands::cluster::node_id;
-use crate::commands::{Answered, Refused, view, word};
+use crate::commands::{Answered, Refused, cost, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
+use crate::cores::gather::each_core;
 
 /// Most steps in one proposal.
 const STEPS: usize = 1024;
 
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
-                     TAKEOVER | LINKS RESET";
+                     TAKEOVER | LINKS RESET | COST order";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    run(core, view, args, out).await?;
+    if let Ok(Some(cost)) = cost_of(view, args) {
+        tracing::warn!(order = %String::from_utf8_lossy(args[0]).to_lowercase(), "{cost}");
+    }
+    Ok(())
+}
+
+/// What an order costs, if anything.
+fn cost_of(view: &ClusterView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
+    Ok(match args {
+        [what] if word(what, "takeover") => cost::of_takeover(view),
+        [what, shards] if word(what, "accept-loss") => Some(cost::of_loss(view, &accept_loss(view, shards)?)),
+        [what, id] if word(what, "remove") && is_given_up(&view.map, id) => None,
+        [what, id] => match order(view, what, id)? {
+            MapChange::Drain(no, true) => cost::of_drain(view, no),
+            MapChange::Lose(no) => cost::of_removal(view, &[no]),
+            _ => None,
+        },
+        _ => return Err(USAGE.into()),
+    })
+}
+
+async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     match args {
+        [what, order @ ..] if word(what, "cost") => {
+            out.bulk(json!({ "cost": cost_of(view, order)? }).to_string().as_bytes());
+        }
         [what] if word(what, "status") => {
             let mut status = status(view);
+            let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
+            if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
+                (status["state"], status["to_do"]) = ("full".into(), DISK_FULL.into());
+            }
             if view.secret.is_some() {
                 status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
                 let peers = core.state.borrow().settings.config.peers;
@@ -90,6 +122,8 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
             view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();
         }
+        // A node that starts at the address of a member has ended that member.
+        [what, id] if word(what, "remove") && is_given_up(&view.map, id) => out.ok(),
         [what, id] => {
             propose(core, order(view, what, id)?).await?;
             out.ok();
@@ -160,9 +194,19 @@ fn in_part(done: usize, all: usize, why: Refused) -> Refused {
     format!("ERR {done} of {all} shards were changed, the others not: {why}").into()
 }
 
+/// Whether `id` is the number or the id of a member that the list still shows, as lost.
+fn is_given_up(map: &Map, id: &[u8]) -> bool {
+    let is_named = |member: &&Member| word(id, &member.no.to_string()) || word(id, &member.about.id.to_string());
+    let mut lives = map.members.iter().filter(is_named).peekable();
+    lives.peek().is_some() && lives.all(|life| life.standing == Standing::Lost)
+}
+
 /// Finds the member that `id` names: the number of a life, an address, or the id of a node.
 fn find<'a>(map: &'a Map, id: &[u8]) -> Result<&'a Member, Refused> {
     let text = String::from_utf8_lossy(id);
+    if is_given_up(map, id) {
+        return Err(format!("ERR member {text} was given up, and never returns").into());
+    }
     let by_number = || map.members.iter().find(|member| member.no.to_string() == text);
     let by_node = || {
         let id: NodeId = text.get(..32)?.parse().ok()?;
@@ -443,6 +487,15 @@ mod tests {
         assert!(refusal(order(&draining, b"drain", b"3")).contains("already"));
         let last = after(&draining, MapChange::Drain(NodeNo(2), true));
         assert!(refusal(order(&last, b"drain", b"1")).contains("the last"));
+    }
+
+    #[test]
+    fn a_member_that_was_given_up_is_called_so_and_costs_nothing_more() {
+        let view = after(&alive(&three(), &[1, 2]), MapChange::Lose(NodeNo(3)));
+        assert!(is_given_up(&view.map, NodeId(3).to_string().as_bytes()) && !is_given_up(&view.map, b"2"));
+        assert!(refusal(order(&view, b"drain", b"3")).contains("was given up"));
+        assert_eq!(cost_of(&view, &[b"remove", b"3"]), Ok(None));
+        assert!(refusal(cost_of(&view, &[b"remove", b"9"])).contains("no member"));
     }
 
     #[test]

@@ -10,11 +10,15 @@ use gridkv_cluster::map::{Map, Member, Placement, Standing};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
+use crate::commands::cost::fewer_copies;
 
 /// Most addresses that one line names.
 const NAMED: usize = 5;
 
 const FULL: &str = "this node's memory is full, and it refuses writes: raise maxmemory (in a container: its memory limit), delete keys, or add nodes";
+
+pub(super) const DISK_FULL: &str =
+    "this node's disk is nearly full, and it refuses writes: free space on it, or add nodes";
 
 /// The next step; none if there is nothing to do but to wait.
 pub(crate) fn advice(view: &ClusterView) -> Option<String> {
@@ -83,8 +87,9 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
         }
         () if view.memory_full => FULL.to_owned(),
         () if drained.is_some() => {
-            return drained
-                .map(|m| format!("stop {}, which is drained, or `gridkv-node admin undrain {}`", m.about.peer, m.no));
+            let (peer, no) = drained.map(|member| (member.about.peer, member.no))?;
+            let fewer = fewer_copies(view, &[]).map(|fewer| format!("; without another node {fewer}"));
+            format!("stop {peer}, which is drained, or `gridkv-node admin undrain {no}`{}", fewer.unwrap_or_default())
         }
         () if missing > 0 => {
             let peer = map.member(view.me)?.about.peer;

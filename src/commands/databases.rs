@@ -1,8 +1,15 @@
-//! `FLUSHDB`: deletes the keys of one database and keeps those of the others.
+//! `FLUSHDB`: deletes the keys of one database and keeps those of the others. Also `FLUSHALL` in a cluster of several
+//! nodes.
 //!
 //! All cores work at the same time, in slices between their turns, so no turn takes long, however large the
 //! database is. Keys written after the start are kept. A core without keys of other databases drops its tables,
-//! which is faster. Like FLUSHALL, it runs only if no other node holds copies ([`crate::data::flush`]).
+//! which is faster.
+//!
+//! It runs only if no other node holds copies of this node's shards ([`crate::data::flush`]). With one copy of each
+//! shard it deletes the keys of this node, as on a primary of Redis Cluster. Like evicted keys they leave no
+//! tombstones: no copy could bring them back, and a full cache would stay full.
+
+use std::time::{Duration, Instant};
 
 use gridkv_engine::command::accepts_flush;
 use gridkv_engine::database::Database;
@@ -14,9 +21,17 @@ use gridkv_engine::store::{Store, StoreError};
 use crate::commands::{Answered, Refused, SYNTAX};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core};
-use crate::data::flush::NO_FLUSH;
+use crate::data::CoreState;
+use crate::data::flush::{FlushPart, NO_FLUSH};
+use crate::executor;
 
 const STOPPING: &str = "ERR this node is stopping; some keys may be left";
+const MOVING: &str = "TRYAGAIN shards are moving to or from this node, and nothing was deleted: repeat the command when \
+                      `gridkv-node admin status` shows none moving";
+
+/// How long an order waits for shards to come to rest, and how often it looks.
+const PATIENCE: Duration = Duration::from_secs(2);
+const LOOK: Duration = Duration::from_millis(10);
 
 /// Entries that a core examines between two turns.
 const SLICE: usize = 500;
@@ -24,16 +39,39 @@ const SLICE: usize = 500;
 /// A core's remaining work: entries up to this time are deleted, continuing at this position.
 type Rest = Option<(Hlc, KeyHash)>;
 
-/// `FLUSHDB [ASYNC | SYNC]`.
-pub(crate) async fn flush(core: &CoreRc, database: Database, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+/// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database.
+pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     if !accepts_flush(args) {
         return Err(SYNTAX.into());
     }
-    let flushes = &core.topology.flushes;
-    if !flushes.begin(1) {
-        return Err(NO_FLUSH.into());
+    empty(core, database).await?;
+    out.ok();
+    Ok(())
+}
+
+/// Deletes this node's keys of one database, or of all.
+pub(crate) async fn empty(core: &CoreRc, database: Option<Database>) -> Answered {
+    let _part = permission(core).await?;
+    for each in Database::all().filter(|each| database.is_none_or(|only| only == *each)) {
+        empty_one(core, each).await?;
     }
-    let _part = flushes.part();
+    if all_logged(core).await { Ok(()) } else { Err(STOPPING.into()) }
+}
+
+/// Waits until this node has the only copy of all its shards. That stays so until the result is dropped.
+async fn permission(core: &CoreRc) -> Result<FlushPart<'_>, Refused> {
+    let started = Instant::now();
+    loop {
+        match core.topology.flushes.begin_in_slices() {
+            Some(part) => return Ok(part),
+            None if core.state.borrow().settings.copies > 1 => return Err(NO_FLUSH.into()),
+            None if started.elapsed() > PATIENCE => return Err(MOVING.into()),
+            None => executor::sleep(LOOK).await,
+        }
+    }
+}
+
+async fn empty_one(core: &CoreRc, database: Database) -> Answered {
     let mut rests: Vec<Rest> = Vec::new();
     loop {
         let so_far = rests.clone();
@@ -41,8 +79,7 @@ pub(crate) async fn flush(core: &CoreRc, database: Database, args: &[&[u8]], out
             let state = &mut *core.state.borrow_mut();
             let rest = match so_far.get(core.id.index()) {
                 Some(None) => Ok(None),
-                _ if !state.solo => return Err(Refused::from(NO_FLUSH)),
-                None => begin(&mut state.store, database, state.now),
+                None => begin(state, database),
                 Some(Some((until, from))) => slice(&mut state.store, database, *until, *from, state.now),
             };
             rest.map_err(|error| Refused::from(error.to_string()))
@@ -53,20 +90,17 @@ pub(crate) async fn flush(core: &CoreRc, database: Database, args: &[&[u8]], out
         }
         rests = done.into_iter().collect::<Result<_, _>>()?;
         if rests.iter().all(Option::is_none) {
-            break;
+            return Ok(());
         }
         // This core answers at once, so let it serve others between two slices.
         futures_lite::future::yield_now().await;
     }
-    if !all_logged(core).await {
-        return Err(STOPPING.into());
-    }
-    out.ok();
-    Ok(())
 }
 
-fn begin(store: &mut Store, database: Database, now: u64) -> Result<Rest, StoreError> {
-    if store.count(database).keys == store.len() {
+fn begin(state: &mut CoreState, database: Database) -> Result<Rest, StoreError> {
+    let (store, now) = (&mut state.store, state.now);
+    // This marks every shard of the core as emptied, so all must be its own.
+    if state.solo && store.count(database).keys == store.len() {
         store.clear(now)?;
         return Ok(None);
     }
@@ -74,5 +108,9 @@ fn begin(store: &mut Store, database: Database, now: u64) -> Result<Rest, StoreE
 }
 
 fn slice(store: &mut Store, database: Database, until: Hlc, from: KeyHash, now: u64) -> Result<Rest, StoreError> {
-    Ok(store.empty_database(database, until, from, SLICE, now)?.map(|next| (until, next)))
+    let keeps = store.config().keep_tombstones;
+    store.keep_tombstones(false);
+    let next = store.empty_database(database, until, from, SLICE, now);
+    store.keep_tombstones(keeps);
+    Ok(next?.map(|next| (until, next)))
 }

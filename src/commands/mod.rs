@@ -21,13 +21,14 @@
 //! | `slow` | `SLOWLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` |
-//! | `databases` | `FLUSHDB` |
+//! | `databases` | `FLUSHDB`; `FLUSHALL` in a cluster |
 //! | `debug` | `DEBUG` |
 //! | `replication` | `REPLICAOF`, `ROLE` |
 //! | `view` | the view of the cluster from all cores, and requests to them about it |
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
+//! | `cost` | what such a command costs in copies and data |
 
 pub(crate) mod acl;
 pub(crate) mod admin;
@@ -37,7 +38,8 @@ pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
 pub(crate) mod config;
-mod databases;
+mod cost;
+pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod info;
 pub(crate) mod keys;
@@ -152,7 +154,8 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "memory|purge" => memory::purge(core, out).await,
         "scan" => keys::scan(core, caller, args, out).await,
         "randomkey" => keys::random(core, caller.database, out).await,
-        "flushdb" => databases::flush(core, caller.database, args, out).await,
+        "flushdb" => databases::flush(core, Some(caller.database), args, out).await,
+        "flushall" => databases::flush(core, None, args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,
         "lastsave" => saving::last(core, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,

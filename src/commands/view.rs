@@ -17,8 +17,16 @@ pub(crate) async fn gather(core: &CoreRc) -> Option<ClusterView> {
     core.cluster_part.borrow().as_ref()?;
     let stats = each_core(core, |core| core.cluster_part.borrow().as_ref().map(ClusterPart::stats)).await;
     let view = on_core(core, 0, seen).await??;
-    let memory_full = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
+    let has_refused = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
+    let memory_full = has_refused && each_core(core, is_nearly_full).await.contains(&true);
     Some(ClusterView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
+}
+
+/// False as soon as the limit was raised or keys were deleted. A core that hovers at its limit stays full.
+fn is_nearly_full(core: &CoreRc) -> bool {
+    let state = &mut *core.state.borrow_mut();
+    let (used, limit) = (state.store.memory_bytes() as u64, state.store.max_memory());
+    limit != 0 && used >= limit - limit / 8 || state.store.is_full(state.now)
 }
 
 /// The cluster as core 0 sees it. A node whose link is broken is not in reach, whatever gossip still says.

@@ -14,6 +14,9 @@
 //! If both happen at once, at least one sees the other. Parts always end, because cores run them between any two
 //! requests. No new FLUSHALL begins once shards are shared, so a map waits for only a turn or two.
 //!
+//! With one copy of each shard a node holds a part of the shards, and no other node has copies of them. It may then be
+//! emptied in slices (`commands/databases.rs`), between two maps and while none of its shards moves.
+//!
 //! Not here: how a store is emptied (the engine), and maps (`cluster`).
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -34,6 +37,8 @@ pub(crate) fn empties(spec: &Spec) -> bool {
 pub(crate) struct Flushes {
     /// Other nodes hold copies, or it is not yet known that none do.
     shared: AtomicBool,
+    /// The same for the shards that this node holds itself.
+    copied: AtomicBool,
     /// Cores that still have to be emptied.
     parts: AtomicUsize,
 }
@@ -41,7 +46,7 @@ pub(crate) struct Flushes {
 impl Flushes {
     /// For a node that has no map yet.
     pub(crate) fn new(clustered: bool) -> Flushes {
-        Flushes { shared: AtomicBool::new(clustered), parts: AtomicUsize::new(0) }
+        Flushes { shared: AtomicBool::new(clustered), copied: AtomicBool::new(clustered), parts: AtomicUsize::new(0) }
     }
 
     /// Whether this number of cores may be emptied now. If so, each of them must call [`Flushes::part`].
@@ -54,6 +59,13 @@ impl Flushes {
         alone
     }
 
+    /// Whether this node's own shards may be emptied now, in slices. No map shares them until the result is dropped.
+    pub(crate) fn begin_in_slices(&self) -> Option<FlushPart<'_>> {
+        self.parts.fetch_add(1, Ordering::SeqCst);
+        let part = self.part();
+        (!self.copied.load(Ordering::SeqCst)).then_some(part)
+    }
+
     /// Marks a core's part, which ends when the result is dropped.
     pub(crate) fn part(&self) -> FlushPart<'_> {
         FlushPart(self)
@@ -62,6 +74,7 @@ impl Flushes {
     /// Forbids any further FLUSHALL. Returns false while an earlier one still runs.
     pub(crate) fn share(&self) -> bool {
         self.shared.store(true, Ordering::SeqCst);
+        self.copied.store(true, Ordering::SeqCst);
         self.parts.load(Ordering::SeqCst) == 0
     }
 
@@ -73,7 +86,13 @@ impl Flushes {
 
     /// Allows FLUSHALL: no other node holds copies.
     pub(crate) fn unshare(&self) {
+        self.allow_slices();
         self.shared.store(false, Ordering::SeqCst);
+    }
+
+    /// Allows [`Flushes::begin_in_slices`]: other nodes hold shards, but none of this node's.
+    pub(crate) fn allow_slices(&self) {
+        self.copied.store(false, Ordering::SeqCst);
     }
 }
 
@@ -124,6 +143,17 @@ mod tests {
             assert!(!(emptied && shared));
             assert_eq!(flushes.share(), !emptied);
         }
+    }
+
+    #[test]
+    fn a_node_with_a_part_of_the_shards_is_emptied_in_slices_and_a_map_waits_for_that() {
+        let flushes = Flushes::new(true);
+        assert!(flushes.begin_in_slices().is_none());
+        flushes.allow_slices();
+        let part = flushes.begin_in_slices().expect("it is allowed");
+        assert!(!flushes.begin(1) && !flushes.share() && flushes.begin_in_slices().is_none());
+        drop(part);
+        assert!(flushes.share());
     }
 
     #[test]

@@ -194,6 +194,7 @@ impl<'a> CommandCall<'a> {
         match spec.route_of(&words) {
             Route::Key | Route::Shard => self.one(spec, &words).await,
             Route::Split(merge) => self.split(spec, &words, merge).await,
+            Route::Every(_) if empties(spec) && self.db.topology().flushes.is_shared() => self.node(spec).await,
             Route::Every(merge) => self.every(spec, merge).await,
             Route::Node if spec.name == "shutdown" => Err(Error::Reply("ERR an application calls `close`".into())),
             Route::Node => self.node(spec).await,

@@ -16,6 +16,7 @@ use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 
 use crate::cluster;
+use crate::commands::databases;
 use crate::cores::{CoreRc, gather, spawn_guarded};
 use crate::data::flush::NO_FLUSH;
 use crate::data::replies::OwnedReply;
@@ -384,7 +385,7 @@ impl CoreHandle {
     pub(crate) async fn clear_all(&self) -> Result<(), Error> {
         let flushes = &self.core.topology.flushes;
         if !flushes.begin(1) {
-            return Err(Error::Reply(NO_FLUSH.into()));
+            return databases::empty(&self.core, None).await.map_err(|refused| Error::Reply(refused.to_string()));
         }
         let _all = flushes.part();
         let done = gather::each_core(&self.core, |core| CoreHandle::new(core.clone()).clear()).await;
