@@ -109,6 +109,9 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
         }
     };
     let mut file = BufReader::with_capacity(BUFFER, file);
+    if file.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        return Err(Refusal::new(format!("{name} is empty")).with_hint("check the program that should have written it"));
+    }
     let mut files = AppendOnlyFiles::new();
     if !file.fill_buf().is_ok_and(begins_with_commands) {
         let mut reader = RdbReader::new(&mut file).map_err(|error| unreadable(name, &error))?;

@@ -71,7 +71,7 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
         let start = {
             let settings = &core.state.borrow().settings;
             let listens = settings.facts.listen.map_or(0, |addr| addr.port());
-            LinkStart::new(started, alive, listens, core.topology.owners.keyspace(), settings.config.limits.max_value)
+            LinkStart::new(started, alive, listens)
         };
         let fd = start.begin()?;
         let mut connections = core.connections.borrow_mut();

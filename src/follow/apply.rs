@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::Keyspace;
 use gridkv_engine::rdb::RdbReader;
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket};
 use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts};
@@ -151,12 +150,8 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    pub(super) fn start(
-        link: Arc<PrimaryLink>,
-        node: UnixStream,
-        _: Keyspace,
-        max_value: usize,
-    ) -> io::Result<Applier> {
+    pub(super) fn start(link: Arc<PrimaryLink>, node: UnixStream) -> io::Result<Applier> {
+        let max_value = link.settings.load().max_value;
         let (refusals, (answer, answers), (reply, replies)) = (Arc::<NodeRefusals>::default(), channel(), channel());
         let from = node.try_clone()?;
         let feed = CommandFeed::start(node, from, judge(link.clone(), refusals.clone(), answer, reply))?;
@@ -177,6 +172,7 @@ impl Applier {
     /// Sends the keys of a snapshot.
     pub(super) fn load(&mut self, snapshot: &mut RdbReader<impl Read>) -> Result<LoadCounts, LinkError> {
         let (mut counts, mut told, now) = (LoadCounts::default(), Instant::now(), unix_ms());
+        self.follow_max_value();
         snapshot.skip_values_above(self.max_value);
         while let Some(item) = snapshot.next_item()? {
             match self.replay.load(&item, snapshot.last_place(), now).map_err(LinkError::Node)? {
@@ -206,6 +202,9 @@ impl Applier {
     /// asks how far this node is.
     pub(super) fn changes(&mut self, input: &mut Vec<u8>) -> Result<bool, LinkError> {
         let (mut rest, mut is_asked, before, now) = (&input[..], false, self.position, unix_ms());
+        if self.splitter.taken() == 0 {
+            self.follow_max_value();
+        }
         while self.splitter.take(&mut rest).map_err(|error| LinkError::Refused(error.to_string()))? {
             for words in self.splitter.commands() {
                 match self.replay.apply(&words, now).map_err(LinkError::Node)? {
@@ -216,6 +215,7 @@ impl Applier {
             }
             self.position += self.splitter.taken();
             self.link.read.store(self.position, Ordering::Relaxed);
+            self.follow_max_value();
         }
         input.clear();
         if self.refusals.has_faulty_change.load(Ordering::Relaxed) {
@@ -237,6 +237,13 @@ impl Applier {
             self.link.applied.store(self.position, Ordering::Relaxed);
         }
         self.check()
+    }
+
+    /// Never within a command: a word that was cut off at the old limit would pass for a whole value.
+    fn follow_max_value(&mut self) {
+        self.max_value = self.link.settings.load().max_value;
+        self.splitter.set_max_value(self.max_value);
+        self.replay.set_max_value(self.max_value);
     }
 
     /// Fails if this node could not take a change.

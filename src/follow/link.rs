@@ -35,7 +35,7 @@ const WITHOUT_SNAPSHOT: [&str; 8] =
 /// Follows the primary until the link is told to stop.
 pub(super) fn run(start: LinkStart, node: UnixStream) {
     let link = start.link.clone();
-    let applier = match Applier::start(link.clone(), node, start.keyspace, start.max_value) {
+    let applier = match Applier::start(link.clone(), node) {
         Ok(applier) => applier,
         Err(error) => return link.give_up(&format!("a thread cannot be started: {error}")),
     };

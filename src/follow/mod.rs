@@ -37,7 +37,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use gridkv_engine::Millis;
-use gridkv_engine::hash::Keyspace;
 use gridkv_net::session::ClientAccess;
 
 use crate::Error;
@@ -70,6 +69,8 @@ pub(crate) struct LinkSettings {
     tls: Option<LinkTls>,
     /// Only compared: more memory is a reason to try again.
     max_memory: u64,
+    /// Holds for the next change, on the present connection too.
+    max_value: usize,
 }
 
 /// See the settings that begin with `tls_replication`.
@@ -94,6 +95,7 @@ impl LinkSettings {
             password: config.masterauth.clone(),
             tls: config.tls_replication.then_some(LinkTls { ca, cert, key, name }),
             max_memory: config.max_memory,
+            max_value: config.limits.max_value,
         }
     }
 }
@@ -132,9 +134,6 @@ pub(crate) struct LinkStart {
     pub(crate) link: Arc<PrimaryLink>,
     /// The port of this node that the primary shows.
     pub(crate) listens: u16,
-    pub(crate) keyspace: Keyspace,
-    /// Longest value that this node takes.
-    pub(crate) max_value: usize,
     /// Dropped with the thread.
     _alive: flume::Sender<()>,
 }
@@ -341,14 +340,8 @@ impl Drop for FollowingTurn<'_> {
 }
 
 impl LinkStart {
-    pub(crate) fn new(
-        link: Arc<PrimaryLink>,
-        alive: flume::Sender<()>,
-        listens: u16,
-        keyspace: Keyspace,
-        max_value: usize,
-    ) -> LinkStart {
-        LinkStart { link, listens, keyspace, max_value, _alive: alive }
+    pub(crate) fn new(link: Arc<PrimaryLink>, alive: flume::Sender<()>, listens: u16) -> LinkStart {
+        LinkStart { link, listens, _alive: alive }
     }
 
     /// Starts the thread. Returns the other end of its connection to this node, to be taken by a core.

@@ -100,6 +100,7 @@ fn bytes_behind_a_snapshot_are_named() {
     let (node, data) = (Node::with_cores(1), snapshot(TEN));
     assert_ends(&piped(&[&data[..], &data].concat(), &node), true, "left out: 24 bytes behind the end");
     assert_ends(&piped(&[data.clone(), commands(&["INCR n"])].concat(), &node), false, "commands follow its snapshot");
+    assert_ends(&piped(b"", &node), false, "- is empty");
     let marked = piped(&[data, vec![b'f'; 40]].concat(), &node);
     assert!(marked.status.success() && !text(&marked.stdout).contains("left out"), "the mark of a server is no data");
     let preamble = snapshot(&[b"\xfa\x0caof-preamble\xc0\x01", TEN].concat());

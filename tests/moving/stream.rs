@@ -21,7 +21,7 @@ struct Followed {
     node: Node,
     client: Client,
     stream: TcpStream,
-    sent: usize,
+    sent: i64,
 }
 
 impl Followed {
@@ -50,11 +50,11 @@ impl Followed {
     /// Sends bytes, and waits until the node says that they are applied.
     fn apply(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).unwrap();
-        self.sent += bytes.len();
+        self.sent += bytes.len() as i64;
         until("the node is level", || (self.number("slave_repl_offset") == self.sent).then_some(()));
     }
 
-    fn number(&mut self, field: &str) -> usize {
+    fn number(&mut self, field: &str) -> i64 {
         info(&mut self.client, field).unwrap().parse().unwrap()
     }
 
@@ -135,6 +135,18 @@ fn limits_on_clients_do_not_apply_to_the_primary() {
     ]));
     assert_eq!((followed.values("n short").as_str(), followed.number("slave_left_out")), ("7 1", 0));
     assert_eq!(ask(&mut followed.client, "STRLEN b"), Reply::Integer(3 << 20));
+}
+
+#[test]
+fn a_new_max_value_holds_for_the_next_change() {
+    let mut followed = Followed::start(&["--max-value", "1mb"], b"");
+    let large = commands(&[&format!("SET k {}", "v".repeat(2 << 20))]);
+    for (limit, length) in [("4mb", 2 << 20), ("1mb", 0)] {
+        assert_eq!(followed.client.call(&["CONFIG", "SET", "proto-max-bulk-len", limit]), Reply::ok());
+        followed.apply(&large);
+        assert_eq!(ask(&mut followed.client, "STRLEN k"), Reply::Integer(length), "{limit}");
+    }
+    assert_eq!(followed.number("slave_left_out"), 1);
 }
 
 #[test]

@@ -102,15 +102,6 @@ impl<T: Send + 'static> CommandFeed<T> {
         self.expect(about)
     }
 
-    /// Sends a command that is already in the form of the protocol.
-    ///
-    /// # Errors
-    /// As [`CommandFeed::send`].
-    pub fn forward(&mut self, command: &[u8], about: T) -> io::Result<()> {
-        self.to.write_all(command).map_err(|error| self.broken(error))?;
-        self.expect(about)
-    }
-
     /// Sends everything now.
     ///
     /// # Errors
@@ -260,7 +251,7 @@ mod tests {
             let number = at.to_string();
             feed.send(&[b"ECHO", number.as_bytes()], at).unwrap();
         }
-        feed.forward(b"*2\r\n$4\r\nECHO\r\n$3\r\nraw\r\n", 7).unwrap();
+        feed.send(&[b"ECHO", b"raw"], 7).unwrap();
         feed.finish().unwrap();
         let replies: Vec<_> = replies.into_iter().collect();
         assert_eq!(replies.len(), 3 * WINDOW + 1);

@@ -58,7 +58,7 @@ impl CommandSplitter {
     /// For a node that takes values of up to `max_value` bytes.
     pub fn new(max_value: usize, longest_transaction: usize) -> CommandSplitter {
         CommandSplitter {
-            longest_word: max_value.max(MAX_KEY_LEN).saturating_add(AROUND_PAYLOAD),
+            longest_word: longest_word(max_value),
             longest_transaction,
             awaited: Awaited::Line,
             line: Vec::new(),
@@ -70,6 +70,11 @@ impl CommandSplitter {
             is_in_transaction: false,
             is_whole: false,
         }
+    }
+
+    /// Sets the longest value of the next batch.
+    pub fn set_max_value(&mut self, bytes: usize) {
+        self.longest_word = longest_word(bytes);
     }
 
     /// Takes bytes from the beginning of `input` until a batch is whole, and returns whether one is.
@@ -195,6 +200,10 @@ impl CommandSplitter {
         self.command_ends.push(self.word_ends.len());
         self.is_whole = !self.is_in_transaction || self.held() > self.longest_transaction;
     }
+}
+
+fn longest_word(max_value: usize) -> usize {
+    max_value.max(MAX_KEY_LEN).saturating_add(AROUND_PAYLOAD)
 }
 
 #[cfg(test)]
