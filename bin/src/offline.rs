@@ -1,4 +1,7 @@
-//! `gridkv-node check`, `salvage` and `restore`: orders about data on disk that no node uses at the moment.
+//! `gridkv-node check`, `salvage`, `restore` and `convert-keys`: orders about data on disk that no node uses at the
+//! moment.
+
+mod old_keys;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,10 +11,15 @@ use gridkv::engine::Millis;
 use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
 use gridkv::engine::disk::{self, DiskError, FileState};
 
+use self::old_keys::KeyDecision;
 use crate::refusal::Refusal;
 
 /// The folder of the data in the directory of a node.
 const DATA: &str = "data";
+/// The file in it that says that the node has only a part of a primary's data.
+const INCOMPLETE: &str = "incomplete";
+/// What that file means.
+const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node serves none of it until told to\n";
 
 /// An order about a directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,10 +30,12 @@ pub(crate) enum DirectoryOrder {
     Salvage(PathBuf, PathBuf, bool),
     /// Make a directory of a backup, with the changes until a moment.
     Restore(PathBuf, PathBuf, Option<SystemTime>),
+    /// Show or decide what becomes of the first release's keys that begin with `0xFF`.
+    ConvertKeys(PathBuf, KeyDecision),
 }
 
 /// Defines the command lines.
-pub(crate) fn commands() -> [Command; 3] {
+pub(crate) fn commands() -> [Command; 4] {
     let path = |name: &'static str, help: &'static str| Arg::new(name).value_name(name).required(true).help(help);
     [
         Command::new("check")
@@ -52,6 +62,7 @@ pub(crate) fn commands() -> [Command; 3] {
                     .value_parser(parse_time)
                     .help("Leave out later changes; in UTC, such as '2026-12-24 18:00:00'"),
             ),
+        old_keys::command().arg(path("DIR", "The `dir` of the node")),
     ]
 }
 
@@ -65,6 +76,7 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
             let until = matches.get_one::<SystemTime>("until").copied();
             Some(DirectoryOrder::Restore(path("BACKUP"), path("DIR"), until))
         }
+        old_keys::NAME => Some(DirectoryOrder::ConvertKeys(path("DIR"), KeyDecision::of(matches))),
         _ => None,
     }
 }
@@ -72,6 +84,11 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
 fn parse_time(text: &str) -> Result<SystemTime, String> {
     humantime::parse_rfc3339_weak(text)
         .map_err(|error| format!("{error}; a time is in UTC and looks like '2026-12-24 18:00:00'"))
+}
+
+/// A moment in Unix milliseconds.
+fn millis(time: SystemTime) -> Millis {
+    time.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as Millis)
 }
 
 fn written(time: Millis) -> String {
@@ -85,6 +102,7 @@ fn written(time: Millis) -> String {
 pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
     match order {
         DirectoryOrder::Check(dir) => check(&data_of(dir)),
+        DirectoryOrder::ConvertKeys(dir, decision) => old_keys::run(dir, *decision),
         DirectoryOrder::Salvage(dir, new, beyond) => {
             let from = data_of(dir);
             // An application that embeds a node has no folder in its directory.
@@ -92,6 +110,12 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             let saved = disk::salvage(&from, &to, *beyond).map_err(refused)?;
             let (keys, lost) = (saved.entries, saved.lost_bytes);
             let mut text = format!("{keys} keys were saved into {}; {lost} bytes could not be used\n", new.display());
+            if let Ok(mark) = std::fs::read(from.join(INCOMPLETE)) {
+                let path = to.join(INCOMPLETE);
+                disk::replace_file(&path, &mark, disk::FileRole::Data)
+                    .map_err(|source| refused(DiskError::Io { what: "writing", path, source }))?;
+                text += IS_A_PART;
+            }
             if saved.missing > 0 {
                 text += &format!(
                     "{} files are missing or too short: keys may be missing or have old values\n",
@@ -101,7 +125,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             Ok(text)
         }
         DirectoryOrder::Restore(backup, dir, until) => {
-            let until = until.map(|time| time.duration_since(UNIX_EPOCH).map_or(0, |age| age.as_millis() as Millis));
+            let until = until.map(millis);
             let restored = disk::restore(backup, &dir.join(DATA), until).map_err(|error| match error {
                 DiskError::Missing(_) | DiskError::Damaged { .. } => {
                     Refusal::new(error.to_string()).with_hint("copy the whole backup again, or use another one")
@@ -162,6 +186,9 @@ fn check(dir: &Path) -> Result<String, Refusal> {
                 if matches!(error, DiskError::Missing(_)) { "missing\n" } else { "damaged\n" }.to_owned()
             }
         };
+    }
+    if dir.join(INCOMPLETE).exists() {
+        text += IS_A_PART;
     }
     if faults.is_empty() {
         return Ok(format!("{text}{} files with {bytes} bytes are in order\n", reports.len()));

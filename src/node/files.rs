@@ -11,6 +11,7 @@ use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{Directory, Opened};
 use crate::cluster::holdings::Holdings;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
+use crate::node::old_keys;
 use crate::node::platform::Patience;
 use crate::{Config, Error, StartError};
 
@@ -49,6 +50,7 @@ impl NodeFiles {
                 "start with an empty --dir; `gridkv-node import OLD_DIR` sends the data there",
             ));
         }
+        let place = old_keys::migrate(place)?;
         let storage = match () {
             () if is_scratch => NodeStorage::Scratch,
             () if place.has_changes()? => NodeStorage::UsedDisk,

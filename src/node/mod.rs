@@ -6,6 +6,7 @@ mod driver;
 mod files;
 pub(crate) mod keys;
 pub(crate) mod launch;
+mod old_keys;
 pub(crate) mod platform;
 mod system;
 #[cfg(test)]

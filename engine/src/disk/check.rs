@@ -12,9 +12,10 @@ use super::backup::make_empty;
 use super::cold::{ColdFiles, has_cold_files};
 use super::log::Log;
 use super::names::{FileKind, Newest};
-use super::read::{LogFrames, shard_of};
+use super::old_keys::StrayRecords;
+use super::read::{CountedShards, LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
-use super::{DataDirectory, DiskError, reopen};
+use super::{DataDirectory, DiskError, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdValues};
 use crate::hlc::Hlc;
@@ -85,7 +86,7 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
             }
             _ => {}
         };
-        if let Err(error) = examine(&place, name.kind, LogFrames::open(&place, name), look, &mut report) {
+        if let Err(error) = examine(name.kind, LogFrames::open(&place, name), look, &mut report) {
             report.state = FileState::Faulty(error);
         }
         reports.push(report);
@@ -133,7 +134,6 @@ pub(super) fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdF
 }
 
 fn examine(
-    place: &DataDirectory,
     kind: FileKind,
     frames: Result<LogFrames, DiskError>,
     mut look: impl FnMut(JournalChange<'_>),
@@ -159,11 +159,7 @@ fn examine(
         return Err(DiskError::damaged(&report.path, to, "the snapshot is incomplete"));
     }
     if to < len && !frames.is_closed(to, len)? {
-        if let Some(position) = frames.synced_beyond(to, len)? {
-            let why =
-                format!("the data there cannot be read, although the frame at {position} says that it was on disk");
-            return Err(DiskError::damaged(&place.dir.join(&report.path), to, why));
-        }
+        frames.require_torn(to, len)?;
         report.state = FileState::Torn(len - to);
     }
     Ok(())
@@ -181,7 +177,7 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
     let old = Arc::new(reopen(from)?);
     make_empty(to)?;
     let layout = from.join("layout");
-    fs::copy(&layout, to.join("layout")).map_err(DiskError::io("copying", &layout))?;
+    write_whole(&to.join("layout"), &fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?)?;
     let place = Arc::new(reopen(to)?);
     let keyspace = place.keyspace();
     let (backend, max_memory) =
@@ -196,8 +192,9 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
     let (mut salvaged, mut hlc) = (Salvaged { missing, ..Salvaged::default() }, Hlc::ZERO);
     let names = old.names()?;
     let newest = Newest::new(&names);
+    let strays = StrayRecords::of(&old)?;
     for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
-        let counts: Vec<bool> = (0..keyspace.shards.get()).map(|shard| newest.counts(name, shard)).collect();
+        let shards = CountedShards::new(&newest, name, &(0..keyspace.shards.get()));
         let Ok(mut frames) = LogFrames::open(&old, name) else {
             // Its first bytes are wrong, and with them the checksums of all others.
             salvaged.lost_bytes += fs::metadata(old.path(name)).map_or(0, |about| about.len());
@@ -207,7 +204,8 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
             while let Some((frame, records)) = frames.next()? {
                 hlc = hlc.max(frame.hlc);
                 for change in Changes::new(records).map_while(Result::ok) {
-                    if counts.get(usize::from(shard_of(keyspace, &change))) != Some(&true) {
+                    // The new directory has all shards in one file, where no record is out of place.
+                    if !shards.has(shard_of(keyspace, &change)) && !strays.has(name, &shards, &change) {
                         continue;
                     }
                     let value;

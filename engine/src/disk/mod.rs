@@ -44,6 +44,7 @@ mod history;
 mod list;
 mod log;
 mod names;
+mod old_keys;
 mod read;
 mod restore;
 mod scratch;
@@ -69,6 +70,8 @@ pub use self::direct::{BlockFile, FileRead};
 pub use self::durable::{FileRole, create_file, make_directory, replace_file, sync_directory};
 pub use self::entries::read_entries;
 pub use self::log::{Log, LogStats};
+#[doc(hidden)]
+pub use self::old_keys::{KeyReport, OldKey, convert_keys};
 pub use self::read::Restored;
 pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};

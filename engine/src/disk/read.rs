@@ -1,8 +1,8 @@
-//! Reading a directory when a core starts.
+//! Reading a directory: when a core starts, and for tools that must see what a start would.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -11,6 +11,7 @@ use std::sync::PoisonError;
 
 use memchr::memmem;
 
+use super::backup::{self, listed_files};
 use super::cold::ColdFiles;
 use super::names::{Age, FileKind, Name, Newest};
 use super::{DataDirectory, DiskError, FileHead, HEAD};
@@ -47,37 +48,101 @@ pub(super) fn read(
     cold: Option<&RefCell<ColdFiles>>,
     room: &dyn Fn(usize) -> Result<(), String>,
 ) -> Result<Restored, DiskError> {
-    let names = place.names()?;
     let room = &|bytes| {
         room(bytes).map_err(|why| DiskError::io("reading", place.dir())(io::Error::new(ErrorKind::OutOfMemory, why)))
     };
-    let mut reading = DiskReading {
-        room,
-        granted: store.memory_bytes() + UNASKED,
-        place,
-        newest: Newest::new(&names),
-        store,
-        cold,
-        hlc: Hlc::ZERO,
-        lengths: BTreeMap::new(),
-        restored: Restored::default(),
-    };
-    for name in &names {
-        reading.file(name)?;
+    let names = place.names()?;
+    let mut reading = DiskReading::new(place, &names, store.owned(), room, ReadingEffect::Settles);
+    // The bytes that the store may reach before `room` is asked again.
+    let (mut granted, mut records) = (store.memory_bytes() + UNASKED, 0);
+    reading.files(&mut |source, change| {
+        if !source.shards.has(shard_of(place.keyspace, &change)) {
+            return Ok(());
+        }
+        if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, cold) {
+            cold.borrow().require(place, key, len as usize)?;
+        }
+        let more = match change {
+            JournalChange::Put { value, .. } => value.len(),
+            JournalChange::Patch { at, bytes, .. } => at as usize + bytes.len(),
+            _ => 0,
+        };
+        let needed = store.memory_bytes() + more;
+        if needed > granted {
+            room(more)?;
+            granted = needed + UNASKED;
+        }
+        records += 1;
+        source.restore(store, change)
+    })?;
+    store.restored(reading.hlc);
+    Ok(Restored { records, ..reading.restored })
+}
+
+/// Shows all changes that a start with one core would read, in its order, and changes no file. Of a backup it shows
+/// only what belongs to it. Returns the latest time of a frame.
+pub(super) fn replay(
+    place: &DataDirectory,
+    mut look: impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
+) -> Result<Hlc, DiskError> {
+    let (names, path) = (place.names()?, place.dir.join(backup::LIST));
+    // The last logs of a backup have grown since.
+    let list = fs::read_to_string(&path).unwrap_or_default();
+    let ends = listed_files(&path, &list)?;
+    let all = 0..place.keyspace.shards.get();
+    let mut reading = DiskReading::new(place, &names, all, &|_| Ok(()), ReadingEffect::Looks { ends: &ends });
+    reading.files(&mut look)?;
+    Ok(reading.hlc)
+}
+
+/// The shards for which a file counts: those of its name that have no newer snapshot.
+pub(super) struct CountedShards(Vec<u16>);
+
+impl CountedShards {
+    pub(super) fn new(newest: &Newest<'_>, name: &Name, among: &Range<u16>) -> CountedShards {
+        let shards = among.start.max(name.first)..among.end.min(name.end);
+        CountedShards(shards.filter(|shard| newest.counts(name, *shard)).collect())
     }
-    let DiskReading { hlc, restored, .. } = reading;
-    store.restored(hlc);
-    Ok(restored)
+
+    pub(super) fn has(&self, shard: u16) -> bool {
+        self.0.binary_search(&shard).is_ok()
+    }
+}
+
+/// The file and the frame that a change was read from.
+pub(super) struct ChangeSource<'a> {
+    pub(super) name: &'a Name,
+    pub(super) shards: &'a CountedShards,
+    path: &'a Path,
+    position: u64,
+}
+
+impl ChangeSource<'_> {
+    /// Applies the change to a store.
+    pub(super) fn restore(&self, store: &mut Store, change: JournalChange<'_>) -> Result<(), DiskError> {
+        store.restore(change).map_err(|error| self.damaged(format!("a record cannot be applied: {error}")))
+    }
+
+    fn damaged(&self, why: String) -> DiskError {
+        DiskError::damaged(self.path, self.position, why)
+    }
+}
+
+/// What a reading does to the logs.
+#[derive(Clone, Copy)]
+enum ReadingEffect<'a> {
+    /// It cuts off torn ends, and syncs the rest.
+    Settles,
+    /// Nothing. It reads these files only up to these lengths.
+    Looks { ends: &'a [(&'a str, u64)] },
 }
 
 struct DiskReading<'a> {
     room: &'a dyn Fn(usize) -> Result<(), DiskError>,
-    /// The bytes that the store may reach before `room` is asked again.
-    granted: usize,
     place: &'a DataDirectory,
-    newest: Newest<'a>,
-    store: &'a mut Store,
-    cold: Option<&'a RefCell<ColdFiles>>,
+    names: &'a [Name],
+    owned: Range<u16>,
+    effect: ReadingEffect<'a>,
     hlc: Hlc,
     /// For each log read, where its last change ends. An empty frame that a start appended does not count: the log
     /// that continues from there does not know of it.
@@ -85,15 +150,43 @@ struct DiskReading<'a> {
     restored: Restored,
 }
 
-impl DiskReading<'_> {
-    fn file(&mut self, name: &Name) -> Result<(), DiskError> {
-        let owned = self.store.owned();
-        let wanted: Range<u16> = owned.start.max(name.first)..owned.end.min(name.end);
-        let wanted: Vec<u16> = wanted.filter(|shard| self.newest.counts(name, *shard)).collect();
-        if wanted.is_empty() {
+impl<'a> DiskReading<'a> {
+    fn new(
+        place: &'a DataDirectory,
+        names: &'a [Name],
+        owned: Range<u16>,
+        room: &'a dyn Fn(usize) -> Result<(), DiskError>,
+        effect: ReadingEffect<'a>,
+    ) -> DiskReading<'a> {
+        let (lengths, restored) = Default::default();
+        DiskReading { room, place, names, owned, effect, hlc: Hlc::ZERO, lengths, restored }
+    }
+
+    /// Shows the changes of all files that count for an owned shard, those of other shards included.
+    fn files(
+        &mut self,
+        look: &mut impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let names = self.names;
+        names.iter().try_for_each(|name| self.file(name, look))
+    }
+
+    fn file(
+        &mut self,
+        name: &Name,
+        look: &mut impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
+        let newest = Newest::new(self.names);
+        let shards = CountedShards::new(&newest, name, &self.owned);
+        if shards.0.is_empty() {
             return Ok(());
         }
         let mut frames = LogFrames::open(self.place, name)?;
+        if let ReadingEffect::Looks { ends } = self.effect
+            && let Some((_, end)) = ends.iter().find(|(file, _)| *file == name.to_string())
+        {
+            frames.len = frames.len.min(*end).max(frames.position);
+        }
         let path = frames.path.clone();
         let (mut entries, mut end) = (0, None);
         let mut is_first = true;
@@ -104,12 +197,12 @@ impl DiskReading<'_> {
             vouched = vouched.max(frame.synced);
             closed = frame.len == 0 && frame.synced == frame.position;
             let end_of_frame = frame.position + FRAME_HEAD as u64 + u64::from(frame.len);
-            let damaged = |why: String| DiskError::damaged(&path, frame.position, why);
+            let source = ChangeSource { name, shards: &shards, path: &path, position: frame.position };
             for change in Changes::new(records) {
-                let change = change.map_err(|error| damaged(error.to_string()))?;
+                let change = change.map_err(|error| source.damaged(error.to_string()))?;
                 if let JournalChange::After { length } = change
                     && is_first
-                    && !self.newest.has_base(name)
+                    && !newest.has_base(name)
                     && !self.follows(name, length, &path)?
                 {
                     // The records before it are lost, so this log cannot be used either.
@@ -121,16 +214,7 @@ impl DiskReading<'_> {
                 is_first = false;
                 self.lengths.insert((name.age(), name.first), end_of_frame);
                 entries += u64::from(matches!(change, JournalChange::Put { .. } | JournalChange::Cold { .. }));
-                if wanted.binary_search(&shard_of(self.place.keyspace, &change)).is_ok() {
-                    if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, self.cold) {
-                        cold.borrow().require(place, key, len as usize)?;
-                    }
-                    self.ask_for_room(&change)?;
-                    self.store
-                        .restore(change)
-                        .map_err(|error| damaged(format!("a record cannot be applied: {error}")))?;
-                    self.restored.records += 1;
-                }
+                look(&source, change)?;
             }
         }
         self.restored.files += 1;
@@ -144,21 +228,6 @@ impl DiskReading<'_> {
         }
         if frames.position < frames.len || end != Some(entries) {
             return Err(DiskError::damaged(&path, frames.position, "the snapshot is incomplete"));
-        }
-        Ok(())
-    }
-
-    /// Asks for the memory that a change may take, unless it is granted.
-    fn ask_for_room(&mut self, change: &JournalChange<'_>) -> Result<(), DiskError> {
-        let more = match change {
-            JournalChange::Put { value, .. } => value.len(),
-            JournalChange::Patch { at, bytes, .. } => *at as usize + bytes.len(),
-            _ => 0,
-        };
-        let needed = self.store.memory_bytes() + more;
-        if needed > self.granted {
-            (self.room)(more)?;
-            self.granted = needed + UNASKED;
         }
         Ok(())
     }
@@ -179,6 +248,9 @@ impl DiskReading<'_> {
     /// confirms as synced, are written again in place. Then an empty frame says that all of it is on disk. Cores
     /// that share a log take turns, and the first one does the work.
     fn settle(&mut self, frames: &LogFrames, vouched: u64, to: u64) -> Result<(), DiskError> {
+        if let ReadingEffect::Looks { .. } = self.effect {
+            return frames.require_torn(to, frames.len);
+        }
         let _one = self.place.shortening.lock().unwrap_or_else(PoisonError::into_inner);
         let len = frames.file.get_ref().metadata().map_err(DiskError::io("reading", &frames.path))?.len();
         let file = File::options().read(true).write(true).open(&frames.path);
@@ -188,11 +260,7 @@ impl DiskReading<'_> {
             if frames.is_closed(to, len)? {
                 return Ok(());
             }
-            if let Some(position) = frames.synced_beyond(to, len)? {
-                let why =
-                    format!("the data there cannot be read, although the frame at {position} says that it was on disk");
-                return Err(DiskError::damaged(&frames.path, to, why));
-            }
+            frames.require_torn(to, len)?;
             file.set_len(to).map_err(DiskError::io("shortening", &frames.path))?;
             self.restored.torn.push((frames.path.clone(), len - to));
         }
@@ -317,10 +385,11 @@ impl LogFrames {
         Ok(frame.is_some_and(|frame| frame.synced == position && frame.covers(&[], self.salt)))
     }
 
-    /// Searches the file, of length `len`, for a complete frame after `position` that says that the file was on
-    /// disk beyond `position`. Returns its offset.
-    pub(super) fn synced_beyond(&self, position: u64, len: u64) -> Result<Option<u64>, DiskError> {
-        self.search(position, len, |frame| frame.synced > position)
+    /// Fails if a frame of the file, of length `len`, says that the unreadable data at `position` was on disk.
+    pub(super) fn require_torn(&self, position: u64, len: u64) -> Result<(), DiskError> {
+        let Some(later) = self.search(position, len, |frame| frame.synced > position)? else { return Ok(()) };
+        let why = format!("the data there cannot be read, although the frame at {later} says that it was on disk");
+        Err(DiskError::damaged(&self.path, position, why))
     }
 
     /// Goes on with the next complete frame behind an unreadable part. Returns whether there is one.

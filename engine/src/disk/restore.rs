@@ -54,6 +54,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     let Some(until) = until else { return Ok(summary) };
     let place = reopen(to)?;
     summary.bytes -= cut_back(&place, until)?;
+    super::old_keys::cut_back(&place, until)?;
     if has_older_snapshots {
         add_cold_files(backup, &place, &mut summary)?;
     }
