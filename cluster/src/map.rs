@@ -573,6 +573,11 @@ impl Map {
     pub fn apply(&self, change: &MapChange) -> Result<Map, MapRefusal> {
         let mut next = self.clone();
         next.epoch += 1;
+        // The first release stored `cores` in the place of `core_ports`, and zeros in those of `cores` and `storage`.
+        // Decoding must not mend that: the register compares the bytes of maps.
+        for about in next.members.iter_mut().map(|member| &mut member.about).filter(|about| about.cores == 0) {
+            about.cores = std::mem::take(&mut about.core_ports);
+        }
         match change {
             MapChange::Admit(candidate) => next.admit(candidate)?,
             MapChange::GiveUp { epoch, .. } if *epoch != self.epoch => return Err(MapRefusal::Stale),

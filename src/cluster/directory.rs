@@ -413,7 +413,9 @@ fn parse_identity(text: &str) -> Option<(NodeId, u64)> {
 
 fn decode_map(bytes: &[u8]) -> Result<Map, String> {
     let (header, map) = bytes.split_at_checked(MAP_HEADER).ok_or("it is too short")?;
-    let sum = header.strip_prefix(MAP_MAGIC).ok_or("it is not a map of this version")?;
+    // The maps of the first release can be decoded, and `Map::apply` mends their one difference.
+    let sum = header.strip_prefix(MAP_MAGIC).or_else(|| header.strip_prefix(b"GRIDMAP1"));
+    let sum = sum.ok_or("it is not a map of this version")?;
     if sum != xxh3_64(map).to_le_bytes() {
         return Err("its checksum is wrong".into());
     }
