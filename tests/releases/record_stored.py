@@ -1,0 +1,447 @@
+#!/usr/bin/env python3
+"""Lets a released node write the small directories that tests/stored_by_releases.rs opens with every later one.
+
+    record_stored.py RELEASE PROGRAM                  into tests/releases/stored/RELEASE
+    record_stored.py RELEASE PROGRAM --first PROGRAM  also directories that the first release began
+
+Run it once for each release, with that release's gridkv-node, on Linux with two CPUs. Never record a release again:
+its files are the promise. A recording is a folder with
+
+    recording.json   its kind, the flags of its nodes, and their directories and peer addresses
+    keys.tsv         what clients stored: database, key, expiry in Unix ms or 0, and the value as count and pattern
+
+keys.tsv comes from the commands that were sent, and is compared with what the release itself answers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+import zlib
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote_from_bytes
+
+STORED = Path(__file__).resolve().parent / "stored"
+YEAR_2100 = 4_102_444_800_000
+YEAR_9999 = 253_402_300_799_999
+# Maps keep their nodes' addresses, so the test listens on these again: below the ports that the kernel gives away.
+PEER_PORT = 17931
+
+Word = bytes | str | int
+# (database, key) -> (value, expiry)
+Keys = dict[tuple[int, bytes], tuple[bytes, int]]
+
+
+def until(what: str, condition: Callable[[], Any]) -> None:
+    deadline = time.monotonic() + 120
+    while True:
+        try:
+            if condition():
+                return
+        except (OSError, RuntimeError):
+            pass
+        if time.monotonic() > deadline:
+            raise SystemExit(f"still not so: {what}")
+        time.sleep(0.05)
+
+
+def now() -> int:
+    return time.time_ns() // 1_000_000
+
+
+class Node:
+    """A process of a release, and one connection that notes in `keys` what it stores."""
+
+    def __init__(self, process: subprocess.Popen[bytes], port: int, directory: Path, keys: Keys) -> None:
+        self.process, self.port, self.directory, self.keys, self.database = process, port, directory, keys, 0
+        self.stream: Any = None
+
+    def call(self, *words: Word) -> Any:
+        if self.stream is None:
+            self.stream = socket.create_connection(("127.0.0.1", self.port), timeout=60).makefile("rwb")
+        parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
+        self.stream.write(b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%s\r\n" % (len(part), part) for part in parts))
+        self.stream.flush()
+        return self.reply()
+
+    def reply(self) -> Any:
+        line = self.stream.readline()
+        kind, rest = line[:1], line[1:-2]
+        if kind == b"+":
+            return rest
+        if kind == b":":
+            return int(rest)
+        if kind == b"$":
+            return None if int(rest) < 0 else self.stream.read(int(rest) + 2)[:-2]
+        if kind == b"*":
+            return [self.reply() for _ in range(int(rest))]
+        raise RuntimeError(line)
+
+    def select(self, database: int) -> None:
+        self.call("SELECT", database)
+        self.database = database
+
+    def set(self, key: bytes, value: bytes, expiry: int = 0) -> None:
+        self.call("SET", key, value, *(("PXAT", expiry) if expiry else ()))
+        self.keys[self.database, key] = (value, expiry)
+
+    def delete(self, key: bytes) -> None:
+        self.call("DEL", key)
+        del self.keys[self.database, key]
+
+    def expire(self, key: bytes, expiry: int) -> None:
+        self.call(*(("PEXPIREAT", key, expiry) if expiry else ("PERSIST", key)))
+        self.keys[self.database, key] = (self.keys[self.database, key][0], expiry)
+
+    def set_range(self, key: bytes, at: int, part: bytes) -> None:
+        self.call("SETRANGE", key, at, part)
+        value, expiry = self.keys[self.database, key]
+        self.keys[self.database, key] = (value[:at].ljust(at, b"\0") + part + value[at + len(part) :], expiry)
+
+    def flush(self) -> None:
+        self.call("FLUSHDB")
+        for name in [name for name in self.keys if name[0] == self.database]:
+            del self.keys[name]
+
+    def snapshot(self) -> None:
+        replaced = list(self.directory.glob("data/*.log"))
+        until("a snapshot begins", lambda: self.call("BGSAVE"))
+        until("it has replaced the logs", lambda: not any(log.exists() for log in replaced))
+        until("it is done", lambda: b"rdb_bgsave_in_progress:0" in self.call("INFO", "persistence"))
+
+    def back_up(self, release: Release) -> tuple[Path, Keys]:
+        release.run("admin", "--node", f"127.0.0.1:{self.port}", "backup", "recorded")
+        return self.directory / "data/backups/recorded", dict(self.keys)
+
+    def readable(self, databases: int) -> Keys:
+        """The keys that the node finds, of those that were sent or that it lists."""
+        found: Keys = {}
+        for database in range(databases):
+            self.call("SELECT", database)
+            for key in self.call("KEYS", "*") + [key for of, key in self.keys if of == database]:
+                value, expiry = self.call("GET", key), self.call("PEXPIRETIME", key)
+                if value is not None and expiry != -2:
+                    found[database, key] = (value, max(expiry, 0))
+        self.select(self.database)
+        return found
+
+    def verify(self, databases: int) -> None:
+        def lasting(keys: Keys) -> Keys:
+            return {name: entry for name, entry in keys.items() if not 0 < entry[1] < YEAR_2100}
+
+        assert lasting(self.readable(databases)) == lasting(self.keys), "the release has other keys than it was sent"
+
+    def is_whole(self, members: int) -> bool:
+        status = json.loads(self.call("CLUSTER", "GRIDKV", "STATUS"))
+        shards, alive = status["shards"], status["members"]["alive"]
+        has_shards = all(member["shards"] > 0 for member in json.loads(self.call("CLUSTER", "GRIDKV", "MEMBERS")))
+        return bool(alive == members and has_shards and not any(shards[s] for s in ("moving", "filling", "blocked")))
+
+    def end(self, how: signal.Signals) -> None:
+        self.process.send_signal(how)
+        self.process.wait(120)
+
+
+class Release:
+    """A program, and where its recordings go."""
+
+    def __init__(self, program: Path, to: Path) -> None:
+        self.program, self.to = program.resolve(), to
+        # The first release has one database, and none of the later kinds of files.
+        self.is_first = b"tiered" not in self.run("--help")
+        self.databases = 1 if self.is_first else 16
+
+    def run(self, *words: str | Path) -> bytes:
+        return subprocess.run([self.program, *words], check=True, stdout=subprocess.PIPE).stdout
+
+    @contextmanager
+    def node(self, directory: Path, flags: list[str], keys: Keys, cores: int = 1, peer: str = "none") -> Iterator[Node]:
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+        own = ["--listen", f"127.0.0.1:{port}", "--http", "none", "--peer-listen", peer, "--cores", str(cores)]
+        command = [str(self.program), *own, "--dir", str(directory), "--log-level", "error", *flags]
+        process = subprocess.Popen(command)
+        try:
+            node = Node(process, port, directory, keys)
+            until("the node answers", lambda: process.poll() is not None or node.call("GET", "any") is None)
+            assert process.poll() is None, "the node has ended"
+            yield node
+            if process.poll() is None:
+                node.end(signal.SIGTERM)
+        finally:
+            process.kill()
+            process.wait()
+
+    def keep(self, name: str, about: dict[str, Any], directories: dict[str, Path], **tables: Keys) -> None:
+        to = self.to / name
+        to.mkdir(parents=True)
+        for folder, directory in directories.items():
+            shutil.copytree(directory, to / folder, ignore=shutil.ignore_patterns("LOCK", "backups"))
+        (to / "recording.json").write_text(json.dumps(about) + "\n")
+        for table, keys in tables.items():
+            (to / f"{table}.tsv").write_text("".join(row(name, keys[name]) for name in sorted(keys)))
+
+
+def row(name: tuple[int, bytes], entry: tuple[bytes, int]) -> str:
+    value, expiry = entry
+    period = (value + value).find(value, 1) if value else 1
+    key, pattern = quote_from_bytes(name[1], ":{}"), quote_from_bytes(value[:period], ":{}")
+    return f"{name[0]}\t{key}\t{expiry}\t{len(value) // period}\t{pattern}\n"
+
+
+def write_round(node: Node, mark: bytes) -> None:
+    """Causes every kind of record that a log has for a key."""
+    for n in range(8):
+        node.set(b"%s:%d" % (mark, n), b"value %d of %s" % (n, mark), YEAR_2100 + n if n % 2 else 0)
+    node.set(b"", b"the empty key, " + mark)
+    node.set(mark + b":empty", b"")
+    node.set(mark + b"\0\r\n\xfe\xff \t", b"\0\xff\r\n" * 5)
+    node.set(b"{tag}" + mark, "Gr\u00fc\u00dfe".encode(), YEAR_9999)
+    node.set(mark * 100, mark * 200)
+    node.set(mark + b":over", now().to_bytes(8, "big"), now() + 1500)
+    node.delete(mark + b":0")
+    node.expire(mark + b":1", 0)
+    node.expire(mark + b":2", YEAR_9999)
+    node.set_range(mark + b":3", 2, b"LU")
+    node.set_range(mark + b":4", 30, b"behind a gap")
+
+
+def write_over(node: Node, mark: bytes) -> None:
+    """Changes keys that an earlier file has."""
+    node.delete(mark + b":5")
+    node.set(mark + b":6", b"written again")
+    node.expire(mark + b":7", YEAR_2100 + 77)
+    node.set_range(mark + b":3", 0, b"VA")
+
+
+def write_databases(node: Node, mark: bytes) -> None:
+    for database in (1, 7, 15, 0):
+        node.select(database)
+        for key in (b"same", b"\xff", b"\xff\x01same", b"\xff\x80"):
+            node.set(key + mark, b"%d" % database + key, YEAR_2100 + database)
+        node.delete(b"\xff\x80" + mark)
+
+
+def record_file(release: Release, work: Path) -> None:
+    """Snapshots and logs of two cores, and the log of one core that was killed."""
+    directory, flags = work / "file", ["--backend", "file"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys, cores=2) as node:
+        write_round(node, b"a")
+        if not release.is_first:
+            write_databases(node, b"a")
+        node.snapshot()
+        write_over(node, b"a")
+        write_round(node, b"b")
+    with release.node(directory, flags, keys) as node:
+        write_over(node, b"b")
+        backup = None if release.is_first else node.back_up(release)
+        write_round(node, b"c")
+        if not release.is_first:
+            write_databases(node, b"c")
+            node.select(7)
+            node.flush()
+        node.verify(release.databases)
+        node.end(signal.SIGKILL)
+    release.keep("file", {"kind": "node", "flags": flags}, {"dir": directory}, keys=keys)
+    if backup:
+        release.keep("file-backup", {"kind": "backup", "flags": flags}, {"dir": backup[0]}, keys=backup[1])
+
+
+def record_flushed(release: Release, work: Path) -> None:
+    """Only a log, in which all shards are emptied."""
+    directory, flags = work / "flushed", ["--backend", "file", "--shards", "32"]
+    keys: Keys = {}
+    with release.node(directory, flags, keys) as node:
+        write_round(node, b"a")
+        node.flush()
+        write_round(node, b"b")
+        node.verify(release.databases)
+    release.keep("file-flushed", {"kind": "node", "flags": flags}, {"dir": directory}, keys=keys)
+
+
+TIERED = ["--backend", "tiered", "--shards", "32", "--maxmemory", "2mb"]
+
+
+def cool(node: Node) -> None:
+    """Pushes the values out of memory, with others that are deleted before they reach a snapshot."""
+    for n in range(250):
+        node.set(b"filler:%d" % n, b"." * 16_000)
+    for n in range(250):
+        node.delete(b"filler:%d" % n)
+    node.snapshot()
+    assert list(node.directory.glob("data/*.cold")), "no value has left memory"
+
+
+def record_tiered(release: Release, work: Path) -> None:
+    """Cold values, compressed and not, and changes of them in a log."""
+    directory = work / "tiered"
+    keys: Keys = {}
+    with release.node(directory, TIERED, keys) as node:
+        write_round(node, b"a")
+        for database in (3, 0):
+            node.select(database)
+            for n in range(6):
+                noise = b"".join(zlib.crc32(b"%d %d" % (n, at)).to_bytes(4, "big") for at in range(50))
+                node.set(b"cold:%d" % n, noise if n == 0 else b"text %d " % n * 300, YEAR_2100 if n % 2 else 0)
+        cool(node)
+        write_over(node, b"a")
+        node.delete(b"cold:1")
+        node.expire(b"cold:2", YEAR_9999)
+        node.set_range(b"cold:3", 7, b"text 3 " * 300)
+        backup, backed_up = node.back_up(release)
+        node.delete(b"cold:4")
+        node.verify(release.databases)
+    release.keep("tiered", {"kind": "node", "flags": TIERED}, {"dir": directory}, keys=keys)
+    release.keep("tiered-backup", {"kind": "backup", "flags": TIERED}, {"dir": backup}, keys=backed_up)
+
+
+def record_cluster(release: Release, work: Path, name: str, flags: list[str], count: int) -> None:
+    """A cluster whose machines all stop at once. In memory it keeps its members, and no keys."""
+    network = zlib.crc32(f"{release.to.name} {name}".encode()).to_bytes(4, "big")
+    peers = [f"127.{1 + network[0] % 254}.{network[1]}.{n + 1}:{PEER_PORT}" for n in range(count)]
+    directories = {f"node{n}": work / name / str(n) for n in range(count)}
+    own = [["--zone", f"rack {n}", "--weight", str(100 + n)] for n in range(count)]
+    keys: Keys = {}
+    with ExitStack() as stack:
+        nodes = []
+        for n, directory in enumerate(directories.values()):
+            seed = ["--seed", peers[0]] if n else []
+            nodes.append(stack.enter_context(release.node(directory, flags + own[n] + seed, keys, peer=peers[n])))
+        until("the shards are spread", lambda: all(node.is_whole(count) for node in nodes))
+        if "file" in flags:
+            write_round(nodes[0], b"a")
+            write_databases(nodes[1], b"a")
+            nodes[1].snapshot()
+            write_over(nodes[0], b"a")
+            nodes[0].verify(release.databases)
+        members = json.loads(nodes[0].call("CLUSTER", "GRIDKV", "MEMBERS"))
+        ids = {member["peer"]: member["id"] for member in members}
+        for how in (signal.SIGSTOP, signal.SIGKILL):
+            for node in nodes:
+                os.kill(node.process.pid, how)
+        for node in nodes:
+            node.process.wait()
+    about = [{"dir": f"node{n}", "peer": peers[n], "id": ids[peers[n]], "flags": own[n]} for n in range(count)]
+    release.keep(name, {"kind": "cluster", "flags": flags, "nodes": about}, directories, keys=keys)
+
+
+def record_access(release: Release, work: Path) -> None:
+    """A users file as ACL SAVE writes it, a secret, and the authority that clients were told to trust."""
+    directory = work / "access"
+    directory.mkdir()
+    (directory / "secret").write_bytes(release.run("secret"))
+    (directory / "secret").chmod(0o600)
+    (directory / "ca.pem").write_bytes(release.run("secret", "ca", directory / "secret"))
+    (directory / "users").write_text("user default on nopass ~* +@all\n")
+    with release.node(work / "users", ["--aclfile", str(directory / "users")], {}) as node:
+        node.call("ACL", "SETUSER", "reader", "on", ">first", ">second", "%R~shop:*", "+@read", "-keys")
+        node.call("ACL", "SETUSER", "writer", "on", ">p\u00e4ss word", "~shop:*", "+@all", "-@dangerous")
+        node.call("ACL", "SETUSER", "former", "off", ">gone", "~*", "+@all")
+        node.call("ACL", "SAVE")
+    release.keep("access", {"kind": "access", "flags": []}, {"dir": directory})
+
+
+def write_marked(node: Node, mark: bytes) -> None:
+    """Keys that begin with 0xFF, with every kind of second byte and of record."""
+    for second in (b"\x00", b"\x00\xff", b"\x01", b"\x03", b"\x0f", b"\x10", b"\x80", b"\xff"):
+        for n in range(4):
+            node.set(b"\xff%s%s%d" % (second, mark, n), b"%d " % n + mark + second.hex().encode(), n % 2 * YEAR_2100)
+        node.set(b"\xff%s{tag}%s" % (second, mark), b"tagged")
+        node.delete(b"\xff%s%s0" % (second, mark))
+        node.set_range(b"\xff%s%s1" % (second, mark), 1, b"+")
+        node.expire(b"\xff%s%s2" % (second, mark), YEAR_9999)
+
+
+def record_marked(first: Release, release: Release, work: Path) -> None:
+    """Directories of the first release with keys that begin with 0xFF: as it left them, and after the next one.
+
+    shown.tsv has what the next release finds in them; `upgraded` is a moment between the two.
+    """
+    flags = ["--backend", "file", "--shards", "32", "--hash-seed", "7"]
+    for name, cores in (("log", 2), ("snapshot", 1), ("backup", 1), ("tiered", 1)):
+        directory = work / f"marked-{name}"
+        keys: Keys = {}
+        with first.node(directory, flags, keys, cores=cores) as node:
+            node.set(b"plain", b"of the first release")
+            node.set(b"\xff", b"alone")
+            for key in (b"\xff\x80written again", b"\xff\x80deleted later"):
+                node.set(key, b"old")
+            node.set(b"\xff\x80long", b"certain " * 200)
+            node.set(b"\xff\x05{long}", b"in doubt " * 200, YEAR_2100)
+            write_marked(node, b"a")
+            node.snapshot()
+            if name == "log":
+                write_marked(node, b"b")
+                for second in (b"\x00", b"\x01", b"\x03", b"\x80"):
+                    node.delete(b"\xff" + second + b"a3")
+                    node.set_range(b"\xff" + second + b"a2", 0, b"later")
+                # The second key is the inner key of the first.
+                node.set(b"\xff\xff", b"short")
+                node.set(b"\xff\x00\xff\xff", b"long")
+            node.verify(1)
+        if name == "log":
+            with release.node(Path(shutil.copytree(directory, work / "looked-at")), flags, {}) as node:
+                shown = node.readable(16)
+            release.keep("first-alone", {"kind": "marked", "flags": flags}, {"dir": directory}, keys=keys, shown=shown)
+        time.sleep(0.01)
+        upgraded = datetime.now(timezone.utc).strftime("%Y-%m-%d %H:%M:%S.%f")
+        time.sleep(0.01)
+        later = TIERED if name == "tiered" else flags
+        with release.node(directory, later, keys, cores=cores) as node:
+            node.set(b"\xff\x80written again", b"new", YEAR_2100)
+            node.set(b"\xff\x81new", b"of the next release")
+            node.select(3)
+            node.set(b"own", b"of database 3")
+            node.select(0)
+            if name == "tiered":
+                cool(node)
+            elif name == "snapshot":
+                node.snapshot()
+            node.set(b"\xff\x80deleted later", b"new")
+            node.delete(b"\xff\x80deleted later")
+            shown = node.readable(16)
+            kept = node.back_up(release)[0] if name == "backup" else directory
+        about = {"kind": "marked", "flags": later} | ({} if name == "log" else {"upgraded": upgraded})
+        release.keep(f"first-then-{name}", about, {"dir": kept}, keys=keys, shown=shown)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("release", help="the name of the release, such as its version")
+    parser.add_argument("program", type=Path, help="its gridkv-node")
+    parser.add_argument("--first", type=Path, help="the gridkv-node of the first release, b5790df")
+    told = parser.parse_args()
+    to = STORED / told.release
+    if to.exists():
+        raise SystemExit(f"{to} is recorded already")
+    with tempfile.TemporaryDirectory() as name:
+        work = Path(name)
+        release = Release(told.program, work / "recorded" / told.release)
+        record_file(release, work)
+        record_flushed(release, work)
+        # More nodes than voters: one of them knows its cluster only from its map.
+        record_cluster(release, work, "cluster-in-memory", ["--shards", "32"], 4)
+        if not release.is_first:
+            on_disk = ["--shards", "32", "--replicas", "1", "--backend", "file"]
+            record_cluster(release, work, "cluster-on-disk", on_disk, 2)
+            record_tiered(release, work)
+            record_access(release, work)
+        if told.first:
+            record_marked(Release(told.first, work), release, work)
+        shutil.copytree(release.to, to)
+
+
+if __name__ == "__main__":
+    main()
