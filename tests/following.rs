@@ -439,7 +439,7 @@ fn a_primary_with_tls_is_followed_and_each_mistake_is_named() {
     for (change, hint) in [
         (&[][..], "tls-replication yes"),
         (&[("tls-replication", "yes")], "set tls-ca-cert-file"),
-        (&[("tls-ca-cert-file", "missing.crt")], "missing.crt cannot be read"),
+        (&[("tls-ca-cert-file", "missing.crt")], "missing.crt: it cannot be read"),
         (&[("tls-ca-cert-file", "stranger.crt")], "is not trusted"),
         (&[("tls-ca-cert-file", "ca.crt")], "set tls-replication-name"),
         (&[("tls-replication-name", "redis.example")], "set tls-client-cert-file"),

@@ -6,7 +6,6 @@
 //!
 //! Files of certificates are read for each connection, so renewed ones need no order.
 
-use std::fs;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -14,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use gridkv_net::text;
 use gridkv_net::trust::client::{TlsStream, TrustedServers};
 
 use super::failure::LinkError;
@@ -35,7 +35,7 @@ const VALKEY_VERSION: &[u8] = b"9.1.0";
 /// Where Debian, Red Hat, and Alpine and macOS keep the authorities of the system.
 const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
-/// Most bytes that are read of a file with certificates.
+/// Most bytes of a file with certificates.
 const LONGEST_PEM: u64 = 4 << 20;
 
 const LOG_IN: &str = "set masterauth, and masteruser if the primary has users (Redis 6 and later)";
@@ -155,9 +155,8 @@ fn dial(link: &PrimaryLink) -> Result<TcpStream, LinkError> {
 fn trust(tls: &LinkTls) -> Result<TrustedServers, LinkError> {
     let wrong = |problem: String, hint| LinkError::Setup { problem: format!("TLS: {problem}"), hint };
     let read = |path: &Path, hint| {
-        let mut bytes = Vec::new();
-        let read = fs::File::open(path).and_then(|file| file.take(LONGEST_PEM).read_to_end(&mut bytes));
-        read.map(|_| bytes).map_err(|error| wrong(format!("{} cannot be read: {error}", path.display()), hint))
+        let read = text::read_bytes(path, LONGEST_PEM);
+        read.map_err(|error| wrong(format!("{}: {error}", path.display()), hint))
     };
     let authority = "set tls-ca-cert-file to the PEM file of the primary's authority";
     let of_system = || SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).find(|path| path.exists());
@@ -170,8 +169,11 @@ fn trust(tls: &LinkTls) -> Result<TrustedServers, LinkError> {
         _ => return Err(wrong("the client's certificate or its key is missing".into(), both)),
     };
     let own = own.as_ref().map(|(cert, key)| (&cert[..], &key[..]));
-    let files = "check tls-ca-cert-file, tls-client-cert-file and tls-client-key-file";
-    TrustedServers::of_primary(&authorities, own, tls.ca.is_some()).map_err(|error| wrong(error.problem, files))
+    TrustedServers::of_primary(&authorities, own, tls.ca.is_some()).map_err(|error| {
+        let file =
+            if TrustedServers::new(&authorities).is_err() { "tls-ca-cert-file" } else { "the client's certificate" };
+        wrong(format!("{file}: {}", error.problem), error.hint)
+    })
 }
 
 /// Says why TLS has failed. `otherwise` is the hint if the primary has not told why.
