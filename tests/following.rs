@@ -524,3 +524,19 @@ fn the_recipe_of_the_manual_loses_no_write_beside_another_replica() {
     assert_eq!(run(back), "OK\n");
     assert_eq!(ask(redis, "SET late 1"), Reply::ok());
 }
+
+#[test]
+fn no_node_joins_a_follower_before_the_switch() {
+    let (primary, seed) = (PlayedPrimary::new(), support::free_peer_address().to_string());
+    let node = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &seed]);
+    follow(&mut node.connect(), primary.port());
+    let mut link = primary.until_psync("? -1");
+    copy(&mut link, &node, 3);
+    let joiner = ["--cores", "1", "--shards", "32", "--peer-listen", "127.0.0.1:0", "--seed", &seed];
+    let mut early = Node::begin(&joiner);
+    assert!(!early.wait().success());
+    until("the joiner says what to do", || early.output().contains("REPLICAOF NO ONE").then_some(()));
+
+    assert_eq!(ask(&mut node.connect(), "REPLICAOF NO ONE"), Reply::ok());
+    assert_eq!(ask(&mut Node::start(&joiner).connect(), "EXISTS k0"), Reply::Integer(1));
+}

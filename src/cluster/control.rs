@@ -554,6 +554,12 @@ impl ControlDriver {
         lifecycle.set_in_trouble(self.stopping.is_some() || is_useless);
     }
 
+    /// Admits no node while this one follows a primary: the clients of the new one could change the copy.
+    pub(crate) fn set_following(&mut self, is_following: bool) {
+        let why = "the seed follows a Redis or Valkey server: send it REPLICAOF NO ONE, then start this node again";
+        self.control.set_closed(is_following.then_some(why));
+    }
+
     /// Handles input from the rest of the node.
     pub(crate) fn on_input(&mut self, input: ControlInput, lifecycle: &Lifecycle, flushes: &Flushes) {
         self.touched = true;

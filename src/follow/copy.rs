@@ -81,7 +81,12 @@ impl CopyMark {
     /// Writes the file. Blocks.
     pub(super) fn write(&self, host: &str, port: u16) -> io::Result<()> {
         let Some(dir) = self.dir.get() else { return Ok(()) };
-        replace_file(&dir.join(FILE), format!("{host} {port}\n").as_bytes(), FileRole::Data)
+        let path = dir.join(FILE);
+        replace_file(&path, format!("{host} {port}\n").as_bytes(), FileRole::Data).or_else(|_| {
+            // An empty file needs no block of a full disk.
+            File::options().append(true).create(true).open(&path)?;
+            sync_directory(dir)
+        })
     }
 
     /// Declares the data whole. The logs must have all of it; whatever `fsync` says, they are synced. Blocks.
@@ -107,4 +112,22 @@ impl CopyMark {
 
 fn unless_gone(done: io::Result<()>) -> io::Result<()> {
     done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A directory in the place of the temporary file stands for a full disk.
+    #[test]
+    fn a_mark_whose_text_cannot_be_written_is_found_after_a_restart() {
+        let dir = std::env::temp_dir().join(format!("gridkv-mark-{}", std::process::id()));
+        fs::create_dir_all(dir.join("incomplete.new/in the way")).unwrap();
+        let (before, after) = (CopyMark::default(), CopyMark::default());
+        before.open(&dir);
+        before.write("host", 6379).unwrap();
+        after.open(&dir);
+        assert_eq!(after.found(), Some(&("?".to_owned(), 0)));
+        fs::remove_dir_all(dir).unwrap();
+    }
 }

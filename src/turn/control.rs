@@ -18,6 +18,7 @@ const DELIVERY: Duration = Duration::from_secs(1);
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     let mut control = core.control.borrow_mut();
     let Some(control) = control.as_mut().filter(|control| control.has_work(clock_due)) else { return false };
+    control.set_following(core.state.borrow().following.primary.is_some());
     let topology = &core.topology;
     let (work, orders) = match &*core.cluster_part.borrow() {
         Some(part) => control.turn(clock_due, part, &topology.lifecycle, &topology.flushes),

@@ -417,6 +417,8 @@ pub struct Control {
     /// The boot and address of former members that ask to be admitted again. If all nodes start at new addresses, this
     /// is the only way to their votes.
     returning: BTreeMap<NodeId, (u64, SocketAddr)>,
+    /// Why this node admits no new member, if it does not.
+    closed: Option<&'static str>,
     /// When a map was last sent to each address.
     map_sent: BTreeMap<SocketAddr, Millis>,
     next_seed: usize,
@@ -552,6 +554,7 @@ impl Control {
             there_since: BTreeMap::new(),
             answered: BTreeMap::new(),
             returning: BTreeMap::new(),
+            closed: None,
             map_sent: BTreeMap::new(),
             next_seed: 0,
             join_at: Some(0),
@@ -1085,6 +1088,9 @@ impl Control {
             let ticket = Ticket { boot, at: now.mono };
             return self.send(candidate.peer, Body::JoinAgain { boot: candidate.boot, ticket }, out);
         }
+        if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
+            return self.send(candidate.peer, Body::Refused { boot: candidate.boot, why: why.to_owned() }, out);
+        }
         let waits = Waits::Joiner(candidate.peer, candidate.id, candidate.boot);
         self.ask(now, MapChange::Admit(candidate), waits, out);
     }
@@ -1390,6 +1396,11 @@ impl Control {
             *seeds = addresses;
             self.join_at = self.join_at.map(|at| at.min(now.mono));
         }
+    }
+
+    /// Refuses new members with this reason, or admits them again.
+    pub fn set_closed(&mut self, why: Option<&'static str>) {
+        self.closed = why;
     }
 
     /// Sets the seeds that may know a cluster: [`Founding::set_doubtful`].
