@@ -306,3 +306,56 @@ fn the_last_save_of_a_node_in_memory_is_its_start() {
     let saved = Node::with_cores(1).connect().call(&["LASTSAVE"]).integer();
     assert!((before - 1..=seconds()).contains(&saved), "{saved}");
 }
+
+#[test]
+fn a_restore_warns_of_a_moment_that_leaves_out_all_or_nothing() {
+    let disk = Disk::shared("moments");
+    let node = disk.start("node", 1, FILE);
+    load(&mut node.connect(), 10, key);
+    assert!(!node.connect().call(&["CLUSTER", "GRIDKV", "BACKUP", "b"]).is_error());
+    for (name, until, said) in [
+        ("early", "2020-01-01 01:30+01:00", "as of 2020-01-01T00:30:00Z\nwarning: there was no key"),
+        ("west", "2020-01-01T01:30:15-02:30", "as of 2020-01-01T04:00:15Z\n"),
+        ("late", "2200-01-01 00:00:00", "warning: the backup is older than that moment"),
+    ] {
+        let arguments = ["restore", &disk.dir("node/data/backups/b"), &disk.dir(name), "--until", until];
+        let output = node_command(&arguments).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(said), "{output:?}");
+    }
+}
+
+#[test]
+fn a_tiered_node_starts_on_a_full_disk_with_logs_far_above_its_memory() {
+    let Some(disk) = Disk::own("tiered-start") else { return };
+    let node = disk.start("node", 1, TIERED);
+    load(&mut node.connect(), 15_000, key);
+    end(node, libc::SIGTERM);
+    disk.fill();
+    let node = disk.start("node", 1, TIERED);
+    assert_eq!(node.connect().call(&["DBSIZE"]), Reply::Integer(15_000));
+    disk.make_room();
+    until_writable(&node);
+    has_some(&node, [0, 7_000, 14_999]);
+}
+
+fn has_some(node: &Node, keys: [usize; 3]) {
+    for n in keys {
+        assert_eq!(node.connect().call(&[b"GET".to_vec(), key(n)]), Reply::bulk(value(n)));
+    }
+}
+
+#[test]
+fn every_core_can_delete_after_each_start_on_a_full_disk() {
+    let Some(disk) = Disk::own("starts") else { return };
+    let mut node = disk.start("node", 2, FILE);
+    load(&mut node.connect(), 100, key);
+    for start in 0..4 {
+        end(node, libc::SIGTERM);
+        disk.fill();
+        node = disk.start("node", 2, FILE);
+        disk.fill();
+        for n in start * 20..(start + 1) * 20 {
+            assert_eq!(node.connect().call(&[b"DEL".to_vec(), key(n)]), Reply::Integer(1), "start {start}");
+        }
+    }
+}

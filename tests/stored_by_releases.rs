@@ -410,6 +410,8 @@ fn a_conversion_undoes_no_later_write() {
     keys.remove(&(0, b"\xff\x03a1".to_vec()));
     keys.insert((3, b"a3".to_vec()), (b"3 a03".to_vec(), 4_102_444_800_000));
     let upgraded = recording.about["upgraded"].as_str().unwrap();
+    let future = node_command(&["convert-keys", &copy.at("dir"), "--yes", "--before", "2200-01-01 00:00:00"]).output();
+    assert!(String::from_utf8_lossy(&future.unwrap().stderr).contains("is in the future; nothing was changed"));
     let done = run(&["convert-keys", &copy.at("dir"), "--yes", "--before", upgraded]);
     assert!(done.contains("1 keys stay: their names are in use"), "{done}");
     assert_keys(&[&recording.start(&copy.at("dir"), 1)], &keys);

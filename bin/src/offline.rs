@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::Millis;
 use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
-use gridkv::engine::disk::{self, DiskError, FileState};
+use gridkv::engine::disk::{self, BackupSummary, DiskError, FileState};
 
 use self::old_keys::KeyDecision;
 use crate::refusal::Refusal;
@@ -81,9 +81,22 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
     }
 }
 
+/// A moment in UTC, or with an offset such as `+01:00`. The seconds may be left out.
 fn parse_time(text: &str) -> Result<SystemTime, String> {
-    humantime::parse_rfc3339_weak(text)
-        .map_err(|error| format!("{error}; a time is in UTC and looks like '2026-12-24 18:00:00'"))
+    let offset = |end: &str| {
+        let (hours, minutes) = end.get(1..)?.split_once(':')?;
+        let (hours, minutes) = (hours.parse::<u64>().ok()?, minutes.parse::<u64>().ok()?);
+        (end.starts_with(['+', '-']) && hours < 24 && minutes < 60)
+            .then(|| Duration::from_secs(hours * 3600 + minutes * 60))
+    };
+    let split = text.split_at_checked(text.len().saturating_sub("+01:00".len()));
+    let (local, is_east, offset) = split
+        .and_then(|(local, end)| Some((local.trim_end(), end.starts_with('+'), offset(end)?)))
+        .unwrap_or((text, false, Duration::ZERO));
+    let seconds = if local.len() == "2026-12-24 18:00".len() { ":00" } else { "" };
+    let time = humantime::parse_rfc3339_weak(&format!("{local}{seconds}"))
+        .map_err(|error| format!("{error}; a time looks like '2026-12-24 18:00:00' in UTC, or ends like '+01:00'"))?;
+    Ok(if is_east { time - offset } else { time + offset })
 }
 
 /// A moment in Unix milliseconds.
@@ -100,6 +113,13 @@ fn written(time: Millis) -> String {
 /// # Errors
 /// What cannot be read or written, or what a check has found.
 pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
+    let (DirectoryOrder::Check(source)
+    | DirectoryOrder::ConvertKeys(source, _)
+    | DirectoryOrder::Salvage(source, ..)
+    | DirectoryOrder::Restore(source, ..)) = order;
+    if source.try_exists().is_ok_and(|exists| !exists) {
+        return Err(Refusal::new(format!("there is no directory {}", source.display())).with_hint("check the path"));
+    }
     match order {
         DirectoryOrder::Check(dir) => check(&data_of(dir)),
         DirectoryOrder::ConvertKeys(dir, decision) => old_keys::run(dir, *decision),
@@ -142,9 +162,21 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                 ),
                 false => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),
             };
-            Ok(format!("{} bytes were restored, as of {}\n{next}\n", restored.bytes, written(restored.made)))
+            let doubt = until.and_then(|until| doubt_about(&restored, until));
+            let warning = doubt.map(|doubt| format!("warning: {doubt}; --until is in UTC\n")).unwrap_or_default();
+            Ok(format!("{} bytes were restored, as of {}\n{warning}{next}\n", restored.bytes, written(restored.made)))
         }
     }
+}
+
+/// Why the moment of a restore may not be the one that was meant.
+fn doubt_about(restored: &BackupSummary, until: Millis) -> Option<&'static str> {
+    if until > restored.made {
+        return Some("the backup is older than that moment, so no change was left out");
+    }
+    // A directory without keys is small, and reading a large one again would take long.
+    let is_empty = restored.bytes < 1 << 20 && disk::read_entries(&restored.path).is_ok_and(|store| store.is_empty());
+    is_empty.then_some("there was no key at that moment")
 }
 
 /// The backend that reads the data in a folder.

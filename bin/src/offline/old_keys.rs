@@ -10,7 +10,7 @@ use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::{self, KeyReport, OldKey};
 
-use super::{data_of, millis, parse_time, refused};
+use super::{data_of, millis, parse_time, refused, written};
 use crate::refusal::Refusal;
 
 pub(super) const NAME: &str = "convert-keys";
@@ -43,7 +43,7 @@ pub(super) fn command() -> Command {
         .arg(flag("yes", "Convert the keys; without it nothing is changed"))
         .arg(before.help("Only keys written before the upgrade at this time; in UTC, such as '2026-12-24 18:00:00'"))
         .arg(
-            flag("keep", "Leave all keys in their databases, and end the warning")
+            flag("keep", "Leave the listed keys in their databases, and end the warning")
                 .conflicts_with_all(["yes", "before"]),
         )
         .arg(flag("all", "List all keys, not only the oldest and the newest"))
@@ -51,6 +51,10 @@ pub(super) fn command() -> Command {
 
 /// Returns the text to print.
 pub(super) fn run(dir: &Path, decision: KeyDecision) -> Result<String, Refusal> {
+    if let Some(before) = decision.before.filter(|before| *before > millis(SystemTime::now())) {
+        let message = format!("--before {} is in the future; nothing was changed", written(before));
+        return Err(Refusal::new(message).with_hint("give the time of the upgrade in UTC, or with its offset: +01:00"));
+    }
     let report = disk::convert_keys(&data_of(dir), decision.before, decision.writes).map_err(refused)?;
     Ok(describe(&report, decision))
 }

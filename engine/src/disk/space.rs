@@ -246,8 +246,15 @@ impl LogSpace {
         if *upto - end < enough {
             let left = LEFT_BY_LOGS.saturating_sub(self.place.reserve.bytes()).max(FOR_SMALL_FILES / 2);
             let share = free_bytes(self.place.dir()).saturating_sub(left) / self.cores;
-            let more = share.max(least).min(end + wanted - *upto);
-            match if more > 0 { system::allocate(&log.file, *upto, more) } else { Ok(()) } {
+            let mut more = share.max(least).min(end + wanted - *upto);
+            let mut taken = if more > 0 { system::allocate(&log.file, *upto, more) } else { Ok(()) };
+            if least > 0 && taken.as_ref().is_err_and(is_full) {
+                // The log of another core has taken what was freed for this one.
+                let _loan = self.place.lend(|held| held.saturating_sub(least).max(held.min(FOR_SMALL_FILES)));
+                more = more.min(least / 2);
+                taken = system::allocate(&log.file, *upto, more);
+            }
+            match taken {
                 Ok(()) => *upto += more,
                 Err(error) => self.is_possible = is_full(&error) || error.kind() == ErrorKind::Interrupted,
             }

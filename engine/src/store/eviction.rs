@@ -68,7 +68,7 @@ pub(super) struct Eviction {
     /// Eviction is paused: writes may use only the headroom.
     is_held: bool,
     /// Whether the limit is exceeded, or a write was refused for lack of room.
-    is_owing: bool,
+    pub(super) is_owing: bool,
     /// Keys whose values were brought from disk lately, the latest last.
     pub(super) brought: VecDeque<(KeyHash, Vec<u8>)>,
     /// A value could not be written to disk. Until the next write tries again, only values that are there leave.

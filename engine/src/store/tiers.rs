@@ -216,7 +216,12 @@ impl Store {
     #[inline]
     pub(super) fn cool_restored(&mut self) {
         if self.is_tiered() && self.max_memory() > 0 && self.memory_bytes() as u64 > self.max_memory() {
-            self.evict_for(0, None, 0);
+            if self.is_disk_full() || self.eviction.is_stuck {
+                // No value from a log can leave, and a search for each record would make the start take hours.
+                self.eviction.is_owing = true;
+            } else {
+                self.evict_for(0, None, 0);
+            }
         }
     }
 }
