@@ -600,3 +600,26 @@ fn an_embedder_brings_its_own_backend() {
     let refused = GridKv::builder().backend("abacus").start();
     assert!(matches!(refused, Err(Error::Config(_))));
 }
+
+#[test]
+#[expect(deprecated, reason = "programs of a release use this module")]
+fn a_program_serves_the_pages_on_its_own_socket() {
+    use gridkv::http::{Content, Parsed, parse, respond};
+
+    for (path, ready, status, end) in [
+        ("/metrics", true, "200", "up 1\n"),
+        ("/healthz", false, "200", "ok\n"),
+        ("/readyz", true, "200", "ready\n"),
+        ("/readyz", false, "503", "\n"),
+        ("/safe-to-restart", true, "404", "\n"),
+    ] {
+        let input = format!("GET {path} HTTP/1.1\r\n\r\n");
+        assert_eq!(parse(&input.as_bytes()[..input.len() - 1]), Parsed::Incomplete);
+        let Parsed::Request(request) = parse(input.as_bytes()) else { panic!("{path} is a whole request") };
+        assert_eq!((request.consumed, request.keep_alive), (input.len(), true));
+        let mut out = Vec::new();
+        respond(&request, Content { metrics: "up 1\n", ready }, &mut out);
+        let reply = String::from_utf8(out).unwrap();
+        assert!(reply.starts_with(&format!("HTTP/1.1 {status}")) && reply.ends_with(end), "{reply}");
+    }
+}

@@ -280,3 +280,49 @@ fn a_node_waits_for_a_server_that_it_cannot_follow_yet() {
     assert_eq!(ask(&mut client, "REPLICAOF NO ONE"), Reply::ok());
     assert_eq!(ask(&mut client, "SET k w"), Reply::ok());
 }
+
+#[test]
+fn an_import_names_a_missing_password_before_a_long_value_and_the_keys_that_a_cache_evicts() {
+    let file = std::env::temp_dir().join(format!("gridkv-long-{}.aof", std::process::id()));
+    let set = |n: usize| support::resp::encode(&["SET".to_owned(), format!("k{n}"), "v".repeat(100_000)]);
+    fs::write(&file, (0..60).flat_map(set).collect::<Vec<u8>>()).expect("a file in the temporary directory");
+    let said = text(&import(&file, &Node::start(&["--cores", "1", "--requirepass", "sesame"])).stderr);
+    assert!(said.contains("NOAUTH") && said.contains("--password"), "{said}");
+    let output = import(&file, &Node::start(&["--cores", "1", "--backend", "cache", "--maxmemory", "3mb"]));
+    assert!(text(&output.stderr).contains("warning: the node evicted"), "{output:?}");
+    fs::remove_file(file).expect("it is there");
+}
+
+#[test]
+fn damaged_files_replace_no_key_and_lose_none_in_silence() {
+    let node = Node::start(&["--cores", "1"]);
+    let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("damaged-{}", std::process::id()));
+    fs::create_dir_all(&dir).expect("a directory in target/tmp");
+    let write = |name: &str, bytes: &[u8]| fs::write(dir.join(name), bytes).expect("a file");
+    let whole = fs::read(golden("redis-7.0.rdb")).expect("the file is there");
+    let mut wrong_sum = whole.clone();
+    *wrong_sum.last_mut().expect("it has bytes") ^= 1;
+    write("dump.rdb", &wrong_sum);
+    let said = text(&import(&dir.join("dump.rdb"), &node).stderr);
+    assert!(said.contains("its checksum is wrong; nothing was imported"), "{said}");
+
+    write("a.manifest", b"file a.1.base.rdb seq 1 type b\n");
+    write("a.1.incr.aof", &support::resp::encode(&["SET", "late", "1"]));
+    write("a.1.base.rdb", b"");
+    assert!(!import(&dir, &node).status.success(), "the base is empty");
+    assert_eq!(ask(&mut node.connect(), "DBSIZE"), Reply::Integer(0));
+    write("a.1.base.rdb", &whole);
+    let said = text(&import(&dir, &node).stdout);
+    assert!(said.contains("1 files of changes that the manifest does not name"), "{said}");
+    fs::remove_dir_all(dir).expect("it is there");
+}
+
+#[test]
+fn the_lowest_numbers_saturate_a_bit_field_as_in_redis() {
+    let node = Node::start(&["--cores", "1"]);
+    let client = &mut node.connect();
+    for (number, byte) in [(i64::MIN, 0x7f), (i64::MIN + 127, 0x7f), (i64::MIN + 128, 0x80), (-129, 0x80)] {
+        ask(client, &format!("BITFIELD k OVERFLOW SAT SET i8 0 {number}"));
+        assert_eq!(ask(client, "GET k").bytes(), [byte], "{number}");
+    }
+}

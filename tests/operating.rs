@@ -221,3 +221,25 @@ fn the_address_of_a_primary_forges_no_line_of_info() {
     assert_not_forged(&text(&ask(&mut client, "INFO replication")));
     assert_not_forged(&node.output());
 }
+
+#[test]
+fn a_users_file_that_turns_the_password_off_is_named_at_each_load() {
+    let users = TestFile::new("open.acl", "user default on nopass ~* &* +@all\n");
+    let node = Node::start(&["--cores", "1", "--aclfile", users.path(), "--requirepass", "sesame"]);
+    hang_up(&node);
+    assert_eq!(node.output().matches("`requirepass` protects nothing").count(), 2);
+}
+
+#[test]
+fn a_dry_run_says_that_a_running_member_returns_and_that_voters_forbid_a_takeover() {
+    let cluster = Cluster::of_three();
+    let (first, third) = (&cluster.nodes[0], cluster.nodes[2].resp.to_string());
+    let asked = admin(first, &["takeover", "--dry-run"]);
+    assert!(asked.contains("a takeover is refused"), "{asked}");
+    admin(first, &["drain", &third]);
+    let asked = until("the member holds no shard", || {
+        let reply = ask(&mut first.connect(), &format!("CLUSTER GRIDKV COST REMOVE {third}"));
+        (!reply.is_error()).then(|| text(&reply))
+    });
+    assert!(asked.contains("joins again as a new member"), "{asked}");
+}

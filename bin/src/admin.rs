@@ -34,7 +34,7 @@ const WORDS: [(&str, Option<&str>, &str); 11] = [
     ("shards", None, "List the shards and the nodes that hold them"),
     ("drain", Some("ID"), "Move all shards away from a member, so that it can be stopped; warns if copies are lost"),
     ("undrain", Some("ID"), "End the drain: let the member hold shards again"),
-    ("remove", Some("ID"), "Remove a member that was drained or will not come back"),
+    ("remove", Some("ID"), "Remove a member that was drained and stopped, or will not come back"),
     (REPAIR, None, "Compare this node's copies with all others now, and wait until they are equal"),
     (
         "accept-loss",

@@ -123,12 +123,37 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
             _ => reader.begins_log(),
         };
         if !has_commands {
+            refuse_damaged(name)?;
             return send_snapshot(import, first, reader, size, began);
         }
         files.read_snapshot(name, first, &mut reader)?;
     }
     files.read_commands(name, file, true)?;
     send_replayed(import, files, began)
+}
+
+/// Reads a snapshot once before it is sent, unless it is a pipe: its checksum is at the end, and a damaged value would
+/// have replaced a good one by then.
+fn refuse_damaged(name: &str) -> Result<(), Refusal> {
+    if name == "-" || !Path::new(name).is_file() {
+        return Ok(());
+    }
+    let file = File::open(name).map_err(|error| Refusal::new(format!("{name} cannot be opened: {error}")))?;
+    let read = || {
+        let mut reader = RdbReader::new(BufReader::with_capacity(BUFFER, file))?;
+        reader.skip_values_above(0);
+        while reader.next_item()?.is_some() {}
+        Ok(())
+    };
+    match read() {
+        Err(error @ RdbError::Damaged { .. }) => {
+            let mut refusal = unreadable(name, &error);
+            refusal.message += "; nothing was imported";
+            Err(refusal)
+        }
+        // What lies before another fault is imported.
+        _ => Ok(()),
+    }
 }
 
 /// Sends the strings of a snapshot while it is read. Its first item was read before.
@@ -142,7 +167,13 @@ fn send_snapshot(
     let (name, format) = (&import.file, reader.format());
     let next = || {
         let item = reader.next_item().transpose()?;
-        Some(item.map(|item| (item, reader.position())).map_err(|error| unreadable(name, &error)))
+        Some(item.map(|item| (item, reader.position())).map_err(|error| {
+            let mut refusal = unreadable(name, &error);
+            if let RdbError::Damaged { .. } = error {
+                refusal.message += ", so any imported value may be wrong";
+            }
+            refusal
+        }))
     };
     let mut counts = send(import, first.map(|item| Ok((item, 0))).into_iter().chain(std::iter::from_fn(next)), size)?;
     let done = format!("{} strings before that were imported", counts.strings);
@@ -183,8 +214,8 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
             return send_replayed(import, AppendOnlyFiles::of_manifest(&manifest)?, began);
         }
         return Err(Refusal::new(format!("{} is a directory without data of GridKV", import.file)).with_hint(
-            "name a file such as dump.rdb, an appendonlydir with its manifest, a backup (DIR/data/backups/NAME), or \
-             the --dir of a node",
+            "name a file such as dump.rdb or appendonly.aof, an appendonlydir with its manifest, a backup \
+             (DIR/data/backups/NAME), or the --dir of a node",
         ));
     }
     let store = read_entries(&data).map_err(|error| match error {
@@ -263,7 +294,14 @@ fn send(
 ) -> Result<LoadCounts, Refusal> {
     let failed = |error: io::Error| import.into.unreachable(error);
     let mut node = import.into.connect()?;
+    // Without a login the node would end the connection at the first long value, and say nothing.
+    if let FeedReply::Error(text) = client::ask(&mut node, &["PING"]).map_err(failed)?
+        && text.starts_with("NOAUTH")
+    {
+        return Err(client::refused(&text).with_hint(GIVE_PASSWORD));
+    }
     let max_value = longest_value(&mut node).map_err(failed)?;
+    let evicted_before = evicted_keys(&mut node);
     let (refuse, refused) = channel::<Refused>();
     // The next key, and so the next reply, may take long to come through a pipe.
     let (to, from) = node.into_inner().split().map_err(failed)?;
@@ -313,6 +351,12 @@ fn send(
     let kept = kept.load(Ordering::Relaxed);
     if kept > 0 {
         load.counts.left_out.insert("keys that the node had".to_owned(), kept);
+    }
+    let evicted_now = evicted_before.and_then(|_| evicted_keys(&mut import.into.connect().ok()?));
+    if let Some(evicted) = evicted_now.zip(evicted_before).map(|(now, before)| now.saturating_sub(before))
+        && evicted > 0
+    {
+        eprintln!("warning: the node evicted {evicted} keys meanwhile; to keep all, raise maxmemory and import again");
     }
     load.counts.strings = load.counts.strings.saturating_sub(refusals.count + kept);
     let done = load.counts.strings;
@@ -381,6 +425,12 @@ fn longest_value(node: &mut BufReader<NodeStream>) -> io::Result<usize> {
         }
     }
     Ok(found)
+}
+
+/// How many keys the node has evicted so far, if the user may know.
+fn evicted_keys(node: &mut BufReader<NodeStream>) -> Option<u64> {
+    let FeedReply::Value(Some(info)) = client::ask(node, &["INFO", "stats"]).ok()? else { return None };
+    String::from_utf8_lossy(&info).lines().find_map(|line| line.strip_prefix("evicted_keys:")?.parse().ok())
 }
 
 fn now() -> u64 {

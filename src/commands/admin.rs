@@ -64,6 +64,7 @@ fn cost_of(view: &ClusterView, args: &[&[u8]]) -> Result<Option<String>, Refused
         [what, id] if word(what, "remove") && is_given_up(&view.map, id) => None,
         [what, id] => match order(view, what, id)? {
             MapChange::Drain(no, true) => cost::of_drain(view, no),
+            MapChange::Lose(no) if view.alive.contains(&no) => Some(cost::of_removing_live(no)),
             MapChange::Lose(no) => cost::of_removal(view, &[no]),
             _ => None,
         },

@@ -15,6 +15,11 @@ pub(super) fn of_drain(view: &ClusterView, no: NodeNo) -> Option<String> {
     Some(format!("{}; {undo}", fewer_copies(view, &[no])?))
 }
 
+/// The cost of removing a drained member that still runs.
+pub(super) fn of_removing_live(no: NodeNo) -> String {
+    format!("member {no} still runs, so it joins again as a new member and takes shards: stop it to keep it out")
+}
+
 /// The cost of going on without these members.
 pub(super) fn of_removal(view: &ClusterView, gone: &[NodeNo]) -> Option<String> {
     let map = &view.map;
@@ -47,8 +52,15 @@ pub(super) fn of_takeover(view: &ClusterView) -> Option<String> {
     let gone: Vec<NodeNo> = view.map.remembering().map(|member| member.no).filter(is_gone).collect();
     let names: Vec<String> = gone.iter().map(ToString::to_string).collect();
     let data = of_removal(view, &gone).map(|cost| format!("; {cost}")).unwrap_or_default();
-    (!gone.is_empty())
-        .then(|| format!("these members are given up: {}; if they still run, both sides serve{data}", names.join(", ")))
+    let cost = (!gone.is_empty()).then(|| {
+        format!("these members are given up: {}; if they still run, both sides serve{data}", names.join(", "))
+    });
+    let voters = &view.map.voters;
+    if voters.iter().filter(|no| !is_gone(no)).count() * 2 <= voters.len() {
+        return cost;
+    }
+    let otherwise = cost.map(|cost| format!("; otherwise {cost}")).unwrap_or_default();
+    Some(format!("a takeover is refused while a majority of the voters answers, as it seems to do{otherwise}"))
 }
 
 /// The cost of letting these shards go on with what is left.

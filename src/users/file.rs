@@ -68,12 +68,6 @@ impl NodeUsers {
             let hint = "give `requirepass` for the first login as `default`, or describe a user in the file";
             return Err(wrong("nobody could log in: the file has no user who is on".to_owned()).with_hint(hint));
         }
-        if password.is_some_and(|password| loaded.login(DEFAULT_USER.as_bytes(), password).is_none()) {
-            tracing::warn!(
-                aclfile = %path.display(),
-                "the password of `requirepass` opens nothing, because this file describes the user `default`"
-            );
-        }
         Ok(loaded)
     }
 
@@ -144,6 +138,17 @@ impl NodeUsers {
             }
         }
         self.keep_ids(&mut next);
+        if let Some(password) = requirepass {
+            let aclfile = path.display();
+            if !next.need_login() {
+                tracing::warn!(%aclfile, "`requirepass` protects nothing, because this file has `default` with `nopass`");
+            } else if next.login(DEFAULT_USER.as_bytes(), password).is_none() {
+                tracing::warn!(
+                    %aclfile,
+                    "the password of `requirepass` opens nothing, because this file describes the user `default`"
+                );
+            }
+        }
         Ok(next)
     }
 

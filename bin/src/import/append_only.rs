@@ -49,12 +49,17 @@ impl AppendOnlyFiles {
         let files = files_of(manifest)?.into_iter().map(open).collect::<Result<Vec<_>, _>>()?;
         let (mut all, count) = (AppendOnlyFiles::new(), files.len());
         for (nth, (name, mut file)) in files.into_iter().enumerate() {
-            if matches!(file.fill_buf().map_err(|error| unread(&name, &error))?, [b'R' | b'V', ..]) {
+            if name.ends_with(".rdb")
+                || matches!(file.fill_buf().map_err(|error| unread(&name, &error))?, [b'R' | b'V', ..])
+            {
                 let mut snapshot = RdbReader::new(&mut file).map_err(|error| unreadable(&name, &error))?;
                 let first = snapshot.next_item().map_err(|error| unreadable(&name, &error))?;
                 all.read_snapshot(&name, first, &mut snapshot)?;
             }
             all.read_commands(&name, file, nth + 1 == count)?;
+        }
+        for _ in 0..unlisted_files(manifest) {
+            all.0.target().counts.leave_out("files of changes that the manifest does not name");
         }
         Ok(all)
     }
@@ -153,6 +158,19 @@ pub(super) fn whole_of(file: &Path) -> Option<(PathBuf, bool)> {
         let nth = files.iter().position(|part| part.file_name() == file.file_name())?;
         Some((manifest, nth == 0))
     })
+}
+
+/// How many files of the manifest's server have changes, and are not in it. A manifest that is cut short lacks them.
+fn unlisted_files(manifest: &Path) -> usize {
+    let text = TextFile::read(manifest, BUFFER as u64).map(|text| text.lossy()).unwrap_or_default();
+    let prefix = format!("{}.", manifest.file_stem().unwrap_or_default().to_string_lossy());
+    let is_unlisted = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // The prefix may be quoted in the manifest.
+        let end = name.strip_prefix(&prefix).filter(|end| end.ends_with(".incr.aof"));
+        end.is_some_and(|end| !text.contains(&format!(".{end}"))) && entry.metadata().is_ok_and(|file| file.len() > 0)
+    };
+    fs::read_dir(manifest.with_file_name(".")).into_iter().flatten().flatten().filter(is_unlisted).count()
 }
 
 /// The files of a manifest, in the order in which they are read.

@@ -184,6 +184,13 @@ fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> Result<()
             }
             // For an unsigned field, a negative number is read as a very large one.
             FieldChange::Set(value, overflow) if !kind.signed => (i128::from(value as u64), overflow),
+            // Redis computes the distance to the highest number in 64 bits, so the very lowest ones saturate upwards.
+            // A follower must get the same bytes.
+            FieldChange::Set(value, Overflow::Saturate)
+                if kind.bits < 64 && kind.range().1 - i128::from(value) > i128::from(i64::MAX) =>
+            {
+                (kind.range().1, Overflow::Saturate)
+            }
             FieldChange::Set(value, overflow) => (i128::from(value), overflow),
             FieldChange::Add(by, overflow) => (i128::from(old) + i128::from(by), overflow),
         };

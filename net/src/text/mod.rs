@@ -167,7 +167,7 @@ impl WideEncoding {
             let bits = 8 * self.width;
             TextError::at(line, &format!("is cut short or in another encoding, in a file that begins as UTF-{bits}"))
         };
-        let (mut text, mut run) = (String::new(), 0);
+        let (mut text, mut run, mut ends_narrow) = (String::new(), 0, false);
         for character in characters {
             let character = character.ok_or_else(|| wrong(&text))?;
             // Narrow text that was appended decodes without an error, to nonsense that a reader might skip.
@@ -175,13 +175,16 @@ impl WideEncoding {
             let is_pair = u16::try_from(character).is_ok_and(|unit| unit.to_le_bytes().iter().all(is_narrow));
             // So does text in the other byte order.
             let is_swapped = u16::try_from(character).is_ok_and(|unit| unit & 0xff == 0 && unit > 0);
-            run = if is_pair || is_swapped { run + 1 } else { 0 };
+            // Lines and dots that decorate a comment look like both, and so does kana.
+            let is_usual = ('\u{2000}'..='\u{30ff}').contains(&character);
+            ends_narrow = is_pair && run > 0 && bytes.ends_with(b"\n");
+            run = if is_pair || is_swapped { run + usize::from(!is_usual) } else { 0 };
             if run == FOREIGN_RUN || character == '\u{fffe}' {
                 return Err(wrong(&text));
             }
             text.push(character);
         }
-        if bytes.len().is_multiple_of(self.width) { Ok(text) } else { Err(wrong(&text)) }
+        if bytes.len().is_multiple_of(self.width) && !ends_narrow { Ok(text) } else { Err(wrong(&text)) }
     }
 }
 
@@ -251,6 +254,17 @@ mod tests {
         assert!(problem(&[encoded(first, 0), encoded("x = 1\n", 1)].concat()).starts_with("line 3 has zero bytes"));
         assert!(problem(&[encoded(first, 0), encoded(&second.repeat(9), 1)].concat()).contains("UTF-16"));
         assert!(problem(&encoded(first, 1)[..23]).starts_with("line 2 is cut short"));
+    }
+
+    #[test]
+    fn decorations_are_not_another_encoding_and_a_short_narrow_end_is() {
+        let wide = |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+        for comment in ["────────────", "════════════", "……………………………", "あいうえおかきくけこさしすせそ"]
+        {
+            let text = format!("# {comment}\nshards=64\n");
+            assert_eq!(TextFile::decode(&wide(&text)).map(|file| file.lossy()), Ok(text));
+        }
+        assert!(problem(&[&wide("#c")[..], b"\nshards=64\n\n"].concat()).contains("in another encoding"));
     }
 
     #[test]
