@@ -333,8 +333,9 @@ fn data_on_disk_that_is_larger_than_the_group_ends_the_start_with_advice() {
     drop(node);
     let files = || {
         let entries = fs::read_dir(large.dir.join("data")).expect("the data").map(|entry| entry.expect("a file"));
-        let facts = |about: fs::Metadata| (about.len(), about.modified().expect("a time"));
-        entries.map(|entry| (entry.file_name(), facts(entry.metadata().expect("a file")))).collect::<BTreeMap<_, _>>()
+        // By content: a start frees the space behind the end of a log, which changes its time.
+        let content = |path| fs::read(path).ok().map(|bytes| xxhash_rust::xxh3::xxh3_64(&bytes));
+        entries.map(|entry| (entry.file_name(), content(entry.path()))).collect::<BTreeMap<_, _>>()
     };
     let before = files();
     let listen = format!("--listen {} --http none", support::free_address());
