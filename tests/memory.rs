@@ -22,6 +22,11 @@ fn send(client: &mut Client, commands: impl Iterator<Item = Vec<u8>>) -> usize {
     commands.iter().filter(|_| client.receive().is_error()).count()
 }
 
+/// As [`send`], with small buffers in the node: large ones lower the part of `maxmemory` that is left for data.
+fn send_in_parts(client: &mut Client, commands: impl Iterator<Item = Vec<u8>>) -> usize {
+    commands.collect::<Vec<_>>().chunks(500).map(|part| send(client, part.iter().cloned())).sum()
+}
+
 /// This once ended with "OOM" for ever: each overwriting went into a log that nobody read or emptied, and whose
 /// memory counted.
 #[test]
@@ -155,8 +160,8 @@ fn each_policy_takes_whom_redis_says() {
         config(&mut client, "maxmemory-policy", policy);
         let expiring = |n: usize| encode(&["SET", &brief(n), &"v".repeat(200), "EX", &(10_000 + n).to_string()]);
         let filled = (0..8000).flat_map(|n| [set(&lasting(n), 200), expiring(n)]);
-        assert_eq!(send(&mut client, filled), 0, "{policy}");
-        let refused = send(&mut client, (0..5000).map(|n| set(&format!("more:{n}"), 200)));
+        assert_eq!(send_in_parts(&mut client, filled), 0, "{policy}");
+        let refused = send_in_parts(&mut client, (0..5000).map(|n| set(&format!("more:{n}"), 200)));
         assert_eq!(refused > 0, policy == "noeviction", "{policy}: {refused} refused");
         let (lasting, brief) = (found(&mut client, (0..8000).map(lasting)), found(&mut client, (0..8000).map(brief)));
         assert_eq!((lasting < 8000, brief < 8000), (takes_lasting, takes_brief), "{policy}: {lasting}, {brief}");
@@ -165,7 +170,7 @@ fn each_policy_takes_whom_redis_says() {
             assert!(first < 200, "{first} of the 1000 that expire first are left, of all {brief}");
         }
         // In the end, only keys without an expiry are left.
-        let refused = send(&mut client, (5000..25_000).map(|n| set(&format!("more:{n}"), 200)));
+        let refused = send_in_parts(&mut client, (5000..25_000).map(|n| set(&format!("more:{n}"), 200)));
         assert_eq!(refused > 0, !takes_lasting, "{policy}: {refused} refused in the end");
     }
     let unknown = client.call(&["CONFIG", "SET", "maxmemory-policy", "allkeys"]);

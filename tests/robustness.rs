@@ -121,7 +121,7 @@ fn options_that_make_no_sense_are_named() {
     assert_plain(&refused(&["--shards", "100"]), &["100"]);
     assert_plain(&refused(&["--port", "6379"]), &["--port", "`--listen`", "127.0.0.1:7379"]);
     assert_plain(&refused(&["--listen", "6379"]), &["6379", "127.0.0.1:6379"]);
-    assert_plain(&refused(&["redis.conf"]), &["redis.conf", "--config PATH"]);
+    assert_plain(&refused(&["redis.conf"]), &["a redis.conf is not read", "`--config redis.conf`"]);
     assert_plain(&refused(&["--maxmem=1gb"]), &["--maxmem", "`--maxmemory`"]);
     assert_plain(&refused(&["--backend", "abacus"]), &["abacus"]);
     assert_plain(&refused(&["--maxmemory", "lots"]), &["lots"]);
