@@ -75,7 +75,7 @@ tests:
           - exp_labels: {job: gridkv, instance: a, severity: page}
             exp_annotations:
               summary: "a refuses writes"
-              description: "Its memory or its disk is full: `INFO memory` and `INFO persistence` say which."
+              description: "Its memory is full. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
       - {eval_time: 4m, alertname: GridkvMemoryNearLimit, exp_alerts: []}
       - eval_time: 6m
         alertname: GridkvMemoryNearLimit
@@ -126,3 +126,23 @@ tests:
             exp_annotations:
               summary: "the data of some shards was given up"
               description: "All of their copies were gone at once. `gridkv-node admin shards` shows which, in the column `losses`; the application has to fill them again."
+
+  # Made-up numbers: a disk is full for a minute. Its refusals are not blamed on memory, and the alert ends with the cause.
+  - interval: 15s
+    input_series:
+      - series: 'gridkv_disk_full{job="gridkv", instance="a"}'
+        values: '0 0 1x4 0x10'
+      - series: 'gridkv_refused_writes_total{job="gridkv", instance="a"}'
+        values: '0 0 88x15'
+      - series: 'gridkv_disk_refused_writes_total{job="gridkv", instance="a"}'
+        values: '0 0 88x15'
+    alert_rule_test:
+      - {eval_time: 45s, alertname: GridkvWritesRefused, exp_alerts: []}
+      - eval_time: 45s
+        alertname: GridkvDiskFull
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: page}
+            exp_annotations:
+              summary: "a refuses writes: its disk is nearly full"
+              description: "Free space on that disk, such as that of old backups. The node goes on by itself."
+      - {eval_time: 3m, alertname: GridkvDiskFull, exp_alerts: []}
