@@ -395,6 +395,20 @@ fn scripts_can_be_run_and_stop_at_errors() {
     complain("scripts", &wrong);
 }
 
+/// Cargo builds nothing if the manifest of one member is missing.
+#[test]
+fn the_build_of_the_image_sees_every_member_of_the_workspace() {
+    let (manifest, ignored) = (read(&root().join("Cargo.toml")), read(&root().join(".dockerignore")));
+    let members = manifest.lines().find(|line| line.starts_with("members = ")).expect("a workspace has members");
+    let is_seen = |member: &str| {
+        let file = Path::new(member).join("Cargo.toml");
+        ignored.lines().filter_map(|line| line.strip_prefix('!')).any(|seen| file.starts_with(seen))
+    };
+    let unseen: Vec<String> =
+        members.split('"').skip(1).step_by(2).filter(|m| !is_seen(m)).map(str::to_owned).collect();
+    complain(".dockerignore hides these members", &unseen);
+}
+
 #[test]
 fn every_page_has_a_title_and_a_text() {
     let pages = documents().into_iter().filter(|path| path.starts_with("docs"));

@@ -134,6 +134,6 @@ mod tests {
         assert!(of_removal(&sole, &[NodeNo(1)]).unwrap().starts_with("1 of 32 shards have no other complete copy"));
         let takeover = of_takeover(&ClusterView { alive: [NodeNo(2)].into(), ..three() }).unwrap();
         assert!(takeover.contains("given up: 1, 3;") && takeover.contains("may lack acknowledged"), "{takeover}");
-        assert_eq!(of_takeover(&three()), None);
+        assert!(of_takeover(&three()).unwrap().starts_with("a takeover is refused"));
     }
 }
