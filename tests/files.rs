@@ -12,7 +12,7 @@ use std::time::SystemTime;
 
 use gridkv::trust::client::TrustedServers;
 use gridkv::trust::{ClusterSecret, certificate};
-use support::resp::{Client, Reply};
+use support::resp::{Reply, ask};
 use support::{Node, free_address, node_command, refused, until};
 
 /// A folder for the files of one test.
@@ -66,10 +66,6 @@ fn savings(text: &str) -> [Vec<u8>; 4] {
         text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         text.trim_end().replace('\n', " \r").into(),
     ]
-}
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>())
 }
 
 fn logs(node: &Node, words: &str) {

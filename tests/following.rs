@@ -12,16 +12,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use support::redis::RedisServer;
-use support::resp::{Client, Reply, encode};
+use support::resp::{Client, Reply, ask, encode, text};
 use support::{Node, PATIENCE, free_address, node_binary, root, until};
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn text(reply: &Reply) -> String {
-    String::from_utf8_lossy(reply.bytes()).into_owned()
-}
 
 /// A field of INFO; empty if it is missing.
 fn info(client: &mut Client, field: &str) -> String {

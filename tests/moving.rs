@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use support::redis::RedisServer;
-use support::resp::{Client, Reply};
+use support::resp::{Client, Reply, ask};
 use support::{Node, node_command, root, until};
 
 fn import(file: &Path, node: &Node) -> Output {
@@ -27,11 +27,6 @@ fn text(bytes: &[u8]) -> String {
 
 fn golden(name: &str) -> PathBuf {
     root().join("engine/src/rdb/golden").join(name)
-}
-
-/// Sends a line of words and returns the reply.
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// A field of INFO.

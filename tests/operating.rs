@@ -6,19 +6,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use support::resp::{Client, Reply};
+use support::resp::{Client, Reply, ask, text};
 use support::{Cluster, Node, cpus, free_address, free_peer_address, node_command, until};
 
 /// Text that would begin a line, clear a terminal, and end a line for readers of Unicode.
 const FORGERY: &str = "x\r\nforged\u{1b}[2J\u{9b}\u{85}\u{2028}";
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn text(reply: &Reply) -> String {
-    String::from_utf8_lossy(reply.bytes()).into_owned()
-}
 
 fn assert_not_forged(output: &str) {
     for line in output.lines() {

@@ -5,13 +5,8 @@ mod support;
 use std::fs;
 use std::path::PathBuf;
 
-use support::resp::{Client, Reply};
+use support::resp::{Client, Reply, ask};
 use support::{Node, cpus, free_address, refused, until};
-
-/// Sends a command line whose words have no spaces.
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>())
-}
 
 fn text(client: &mut Client, line: &str) -> String {
     String::from_utf8_lossy(ask(client, line).bytes()).into_owned()

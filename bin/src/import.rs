@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::database::Database;
-use gridkv::engine::disk::{DataDirectory, DiskError, read_entries};
+use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries};
 use gridkv::engine::hash::{KeyHash, ShardId};
 use gridkv::engine::rdb::{RdbError, RdbFormat, RdbItem, RdbReader};
 use gridkv::engine::store::Store;
@@ -226,7 +226,7 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
     let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
     let mut text =
         format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
-    if data.join("incomplete").exists() {
+    if data.join(INCOMPLETE_FILE).exists() {
         text += "warning: that node was stopped while it copied a primary, so these are only a part of the strings\n";
     }
     Ok(text)

@@ -9,16 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::Millis;
 use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
-use gridkv::engine::disk::{self, BackupSummary, DiskError, FileState};
+use gridkv::engine::disk::{self, BackupSummary, DiskError, FileState, INCOMPLETE_FILE};
 
 use self::old_keys::KeyDecision;
 use crate::refusal::Refusal;
 
 /// The folder of the data in the directory of a node.
 const DATA: &str = "data";
-/// The file in it that says that the node has only a part of a primary's data.
-const INCOMPLETE: &str = "incomplete";
-/// What that file means.
+/// What [`INCOMPLETE_FILE`] in it means.
 const IS_A_PART: &str = "the data is an incomplete copy of a primary: a node serves none of it until told to\n";
 
 /// An order about a directory.
@@ -130,8 +128,8 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             let saved = disk::salvage(&from, &to, *beyond).map_err(refused)?;
             let (keys, lost) = (saved.entries, saved.lost_bytes);
             let mut text = format!("{keys} keys were saved into {}; {lost} bytes could not be used\n", new.display());
-            if let Ok(mark) = std::fs::read(from.join(INCOMPLETE)) {
-                let path = to.join(INCOMPLETE);
+            if let Ok(mark) = std::fs::read(from.join(INCOMPLETE_FILE)) {
+                let path = to.join(INCOMPLETE_FILE);
                 disk::replace_file(&path, &mark, disk::FileRole::Data)
                     .map_err(|source| refused(DiskError::Io { what: "writing", path, source }))?;
                 text += IS_A_PART;
@@ -219,7 +217,7 @@ fn check(dir: &Path) -> Result<String, Refusal> {
             }
         };
     }
-    if dir.join(INCOMPLETE).exists() {
+    if dir.join(INCOMPLETE_FILE).exists() {
         text += IS_A_PART;
     }
     if faults.is_empty() {

@@ -35,7 +35,7 @@ use gridkv_cluster::map::Map;
 use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
-use gridkv_engine::disk::{FileRole, SHARDS_FILE, make_directory, replace_file, sync_directory};
+use gridkv_engine::disk::{FileRole, SHARDS_FILE, is_full, make_directory, replace_file, sync_directory};
 use rustix::fs::{FlockOperation, flock};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -341,7 +341,7 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
             let is_news = !failed.swap(true, Ordering::AcqRel);
             let path = directory.path.join(slot_name(Slot::of(directory.generation + 1)));
             let (path, hint) = (path.display(), advice(&error));
-            if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            if !is_full(&error) {
                 tracing::error!(%path, %error, hint, "a voter file cannot be written: this node does not vote until it is restarted");
                 return;
             }

@@ -13,10 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use gridkv_engine::disk::{FileRole, replace_file, sync_directory};
-
-/// The file in the data directory. It holds the host and the port of the primary.
-const FILE: &str = "incomplete";
+use gridkv_engine::disk::{FileRole, INCOMPLETE_FILE, replace_file, sync_directory};
 
 /// The mark of a node. Only one thread at a time changes it.
 #[derive(Debug, Default)]
@@ -33,7 +30,7 @@ impl CopyMark {
     /// Looks for the mark of an earlier process. Each core calls it at its start; the first one looks.
     pub(crate) fn open(&self, dir: &Path) {
         self.dir.get_or_init(|| {
-            self.find(&dir.join(FILE));
+            self.find(&dir.join(INCOMPLETE_FILE));
             dir.to_owned()
         });
     }
@@ -78,10 +75,10 @@ impl CopyMark {
         self.changes.fetch_or(1, Ordering::AcqRel);
     }
 
-    /// Writes the file. Blocks.
+    /// Writes the file, with the host and the port of the primary. Blocks.
     pub(super) fn write(&self, host: &str, port: u16) -> io::Result<()> {
         let Some(dir) = self.dir.get() else { return Ok(()) };
-        let path = dir.join(FILE);
+        let path = dir.join(INCOMPLETE_FILE);
         replace_file(&path, format!("{host} {port}\n").as_bytes(), FileRole::Data).or_else(|_| {
             // An empty file needs no block of a full disk.
             File::options().append(true).create(true).open(&path)?;
@@ -102,7 +99,7 @@ impl CopyMark {
                     unless_gone(File::open(path).and_then(|log| log.sync_data()))?;
                 }
             }
-            unless_gone(fs::remove_file(dir.join(FILE)))?;
+            unless_gone(fs::remove_file(dir.join(INCOMPLETE_FILE)))?;
             sync_directory(dir)?;
         }
         self.changes.fetch_add(u64::from(self.is_incomplete()), Ordering::AcqRel);

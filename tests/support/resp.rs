@@ -191,3 +191,13 @@ impl Client {
         bytes
     }
 }
+
+/// Sends a command whose words are separated by blanks.
+pub fn ask(client: &mut Client, line: &str) -> Reply {
+    client.call(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// The text of a reply.
+pub fn text(reply: &Reply) -> String {
+    String::from_utf8_lossy(reply.bytes()).into_owned()
+}

@@ -76,7 +76,7 @@ pub use self::read::Restored;
 pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};
 #[doc(hidden)]
-pub use self::space::DiskSpace;
+pub use self::space::{DiskSpace, is_full};
 #[doc(hidden)]
 pub use self::upkeep::DiskUpkeep;
 
@@ -447,6 +447,10 @@ impl Drop for DataDirectory {
 
 /// The file in which a node of a cluster notes which shards it has. Backups and restores carry it along.
 pub const SHARDS_FILE: &str = "shards";
+
+/// The file with which a node marks its data as only a part of a primary's. The name alone counts.
+#[doc(hidden)]
+pub const INCOMPLETE_FILE: &str = "incomplete";
 
 /// The file with the list of files.
 const LIST: &str = "files";

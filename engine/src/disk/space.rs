@@ -49,7 +49,7 @@ pub struct DiskSpace {
 }
 
 /// Whether an error says that the disk, or this user's share of it, is full.
-pub(super) fn is_full(error: &io::Error) -> bool {
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
