@@ -70,7 +70,7 @@ fn complain(what: &str, found: &[String]) {
 }
 
 #[test]
-fn the_code_map_names_every_source_file_and_nothing_else() {
+fn the_code_map_names_every_folder_and_nothing_else() {
     let map = section(&read(&root().join("docs/ARCHITECTURE.md")), "## Code map");
     let named: BTreeSet<&str> = quoted(&map).filter(|word| word.contains('/')).collect();
 
@@ -78,18 +78,14 @@ fn the_code_map_names_every_source_file_and_nothing_else() {
         named.iter().filter(|name| !root().join(name).exists()).map(|name| (*name).to_owned()).collect();
     complain("docs/ARCHITECTURE.md maps what does not exist", &gone);
 
-    // The map must name each file, or its folder. The folder's name ends in `/` and must be a module (`x/` or
-    // `tests/support/`), not a whole crate.
-    let missing: Vec<String> = rust_files()
-        .iter()
-        .map(|path| path.to_string_lossy().into_owned())
-        .filter(|path| {
-            let by_folder = named.iter().any(|name| {
-                name.ends_with('/') && path.starts_with(name) && !root().join(name).join("../Cargo.toml").exists()
-            });
-            !named.contains(path.as_str()) && !by_folder
-        })
-        .collect();
+    // The map must name the `src/` of each crate and the folders directly in it; of other code, the top folder.
+    let folder_of = |path: &PathBuf| {
+        let folders: Vec<_> = path.parent().expect("a file lies in a folder").iter().collect();
+        let depth = folders.iter().position(|name| *name == "src").map_or(1, |at| at + 2);
+        folders.iter().take(depth).map(|name| format!("{}/", name.display())).collect::<String>()
+    };
+    let folders: BTreeSet<String> = rust_files().iter().map(folder_of).collect();
+    let missing: Vec<String> = folders.into_iter().filter(|folder| !named.contains(folder.as_str())).collect();
     complain("docs/ARCHITECTURE.md does not map", &missing);
 }
 
