@@ -39,20 +39,20 @@ const WORDS: [(&str, Option<&str>, &str); 11] = [
     (
         "accept-loss",
         Some("SHARD"),
-        "Let shards without a quorum continue with the copies that are left; a number, or `all`",
+        "Let a shard without a quorum (or `all`) go on with the copies left; writes that only the others held are lost",
     ),
     (
         TAKEOVER,
         None,
-        "Go on without a majority of the voters, and without all members out of reach. Only if they have ended: in a \
-         partition both sides would serve",
+        "Go on without a majority of the voters, and declare all unreachable members dead. Only if they have ended: \
+         in a partition both sides would serve",
     ),
     (
         LINKS,
         Some("reset"),
-        "`links reset`: replace this node's links that began with an old secret, one after the other",
+        "`links reset`: replace, one by one, this node's connections to other nodes that began with an old secret",
     ),
-    (BACKUP, Some("NAME"), "Keep the files of this moment, in the folder `backups` of the node's data on disk"),
+    (BACKUP, Some("NAME"), "Make a backup of this node's data on disk, in data/backups/NAME of its --dir"),
 ];
 
 /// The request from the command line.
@@ -69,7 +69,7 @@ pub(crate) struct Request {
 pub(crate) fn command() -> Command {
     let json = Arg::new("json").long("json").help("Print the answer as JSON").action(ArgAction::SetTrue);
     let command = Command::new("admin")
-        .about("Shows and changes the cluster of a running node")
+        .about("Sends an admin command to a running node: status, drain, backup and more")
         .subcommand_required(true)
         .disable_help_subcommand(true)
         .args(client::options("node").into_iter().chain([json]).map(|option| option.global(true)));

@@ -51,25 +51,21 @@ pub(crate) fn options(node: &'static str) -> [Arg; 7] {
         Arg::new(name).long(name).value_name(value).help(help)
     };
     [
-        option(node, "HOST:PORT", "Address for Redis clients of the node, or the path of its Unix socket (with a `/`)")
+        option(node, "HOST:PORT", "The node's address for Redis clients, or the path of its Unix socket (with a `/`)")
             .default_value("127.0.0.1:7379")
             .env("GRIDKV_NODE"),
-        option("user", "NAME", "User whose password it is").default_value("default"),
-        option(
-            "password",
-            "PASSWORD",
-            "Password of the user; better use --password-file: `ps` shows flags to everybody",
-        )
-        .env("GRIDKV_PASSWORD")
-        .hide_env_values(true),
-        option("password-file", "FILE", "File with that password in its first line")
+        option("user", "NAME", "User to log in as").default_value("default"),
+        option("password", "PASSWORD", "Password of the user; prefer --password-file: `ps` shows flags to everybody")
+            .env("GRIDKV_PASSWORD")
+            .hide_env_values(true),
+        option("password-file", "FILE", "File whose first line is the user's password")
             .value_parser(value_parser!(PathBuf)),
-        option("tls", "FILE", "Speak TLS, and trust the authority in this file (`gridkv-node secret ca` prints it)")
+        option("tls", "FILE", "Use TLS, and trust the CA in this file (`gridkv-node secret ca` prints it)")
             .value_parser(value_parser!(PathBuf)),
         option("cert", "FILE", "Certificate that logs the user in (`gridkv-node secret client` makes it)")
             .value_parser(value_parser!(PathBuf))
             .requires("key"),
-        option("key", "FILE", "Private key of that certificate").value_parser(value_parser!(PathBuf)).requires("tls"),
+        option("key", "FILE", "Private key of --cert").value_parser(value_parser!(PathBuf)).requires("tls"),
     ]
 }
 

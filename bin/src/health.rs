@@ -29,7 +29,7 @@ pub(crate) fn command() -> Command {
     let http = Arg::new("http").long("http").value_name("HOST:PORT").env("GRIDKV_HTTP").default_value("127.0.0.1:9379");
     let live = Arg::new("live").long("live").action(ArgAction::SetTrue);
     Command::new("health")
-        .about("Ends with 0 if a running node is ready (/readyz), and with 1 if not: a health check for containers")
+        .about("Exits with 0 if a running node is ready (/readyz), and with 1 if not: a health check for containers")
         .arg(http.help("Address of the node's HTTP pages; 0.0.0.0 and [::] mean this machine"))
         .arg(live.help("Only ask whether the process works (/healthz)"))
 }

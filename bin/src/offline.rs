@@ -38,10 +38,10 @@ pub(crate) fn commands() -> [Command; 4] {
     [
         Command::new("check")
             .about("Reads the data of a stopped node, and names files that are missing or damaged")
-            .arg(path("DIR", "The `dir` of the node")),
+            .arg(path("DIR", "The --dir of the node")),
         Command::new("salvage")
             .about("Saves what can be read of a damaged directory into a new one")
-            .arg(path("DIR", "The `dir` of the node; nothing in it is changed"))
+            .arg(path("DIR", "The --dir of the node; nothing in it is changed"))
             .arg(path("NEW", "The new directory, to start a node in"))
             .arg(
                 Arg::new("beyond")
@@ -50,7 +50,7 @@ pub(crate) fn commands() -> [Command; 4] {
                     .help("Also use changes behind a damaged part; some keys may get values that are out of date"),
             ),
         Command::new("restore")
-            .about("Makes a directory of a backup, to start a node in, with any number of cores")
+            .about("Restores a backup into a new directory, to start a node in")
             .arg(path("BACKUP", "The folder that `gridkv-node admin backup` named, or a copy of it"))
             .arg(path("DIR", "The new directory"))
             .arg(
@@ -58,9 +58,9 @@ pub(crate) fn commands() -> [Command; 4] {
                     .long("until")
                     .value_name("TIME")
                     .value_parser(parse_time)
-                    .help("Leave out later changes; in UTC, such as '2026-12-24 18:00:00'"),
+                    .help("Restore to this point in time; in UTC, such as '2026-12-24 18:00:00'"),
             ),
-        old_keys::command().arg(path("DIR", "The `dir` of the node")),
+        old_keys::command().arg(path("DIR", "The --dir of the node")),
     ]
 }
 

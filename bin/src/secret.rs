@@ -51,9 +51,9 @@ pub(crate) fn command() -> Command {
         .about("Prints a new secret for a cluster: gridkv-node secret > cluster.secret")
         .disable_help_subcommand(true)
         .subcommand(of_file("init", "Write a new secret into the file, unless it has one already"))
-        .subcommand(of_file("ca", "Print the certificate by which clients know the cluster"))
+        .subcommand(of_file("ca", "Print the CA certificate that TLS clients must trust"))
         .subcommand(client.args([name, file()]))
-        .subcommand(of_file("next", "Change the secret by a step; copy the file to all nodes after each of three"))
+        .subcommand(of_file("next", "Rotate the secret by one of three steps; copy the file to all nodes after each"))
 }
 
 /// Reads the request from the command line of `secret`.
