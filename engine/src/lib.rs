@@ -21,6 +21,7 @@
 //! | [`backend`] | where entries are stored, behind one trait |
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
+//! | [`hot`] | which keys get most requests now |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backend `file` after its process has ended |
 //! | [`rdb`] | the files of Redis and Valkey: how their strings are read |
@@ -36,6 +37,7 @@ pub mod disk;
 pub mod evict;
 pub mod hash;
 pub mod hlc;
+pub mod hot;
 pub mod journal;
 pub mod rdb;
 pub mod record;

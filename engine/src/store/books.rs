@@ -184,10 +184,12 @@ impl Store {
         self.len() == 0
     }
 
-    /// Sets hits, misses, expired, evicted, writes and refused to zero.
+    /// Sets hits, misses, expired, evicted, writes and refused to zero, and forgets the hot keys.
     pub fn reset_stats(&mut self) {
         self.stats = StoreStats::default();
         (self.reads.hits, self.reads.misses) = (0, 0);
+        self.heat.forget();
+        self.heat.take_reads_in_place();
     }
 
     /// Counts reads of clients that were answered with the help of other replicas.

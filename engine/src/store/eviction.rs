@@ -31,6 +31,7 @@ use crate::backend::{Backend, Chosen, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
+use crate::hot::splitmix;
 use crate::record::{Entry, Record};
 
 /// Most entries that one write evicts.
@@ -94,13 +95,9 @@ impl Eviction {
         self.ghosts.memory_bytes()
     }
 
-    /// The next random number of the whole range (splitmix64).
+    /// The next random number of the whole range.
     fn draw(&mut self) -> u64 {
-        self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.chance;
-        x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ x >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ x >> 31
+        splitmix(&mut self.chance)
     }
 }
 

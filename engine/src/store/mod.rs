@@ -15,6 +15,7 @@
 //! | `limit.rs` | whether there is room for a write |
 //! | `eviction.rs` | how a full store makes room |
 //! | `tiers.rs` | which values are in memory, and which only on disk |
+//! | `uses.rs` | what counts for the hot keys, and how reads from a cache count |
 //! | `books.rs` | what is counted for each shard |
 //! | `databases.rs` | how many keys each database has, and walks through one |
 //! | `expiry.rs` | when an entry has expired, and who removes it |
@@ -40,6 +41,7 @@ mod restore;
 mod testing;
 mod tiers;
 mod tombstones;
+mod uses;
 mod walk;
 
 use std::ops::Range;
@@ -50,6 +52,7 @@ use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
+use crate::hot::KeyHeat;
 use crate::journal::Journal;
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use books::{Graves, Shard, grave_bytes};
@@ -212,6 +215,7 @@ pub struct Store {
     largest_entry: usize,
     most_brought: usize,
     eviction: Eviction,
+    heat: KeyHeat,
     reads: ReadCounts,
     /// Writes that need room on disk are refused.
     disk_full: bool,
@@ -263,6 +267,7 @@ impl Store {
             limit,
             most_brought: usize::MAX,
             eviction: Eviction::default(),
+            heat: KeyHeat::new(keyspace.seed),
             reads: ReadCounts::default(),
             disk_full: false,
             removal_room: u64::MAX,
