@@ -399,6 +399,20 @@ fn redis_cli_walks_and_loads_in_bulk() {
 }
 
 #[test]
+#[ignore = "needs redis-cli, which scripts/test installs"]
+fn redis_cli_names_the_hot_keys_of_a_node_with_default_settings() {
+    let node = Node::with_cores(2);
+    let command = |line: String| line.split(' ').map(Vec::from).collect::<Vec<_>>();
+    let mut client = node.connect();
+    client.pipeline(&(0..1000).map(|n| command(format!("SET key:{n} v"))).collect::<Vec<_>>());
+    let skewed = |n: usize| command(format!("GET key:{}", [7, 7, 7, 42, n / 5][n % 5]));
+    client.pipeline(&(0..5000).map(skewed).collect::<Vec<_>>());
+    let text = run(redis_cli(&node).arg("--hotkeys"));
+    let found = text.lines().filter_map(|line| Some(line.split_once("keyname: ")?.1.trim_matches('"')));
+    assert_eq!(found.collect::<Vec<_>>(), ["key:7", "key:42"], "{text}");
+}
+
+#[test]
 #[ignore = "needs redis-benchmark, which scripts/test installs"]
 fn redis_benchmark() {
     let node = Node::with_cores(2);

@@ -22,16 +22,18 @@ const PROGRESS: Duration = Duration::from_millis(200);
 const STANDSTILL: Duration = Duration::from_secs(30);
 
 const BACKUP: &str = "backup";
+const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
 /// Orders that may cost copies or data. The node is asked for that first.
 const COSTLY: [&str; 4] = ["drain", "remove", "accept-loss", TAKEOVER];
 const DRY_RUN: &str = "dry-run";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 11] = [
+const WORDS: [(&str, Option<&str>, &str); 12] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
+    (HOTKEYS, None, "List the keys that get most of this node's requests now, with estimated rates"),
     ("drain", Some("ID"), "Move all shards away from a member, so that it can be stopped; warns if copies are lost"),
     ("undrain", Some("ID"), "End the drain: let the member hold shards again"),
     ("remove", Some("ID"), "Remove a member that was drained and stopped, or will not come back"),
@@ -84,6 +86,12 @@ pub(crate) fn command() -> Command {
                     .long("shard")
                     .value_name("N")
                     .help("Compare only this shard; the node must have a copy"),
+            ),
+            None if word == HOTKEYS => sub.arg(
+                Arg::new("about")
+                    .long("count")
+                    .value_name("N")
+                    .help("List at most N keys, from 1 to 100 [default: 16]"),
             ),
             None => sub,
         })
@@ -191,6 +199,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 _ if request.json => as_json(&value),
                 "status" => status(&with_node(value, &access.node)),
                 "members" => members(&value),
+                HOTKEYS => hot_keys(&value),
                 REPAIR => repaired(&value),
                 BACKUP => {
                     let at = |name: &str| plain(&value[name]);
@@ -455,6 +464,23 @@ fn members(value: &Value) -> String {
         let more = ["client", "peer", "zone", "weight", "cores", "shards", "filling", "orders"];
         row.extend(more.iter().map(|key| plain(&member[*key])));
         rows.push(row);
+    }
+    table(&rows)
+}
+
+/// The node has escaped the keys, so that redis-cli reads them between quotes.
+fn hot_keys(value: &Value) -> String {
+    let mut rows = vec![heads(&["READS/S", "WRITES/S", "DB", "KEY"])];
+    for hot in value.as_array().into_iter().flatten() {
+        let mut row = ["reads_per_second", "writes_per_second", "database"].map(|name| plain(&hot[name])).to_vec();
+        let key = if hot["key"] == "" { String::new() } else { plain(&hot["key"]) };
+        let rest =
+            if hot["truncated"] == true { format!("... ({} bytes)", plain(&hot["key_len"])) } else { String::new() };
+        row.push(format!("\"{key}\"{rest}"));
+        rows.push(row);
+    }
+    if rows.len() == 1 {
+        return "no hot keys among those that this user may read\n".to_owned();
     }
     table(&rows)
 }

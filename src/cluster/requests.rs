@@ -33,6 +33,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
+use gridkv_engine::hot::KeyUse;
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
@@ -434,12 +435,15 @@ impl Requests {
             let asks_uses = frame.kind == FrameKind::Command && spec.is_some_and(|spec| spec.name == "object|freq");
             match asks_uses.then(|| own_uses(lent, frame)).flatten() {
                 Some(reply) => self.reply(token, ReplyStatus::Encoded, 0, reply, lent),
-                None => self.run(lent, token),
+                None => {
+                    self.run(lent, token, spec.is_none_or(|spec| frame.kind == FrameKind::Exec || spec.uses_keys()))
+                }
             }
             return Ok(());
         }
         match Request::read(frame, &mut Vec::new()) {
             Ok(Request::Get(key)) => {
+                lent.store.heat().note(hash, key, KeyUse::Read);
                 let token = self.insert(request(RequestStage::Get, key));
                 let need = room::length(lent.store, lent.now.wall, hash, key) * VALUE_COPIES;
                 if self.make_room(lent, token, key, MemoryNeed::of_value(need)) {
@@ -447,6 +451,7 @@ impl Requests {
                 }
             }
             Ok(Request::Set(key, value, expires_at)) => {
+                lent.store.heat().note(hash, key, KeyUse::Write);
                 let shown = key.len() + value.len().min(slowlog::MAX_ARG_LEN);
                 let token = self.insert(request(RequestStage::Set, &frame.payload[..shown]));
                 if value.len() > MAX_REPLICATED_VALUE {
@@ -459,6 +464,7 @@ impl Requests {
                 );
             }
             Ok(Request::Delete(key)) => {
+                lent.store.heat().note(hash, key, KeyUse::Write);
                 let token = u64::from(self.insert(request(RequestStage::Delete, key)));
                 lent.start(token, Operation::Delete { key: (hash, key), level });
             }
@@ -474,8 +480,9 @@ impl Requests {
         Ok(())
     }
 
-    /// Decides how a command runs, and begins.
-    fn run(&mut self, lent: &mut RequestContext<'_>, token: u32) {
+    /// Decides how a command runs, and begins. `heats` says whether its keys count for the hot keys: they do once, at
+    /// the node that a client has asked.
+    fn run(&mut self, lent: &mut RequestContext<'_>, token: u32, heats: bool) {
         let Some(request) = self.requests.get_mut(token as usize) else { return };
         let payload = std::mem::take(&mut request.payload);
         let (kind, head, patience, deadline) = (request.kind, request.head, request.patience, request.deadline);
@@ -486,8 +493,12 @@ impl Requests {
             let hashed: Vec<(KeyHash, &[u8])> = keys.iter().map(|key| (keyspace.locate(key), *key)).collect();
             (class, hashed)
         });
-        if let Ok((class, _)) = &plan {
+        if let Ok((class, keys)) = &plan {
             request.class = *class;
+            if heats {
+                let kind = if *class == CommandClass::Read { KeyUse::Read } else { KeyUse::Write };
+                lent.store.heat().note_many(keys.len(), |nth| Some((keys[nth].0, keys[nth].1, kind)));
+            }
         }
         match plan {
             Err(text) => self.reply(token, ReplyStatus::Error, 0, text.as_bytes().to_vec(), lent),
@@ -693,7 +704,7 @@ impl Requests {
             reserved: Reservation::default(),
             for_values: 0,
         });
-        self.run(lent, token);
+        self.run(lent, token, false);
     }
 
     /// Called when the shard's orderer is away or has changed: nothing was done. Retries while there is time.
@@ -721,7 +732,7 @@ impl Requests {
             at > now
         });
         for token in due {
-            self.run(lent, token);
+            self.run(lent, token, false);
         }
     }
 

@@ -45,7 +45,7 @@ const STEPS: usize = 1024;
 
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
-                     TAKEOVER | LINKS RESET | COST order";
+                     TAKEOVER | LINKS RESET | COST order | HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {

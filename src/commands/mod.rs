@@ -28,6 +28,7 @@
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
+//! | `hot_keys` | `CLUSTER GRIDKV HOTKEYS` |
 //! | `cost` | what such a command costs in copies and data |
 
 pub(crate) mod acl;
@@ -41,6 +42,7 @@ pub(crate) mod config;
 mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
+mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod keys;
 pub(crate) mod memory;
@@ -165,6 +167,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "shutdown" => shutdown(core, args),
         // It concerns the disk of this node, in a cluster or not.
         "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, args.get(3), out).await,
+        "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {
             cluster::answer(core, caller.database, &name["cluster|".len()..], args, out).await

@@ -109,9 +109,11 @@ impl Core {
     /// A copy of the metrics, with the present sizes filled in.
     pub(crate) fn metrics(&self) -> CoreMetrics {
         let state = &mut *self.state.borrow_mut();
+        state.attend_heat();
         state.metrics.count_in_place();
         let mut metrics = state.metrics.clone();
         metrics.set_store(state.store.stats());
+        metrics.hot_keys = state.hot_keys();
         metrics.max_memory = state.store.max_memory();
         metrics.inbox_depth = self.inbox.len() as u64;
         metrics.lane_depth = state.mesh.in_flight();

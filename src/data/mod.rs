@@ -27,6 +27,7 @@ use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hot::HotKey;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::frame::{Batch, FrameHead, Mark};
@@ -138,6 +139,17 @@ impl CoreState {
             }
         }
         self.cold.keep_all(&mut self.store, kept, ReplyWay::Core(self.mesh.here()));
+    }
+
+    /// Ages the hot keys, and moves their count of reads in place to the metrics.
+    pub(crate) fn attend_heat(&mut self) {
+        self.store.heat().age(self.now);
+        self.metrics.gets_in_place += self.store.heat().take_reads_in_place();
+    }
+
+    /// The hot keys of this core, the hottest first.
+    pub(crate) fn hot_keys(&mut self) -> Vec<HotKey> {
+        self.store.heat().hot_keys(self.now)
     }
 
     /// The parts of this core that the short path of GET and SET needs.

@@ -4,6 +4,7 @@
 //! - A panic discards the partial reply and answers with an error. It affects no other request.
 //! - A command is counted by its result: done, failed or refused.
 //! - A command that may take long is always timed, others are sampled. A client's slow command is recorded.
+//! - Its keys are noted for the hot keys.
 //!
 //! [`Way`] says where a request goes.
 //!
@@ -15,6 +16,7 @@ use std::time::Duration;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Route, Spec};
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::frame::OF_PRIMARY;
@@ -198,6 +200,7 @@ impl Runner<'_> {
             }
         }
         self.metrics.record_gets(read as u64);
+        self.store.heat().note_reads(&keys[..read], &located);
         if let Some(watch) = watch {
             self.metrics.record_time(get, &watch, read as u64);
         }
@@ -215,6 +218,9 @@ impl Runner<'_> {
         let empties = empties(spec);
         let flushes = self.own.as_ref().filter(|_| empties).map(|own| own.flushes);
         let _part = flushes.map(Flushes::part);
+        if spec.first_key != 0 && self.own.is_some() {
+            spec.note_keys(args, self.store);
+        }
         let counts = self.counts(asker);
         let due = counts && self.metrics.record_command(spec, 1);
         let each = counts && (self.own.as_ref().is_some_and(|own| is_fine(own.notes.settings)) || is_heavy(spec, args));
@@ -325,6 +331,7 @@ impl<'a> ShortRunner<'a> {
     #[inline(always)]
     pub(crate) fn get(self, hash: KeyHash, key: &[u8], asker: Asker<'_>, answer: &mut impl ReplySink) {
         let ShortRunner { store, metrics, now } = self;
+        store.heat().note(hash, key, KeyUse::Read);
         let due = metrics.record_gets(1);
         short(metrics, due, CoreMetrics::get_id, asker, answer, |answer| {
             inject_fault(&[key]);
@@ -344,6 +351,7 @@ impl<'a> ShortRunner<'a> {
         fits: impl FnOnce(usize) -> bool,
     ) {
         let ShortRunner { store, metrics, now } = self;
+        store.heat().note(hash, key, KeyUse::Read);
         let (due, mut is_read) = (metrics.record_gets(1), true);
         short(metrics, due, CoreMetrics::get_id, asker, answer, |answer| {
             inject_fault(&[key]);
@@ -379,6 +387,7 @@ impl<'a> ShortRunner<'a> {
         answer: &mut impl ReplySink,
     ) {
         let ShortRunner { store, metrics, now } = self;
+        store.heat().note(hash, key, KeyUse::Write);
         let due = metrics.record_sets(1);
         short(metrics, due, CoreMetrics::set_id, asker, answer, |answer| {
             inject_fault(&[key, value]);
@@ -388,6 +397,7 @@ impl<'a> ShortRunner<'a> {
 
     fn delete(self, hash: KeyHash, key: &[u8], asker: Asker<'_>, answer: &mut impl ReplySink) {
         let ShortRunner { store, metrics, now } = self;
+        store.heat().note(hash, key, KeyUse::Write);
         let due = metrics.record_deletes(1);
         short(metrics, due, CoreMetrics::delete_id, asker, answer, |answer| {
             inject_fault(&[key]);
@@ -398,7 +408,7 @@ impl<'a> ShortRunner<'a> {
     /// Finds the value of a key for code that reads it in place. Counts as a GET. A panic in that code ends its task.
     #[inline(always)]
     pub(crate) fn get_in_place(self, hash: KeyHash, key: &[u8]) -> Result<Option<&'a [u8]>, StoreError> {
-        self.metrics.gets_in_place += 1;
+        self.store.heat().note_read_in_place(hash, key);
         self.store.value(hash, key, self.now)
     }
 
@@ -406,6 +416,7 @@ impl<'a> ShortRunner<'a> {
     #[inline(always)]
     pub(crate) fn set_in_place(self, hash: KeyHash, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         self.metrics.sets_in_place += 1;
+        self.store.heat().note(hash, key, KeyUse::Write);
         let written = self.store.set(hash, key, value, 0, self.now).map(drop);
         if let Err(error) = &written {
             self.metrics.count_in_place();

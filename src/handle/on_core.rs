@@ -147,6 +147,7 @@ impl CoreHandle {
                 at += 1;
             }
             metrics.gets_in_place += (at - first) as u64;
+            store.heat().note_reads(&located[..at - first], |&(hash, at)| (hash, keys[at].as_ref()));
             store.values(
                 &located[..at - first],
                 |&(hash, at)| (hash, keys[at].as_ref()),

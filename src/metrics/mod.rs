@@ -40,6 +40,7 @@ pub use commands::{Called, Times};
 use commands::{Commands, is_refusal, place};
 #[doc(hidden)]
 pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
+pub use gridkv_engine::hot::HotKey;
 use rates::Rates;
 pub use rates::Traffic;
 
@@ -159,6 +160,9 @@ pub struct CoreMetrics {
     pub max_memory: u64,
     /// The store's metrics; filled in when a copy is made.
     pub store: StoreStats,
+    /// The hot keys, the hottest first; filled in when a copy is made. They are users' data, so neither the metrics
+    /// page nor `serde` shows them.
+    pub hot_keys: Vec<HotKey>,
     /// Entries evicted to make room.
     #[deprecated(note = "use `store.evicted`")]
     pub evicted: u64,
@@ -205,6 +209,7 @@ impl CoreMetrics {
             client_memory_bytes: 0,
             max_memory: 0,
             store: StoreStats::default(),
+            hot_keys: Vec::new(),
             evicted: 0,
         }
     }
@@ -453,6 +458,8 @@ impl CoreMetrics {
             sum.expiring += part.expiring;
         }
         self.set_store(self.store);
+        self.hot_keys.extend_from_slice(&other.hot_keys);
+        HotKey::rank(&mut self.hot_keys);
     }
 
     #[expect(deprecated, reason = "the deprecated field follows the one that replaces it")]
@@ -566,6 +573,14 @@ impl NodeMetrics {
     /// The node's present traffic, averaged over the last 1.5 s.
     pub fn per_second(&self) -> Traffic {
         self.cores.iter().map(CoreMetrics::per_second).fold(Traffic::default(), Traffic::add)
+    }
+
+    /// The hot keys of all cores, the hottest first: each gets at least 0.5 % of the reads and writes of its core. In a
+    /// cluster they come from the requests that this node's clients and application made.
+    pub fn hot_keys(&self) -> Vec<HotKey> {
+        let mut keys: Vec<HotKey> = self.cores.iter().flat_map(|core| &core.hot_keys).cloned().collect();
+        HotKey::rank(&mut keys);
+        keys
     }
 
     /// Number of keys in the node.

@@ -105,6 +105,7 @@ pub(crate) fn start(core: &CoreRc, pulse: Arc<Pulse>) {
             }
             // No turns run while tasks work only on this core's data, but these tasks need the time.
             awake.state.borrow_mut().now = unix_ms();
+            awake.state.borrow_mut().attend_heat();
             let wait = if awake.asleep.get() && awake.tasks.get() == 0 { IDLE } else { BUSY };
             drop(awake);
             pulse.beat(wait);

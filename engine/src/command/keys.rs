@@ -20,8 +20,6 @@ const NO_SUCH_KEY: CommandFailure = CommandFailure::Text("ERR no such key");
 const SAME_OBJECTS: CommandFailure = CommandFailure::Text("ERR source and destination objects are the same");
 const NOT_A_DB: CommandFailure =
     CommandFailure::Text("ERR value is out of range, value must between -2147483648 and 2147483647");
-const NO_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
-    switching between policies at runtime LRU and LFU data will take some time to adjust.";
 
 /// Longest value that Redis stores together with its header, as `OBJECT ENCODING` shows.
 const EMBEDDED_MAX: usize = 44;
@@ -239,14 +237,15 @@ pub(super) fn object_idletime(ctx: &mut CommandContext<'_>) {
     object(ctx, |entry, now, out| out.integer((now.saturating_sub(entry.version.hlc.millis()) / 1000) as i64));
 }
 
-/// `OBJECT FREQ key`: the count by which keys are evicted.
+/// `OBJECT FREQ key`: under an LFU policy the count by which keys are evicted. Otherwise the accesses a second of a hot
+/// key, and 0 for other keys. Redis has an error there, at which `redis-cli --hotkeys` would stop.
 pub(super) fn object_freq(ctx: &mut CommandContext<'_>) {
     let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
     let policy = ctx.store.config().eviction;
     match policy {
         _ if !ctx.store.exists(hash, key, ctx.now) => ctx.out.null(),
         EvictionPolicy::AllkeysLfu | EvictionPolicy::VolatileLfu => ctx.out.integer(ctx.store.uses(hash, key).into()),
-        _ => ctx.out.error(NO_LFU),
+        _ => ctx.out.integer(ctx.store.heat().per_second(hash, ctx.now).round() as i64),
     }
 }
 
@@ -508,6 +507,6 @@ mod tests {
             memory usage k samples x => ERR value is not an integer or out of range
             "#,
         );
-        assert!(console.run("object freq k").starts_with("ERR An LFU maxmemory policy is not selected, access"));
+        assert_eq!(console.run("object freq k"), "(integer) 0");
     }
 }

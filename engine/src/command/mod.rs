@@ -38,6 +38,7 @@ use std::fmt;
 
 use crate::Millis;
 use crate::database::Database;
+use crate::hot::KeyUse;
 use crate::reply::Reply;
 use crate::store::Store;
 
@@ -195,6 +196,22 @@ impl Spec {
             | "mset" | "memory|usage" | "object|freq" => false,
             _ => true,
         }
+    }
+
+    /// Whether it counts for the hot keys. Commands that inspect how a key is stored do not.
+    pub fn uses_keys(&self) -> bool {
+        !self.name.starts_with("object|") && self.name != "memory|usage"
+    }
+
+    /// Notes the keys of a command line for the hot keys of a store.
+    #[inline]
+    pub fn note_keys(&self, args: &[&[u8]], store: &mut Store) {
+        let (keys, keyspace) = (self.keys(args), store.keyspace());
+        store.heat().note_many(keys.size_hint().0, |nth| {
+            let key = args[keys.clone().nth(nth).filter(|_| self.uses_keys())?];
+            let kind = if self.flags.contains(Flags::WRITE) { KeyUse::Write } else { KeyUse::Read };
+            Some((keyspace.locate(key), key, kind))
+        });
     }
 
     /// Whether the command's purpose is to go through whole values or all keys, so that a short request may take long.

@@ -19,6 +19,7 @@ use super::introspect::{accesses, accesses_of, find};
 use super::number::parse_i64;
 use super::{Categories, CommandId, Flags, Spec, absent, count, glob, table};
 use crate::database::Database;
+use crate::hot::HotKey;
 
 /// Most patterns, and most rules about commands, in one pair of parentheses; most pairs of parentheses. Each new
 /// one is compared with those before it.
@@ -567,6 +568,19 @@ impl Rights {
     #[doc(hidden)]
     pub fn allows_somewhere(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.selectors.iter().any(|selector| selector.check(spec, args).is_ok())
+    }
+
+    /// Whether the reply to this command line may name a hot key: one selector must allow the command, and reading the
+    /// key in its database. Of a key that was cut, a pattern must admit every key that begins like it.
+    pub fn may_see(&self, spec: &Spec, args: &[&[u8]], hot: &HotKey) -> bool {
+        let admits = |pattern: &KeyPattern| {
+            (hot.is_whole() || pattern.begin.is_some()) && pattern.admits(&hot.key, first_word(&hot.key), READS)
+        };
+        self.selectors.iter().any(|selector| {
+            selector.databases.as_ref().is_none_or(|allowed| allowed.contains(&hot.database.into()))
+                && (selector.all_keys || selector.keys.iter().any(admits))
+                && selector.check(spec, args).is_ok()
+        })
     }
 
     /// The selectors that hold in all databases.
