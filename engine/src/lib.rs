@@ -23,7 +23,7 @@
 //! | [`evict`] | which entry is evicted when memory is full |
 //! | [`hot`] | which keys get most requests now |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
-//! | [`disk`] | the files that keep the data of the backend `file` after its process has ended |
+//! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
 //! | [`rdb`] | the files of Redis and Valkey: how their strings are read |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |
 

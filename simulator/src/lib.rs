@@ -17,7 +17,7 @@
 //! | [`forged`] | wrong histories, to test the checkers |
 //! | [`trace`] | the events of a run, as a hash and as a drawing |
 //!
-//! Run it with `scripts/sim`; `docs/SIMULATOR.md` explains its output. Not here: sockets, threads, disks.
+//! Run it with `scripts/sim`; `docs/TESTING.md` explains its output. Not here: sockets, threads, disks.
 
 pub mod authority;
 pub mod forged;

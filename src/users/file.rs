@@ -191,7 +191,7 @@ mod tests {
         assert!(read.login(b"default", b"sesame").is_some() && read.login(b"ann", b"pw").is_some());
     }
 
-    /// A node once was open to everybody because its file did not name `default` (dragonfly#6348).
+    /// A file that does not name `default` must not leave that user open to everybody.
     #[test]
     fn a_file_without_default_opens_nothing() {
         let users = NodeUsers::new(None);

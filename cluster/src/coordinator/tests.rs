@@ -657,6 +657,21 @@ fn a_write_of_the_orderer_goes_on_in_the_next_map_if_it_orders_there_too() {
     }
 }
 
+/// A command that a quorum has stored is done, even if its version is far ahead of the orderer's clock by the time of
+/// the last answer. Its client would otherwise repeat it.
+#[test]
+fn a_command_is_done_although_the_clock_is_set_back_before_its_last_answer() {
+    let mut map = three();
+    map.placements.iter_mut().for_each(|p| p.replicas.sort_by_key(|r| r.node));
+    let mut node = Node::with(map);
+    commit(&mut node);
+    let (to, ask) = node.writes()[0];
+    assert_eq!(node.outcome(), None);
+    node.now.wall -= 3_600_000;
+    node.hear(to, &Message::Wrote(ask));
+    assert_eq!(node.outcome(), Some(Outcome::Committed));
+}
+
 fn commit(node: &mut Node) {
     let (hash, deadline) = (node.locate(b"k"), node.now.mono + 1000);
     let change = Changed { hash, key: b"k"[..].into(), value: Some(b"1".to_vec()), expires_at: 0, version: None };

@@ -808,8 +808,23 @@ fn a_move_is_not_turned_back_to_a_set_that_has_lost_its_data() {
     assert_eq!(step(&map), None);
 }
 
-/// Seed 741: of two nodes that were down, one was given up, because the other had the same data. But that one was dead,
-/// and this one only cut off.
+/// A write on two of three copies may be on only one of the two that stay. So both must have merged before the third
+/// one goes.
+#[test]
+fn a_set_gets_smaller_only_when_all_that_stay_have_merged() {
+    let map = step_all(&three(), Transition::Begin { joining: None, leaving: Some(NodeNo(3)) });
+    let placement = &map.placements[0];
+    let step = |merged: &[u16]| {
+        let adopted = all(&map).into_iter().map(|no| (no, map.epoch)).collect();
+        let filled = merged.iter().map(|&no| (0, placement.epoch, NodeNo(no))).collect();
+        leave_stage(&map, &PlannerView { alive: all(&map), adopted, filled, ..PlannerView::default() }, 0, placement)
+    };
+    assert_eq!([step(&[]), step(&[1]), step(&[2, 3])], [None; 3]);
+    assert_eq!(step(&[1, 2]), Some(Transition::ReadNew));
+}
+
+/// Only reachable copies count when a node is given up. Of two nodes that are down and share a shard, one may be dead
+/// and the other only cut off.
 #[test]
 fn a_node_is_not_given_up_for_the_copies_of_another_that_is_down() {
     let mut map = cluster(256, Q, &[(100, 0); 12]);

@@ -318,6 +318,26 @@ fn a_restarted_node_gets_everything_while_it_is_written() {
     });
 }
 
+/// An acknowledged write is on two of three copies. When one of the two leaves and no node joins, the write must not
+/// be left on one copy: the next copy may be filled from the other one alone.
+#[test]
+fn the_copies_that_stay_in_a_smaller_set_get_every_acknowledged_write() {
+    seeds(|seed| {
+        let mut world = World::new(seed);
+        for n in 0..600u16 {
+            let on = [[1, 2], [2, 3], [1, 3]][usize::from(n) % 3];
+            world.put(&on, &format!("k{n}"), Some(b"v"), world.version(9000, n));
+        }
+        world.adopt(step_all(&world.map, Transition::Begin { joining: None, leaving: Some(NodeNo(3)) }));
+        assert!(!world.all_filled(1) && !world.all_filled(2), "neither has compared itself with another yet");
+        world.run(500);
+        for no in [1, 2] {
+            assert!(world.all_filled(no), "{:?}", world.nodes[&NodeNo(no)].shards.stats().fill);
+            (0..600).for_each(|n| assert!(world.holds(no, &format!("k{n}")).is_some(), "node {no} lacks k{n}"));
+        }
+    });
+}
+
 #[test]
 fn one_source_is_not_enough_and_a_lost_one_is_replaced() {
     let mut world = World::new(3);

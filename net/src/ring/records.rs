@@ -9,7 +9,7 @@
 //!
 //! The TLS library does the handshake and derives every key; `ring` does the cipher. This file only frames, as the
 //! kernel would with kTLS. The library's own framing allocates twice and copies four times for each record, which costs
-//! short messages more than the cipher does (decision 20).
+//! short messages more than the cipher does (decision 17).
 //!
 //! # Contract
 //!
