@@ -190,20 +190,38 @@ ensure_python_lints() {
     say "  have      ruff and mypy in .venv"
 }
 
-ensure_node_client() {
-    need node "the Node.js client tests" nodejs
-    need npm "the Node.js client tests" npm
-    version_at_least "$(node --version | tr -d v)" 18 ||
-        die "Node.js $(node --version) is here, but the client library needs 18 or newer"
-    local in=$ROOT/tests/clients/node
+# ensure_node_packages FOLDER WHAT NODE_VERSION: the packages of the lock file in that folder.
+ensure_node_packages() {
+    local in=$ROOT/$1 what=$2
+    need node "runs $what" nodejs
+    need npm "installs $what" npm
+    version_at_least "$(node --version | tr -d v)" "$3" ||
+        die "Node.js $(node --version) is here, but $3 or newer is needed for $what"
     if cmp -s "$in/package-lock.json" "$in/node_modules/installed.json"; then
-        say "  have      node-redis and ioredis in tests/clients/node/node_modules"
+        say "  have      $what in $1/node_modules"
         return
     fi
-    (cd "$in" && npm ci --silent --no-audit --no-fund >/dev/null) ||
-        die "npm ci failed in tests/clients/node"
+    (cd "$in" && npm ci --include=dev --silent --no-audit --no-fund >/dev/null) || die "npm ci failed in $1"
     cp "$in/package-lock.json" "$in/node_modules/installed.json"
-    say "  installed node-redis and ioredis in tests/clients/node/node_modules"
+    say "  installed $what in $1/node_modules"
+}
+
+ensure_node_client() { ensure_node_packages tests/clients/node "node-redis and ioredis" 18; }
+ensure_eslint() { ensure_node_packages tests/eslint eslint 18.18; }
+
+# Compiling cargo-deny takes many minutes, so this takes the build of conda-forge, or skips the step.
+ensure_cargo_deny() {
+    local own=$TARGET/tools/cargo-deny by_hand="install it with 'cargo install --locked cargo-deny'"
+    PATH="$PATH:$own/bin"
+    if have cargo-deny; then
+        say "  have      $(cargo-deny --version)"
+        return
+    fi
+    have micromamba || skip "there is no cargo-deny, and no micromamba to fetch it; $by_hand"
+    rm -rf "$own"
+    micromamba create --yes --quiet --prefix "$own" --channel conda-forge cargo-deny=0.19 ||
+        skip "micromamba could not fetch cargo-deny from conda-forge; $by_hand"
+    say "  installed $(cargo-deny --version), in target/tools"
 }
 
 # go-redis 9.17 says 1.18 in its go.mod, and uses what came with 1.21.

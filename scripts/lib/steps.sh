@@ -38,7 +38,7 @@ run_steps() {
         if [ "$code" = 0 ]; then
             passed=$((passed + 1))
             printf '==== %s: passed in %d s\n' "$step" $((SECONDS - started))
-        elif [ "$code" = "$SKIPPED" ]; then
+        elif [ "$code" = "${SKIPPED:?common.sh sets it}" ]; then
             skipped+=("$step, $(tail -n 1 "$TARGET/test-logs/$step.log")")
             printf '==== %s: SKIPPED\n' "$step"
         else
