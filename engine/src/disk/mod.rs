@@ -247,20 +247,16 @@ impl DataDirectory {
     ) -> Result<DataDirectory, DiskError> {
         let lock = lock(dir)?;
         let path = dir.join("layout");
+        let new = Keyspace { seed: seed.unwrap_or(random), shards, by_slots: true };
         let keyspace = match fs::read_to_string(&path) {
+            // A cluster refuses a start for its number of shards only after the directory was made.
+            Ok(text) if has_other_shards(&text, shards) && is_unused(dir)? => write_layout(&path, new)?,
             Ok(text) => layout(&path, &text, shards, seed)?,
             // Never begin anew where data is.
             Err(error) if error.kind() == ErrorKind::NotFound && !names_in(dir)?.is_empty() => {
                 return Err(DiskError::Missing(path));
             }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let keyspace = Keyspace { seed: seed.unwrap_or(random), shards, by_slots: true };
-                let (seed, shards) = (keyspace.seed, shards.get());
-                // The last number is one that must be there: a text that was cut off is noticed.
-                let text = format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n");
-                write_whole(&path, &text)?;
-                keyspace
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => write_layout(&path, new)?,
             Err(error) => return Err(DiskError::io("reading", &path)(error)),
         };
         let listed = match read_list(&dir.join(LIST)) {
@@ -511,6 +507,31 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
         Err(fs::TryLockError::WouldBlock) => Err(DiskError::Locked(dir.to_owned())),
         Err(fs::TryLockError::Error(error)) => Err(DiskError::io("locking", &path)(error)),
     }
+}
+
+/// Whether a layout of this format names another number of shards.
+fn has_other_shards(text: &str, shards: ShardCount) -> bool {
+    number_in(text, "format") == Some(FORMAT.into())
+        && number_in(text, "shards").is_some_and(|of| of != u64::from(shards.get()))
+}
+
+/// Whether nothing depends on the layout of a directory: it has no data, misses none, and holds no shards of a cluster.
+fn is_unused(dir: &Path) -> Result<bool, DiskError> {
+    for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
+        let name = entry.map_err(DiskError::io("reading", dir))?.file_name();
+        if !["LOCK", "layout", LIST, space::RESERVE].iter().any(|known| name == *known) {
+            return Ok(false);
+        }
+    }
+    Ok(read_list(&dir.join(LIST)).is_ok_and(|list| list.files().next().is_none()))
+}
+
+/// Writes the settings of a directory without data.
+fn write_layout(path: &Path, keyspace: Keyspace) -> Result<Keyspace, DiskError> {
+    let (seed, shards) = (keyspace.seed, keyspace.shards.get());
+    // The last number is one that must be there: a text that was cut off is noticed.
+    write_whole(path, &format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n"))?;
+    Ok(keyspace)
 }
 
 /// The settings of a directory.

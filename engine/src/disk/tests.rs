@@ -415,6 +415,8 @@ fn a_directory_belongs_to_one_process_and_keeps_its_layout() {
     assert!(matches!(DataDirectory::open(&dir.0, shards(64), None, 6), Err(DiskError::Locked(_))));
     drop(place);
     assert_eq!(DataDirectory::open(&dir.0, shards(64), None, 6).unwrap().keyspace().seed, 5);
+    // Only a directory that was never used takes another number of shards.
+    fs::write(dir.0.join(SHARDS_FILE), "").unwrap();
     for wrong in [DataDirectory::open(&dir.0, shards(32), None, 6), DataDirectory::open(&dir.0, shards(64), Some(6), 6)]
     {
         assert!(matches!(wrong, Err(DiskError::Layout { .. })), "{wrong:?}");
