@@ -532,3 +532,27 @@ fn no_node_joins_a_follower_before_the_switch() {
     assert_eq!(ask(&mut node.connect(), "REPLICAOF NO ONE"), Reply::ok());
     assert_eq!(ask(&mut Node::start(&joiner).connect(), "EXISTS k0"), Reply::Integer(1));
 }
+
+#[test]
+fn the_switch_says_if_the_link_was_down_and_keeps_the_copy() {
+    let (primary, node) = (PlayedPrimary::new(), Node::with_cores(1));
+    let client = &mut node.connect();
+    follow(client, primary.port());
+    copy(&mut primary.until_psync("? -1"), &node, 3);
+    until_info(client, "master_link_status", "down");
+    let reply = ask(client, "REPLICAOF NO ONE");
+    assert!(!reply.is_error() && text(&reply).starts_with("OK The link to the primary was not up"), "{reply:?}");
+    assert_eq!([ask(client, "DBSIZE"), ask(client, "REPLICAOF NO ONE")], [Reply::Integer(3), Reply::ok()]);
+}
+
+#[test]
+fn a_node_gives_up_following_a_gridkv_node_at_once_and_keeps_its_keys() {
+    let (other, node) = (Node::with_cores(1), Node::with_cores(1));
+    let client = &mut node.connect();
+    assert_eq!(ask(client, "SET mine x"), Reply::ok());
+    follow(client, other.resp.port());
+    let why = until("an attempt fails", || Some(info(client, "master_link_error")).filter(|why| !why.is_empty()));
+    assert!(why.contains("a GridKV node, which cannot be followed"), "{why}");
+    until_info(client, "master_link_given_up", "1");
+    assert_eq!(ask(client, "GET mine"), Reply::bulk("x"));
+}

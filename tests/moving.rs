@@ -264,7 +264,7 @@ fn a_node_waits_for_a_server_that_it_cannot_follow_yet() {
     assert_eq!(client.call(&["SLAVEOF", &host, &port]), Reply::ok());
     until("the log says what to do", || node.output().contains("set masterauth").then_some(()));
     assert_eq!(ask(&mut client, "GET mine"), Reply::bulk("x"), "nothing is lost before there is something better");
-    assert_eq!(ask(&mut client, "REPLICAOF no one"), Reply::ok());
+    assert!(support::resp::text(&ask(&mut client, "REPLICAOF no one")).contains("was not up"));
     assert_eq!(ask(&mut client, "CONFIG SET masterauth sesame"), Reply::ok());
     assert_eq!(client.call(&["REPLICAOF", &host, &port]), Reply::ok());
     until_level(&mut redis, &mut client);
@@ -272,7 +272,7 @@ fn a_node_waits_for_a_server_that_it_cannot_follow_yet() {
     drop((redis, server));
     until("the link is down", || (info(&mut client, "master_link_status")? == "down").then_some(()));
     assert_eq!(ask(&mut client, "GET k"), Reply::bulk("v"));
-    assert_eq!(ask(&mut client, "REPLICAOF NO ONE"), Reply::ok());
+    assert!(support::resp::text(&ask(&mut client, "REPLICAOF NO ONE")).contains("was not up"));
     assert_eq!(ask(&mut client, "SET k w"), Reply::ok());
 }
 

@@ -33,8 +33,8 @@ pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: 
     }
     if word(args[1], "no") && word(args[2], "one") {
         match stop(core, old).await? {
-            true => out.ok(),
-            false => out.simple("OK The copy was not complete: this node is empty now"),
+            None => out.ok(),
+            Some(warning) => out.simple(warning),
         }
         return Ok(());
     }
@@ -92,26 +92,30 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
     Ok(())
 }
 
-/// Follows nobody any more, when everything that the server has sent is applied. Returns whether the data is kept.
-async fn stop(core: &CoreRc, link: Option<Arc<PrimaryLink>>) -> Result<bool, Refused> {
-    let Some(link) = link else { return Ok(true) };
+/// Follows nobody any more, when everything that the server has sent is applied. Returns the reply if data may be
+/// missing. That is no error: a node must be able to go on after the death of its primary.
+async fn stop(core: &CoreRc, link: Option<Arc<PrimaryLink>>) -> Result<Option<&'static str>, Refused> {
+    let Some(link) = link else { return Ok(None) };
     let was_up = link.state() == LinkState::Up;
     link.stop();
     link.ended().await;
-    let is_whole = !core.topology.lifecycle.copy.is_incomplete();
-    if !is_whole {
+    let warning = if core.topology.lifecycle.copy.is_incomplete() {
         if let Err(refused) = empty(core).await {
             link.give_up(&refused.to_string());
             return Err(refused);
         }
         tracing::warn!("the copy of the primary's data was not complete: this node is empty now");
+        Some("OK The copy was not complete: this node is empty now")
     } else if !was_up {
         tracing::warn!(
             "the link to the primary was not up: this node may lack the primary's data, or its last changes"
         );
-    }
+        Some("OK The link to the primary was not up: this node may lack the primary's data, or its last changes")
+    } else {
+        None
+    };
     tell_cores(core, None).await;
-    Ok(is_whole)
+    Ok(warning)
 }
 
 /// Removes an incomplete copy, and then its mark.

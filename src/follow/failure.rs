@@ -24,6 +24,8 @@ pub(super) enum LinkError {
     Setup { problem: String, hint: &'static str },
     #[error("the primary answers {0:?}")]
     Refused(String),
+    #[error("that is a GridKV node, which cannot be followed; import its backup, or copy keys with DUMP and RESTORE")]
+    NoPrimary,
     #[error("the snapshot of the primary: {0}")]
     Snapshot(#[from] RdbError),
     /// The same bytes would come again at this position.
@@ -50,6 +52,7 @@ impl LinkError {
         match self {
             // The operator needs time to make room.
             LinkError::NoRoom(_) => (10, 5),
+            LinkError::NoPrimary => (0, 1),
             LinkError::Snapshot(RdbError::Read { .. } | RdbError::Short { .. }) => (2, 8),
             LinkError::Snapshot(_) | LinkError::Garbled(_) => (2, 3),
             _ => (2, 8),

@@ -227,6 +227,7 @@ pub(super) fn psync_refused(answer: String) -> LinkError {
     let hint = match () {
         () if answer.starts_with("-NOPERM") => RIGHTS,
         () if answer.starts_with("-NOAUTH") => LOG_IN,
+        () if answer.starts_with("-ERR") && answer.contains("gridkv-node") => return LinkError::NoPrimary,
         () if answer.starts_with("-ERR unknown") => "this server takes no replicas: import a snapshot of it instead",
         () => return LinkError::Refused(answer),
     };

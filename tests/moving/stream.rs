@@ -156,6 +156,6 @@ fn a_transaction_whose_end_never_comes_is_not_applied() {
     followed.stream.write_all(&commands(&["MULTI", "DECRBY from 10"])).unwrap();
     followed.stream.shutdown(std::net::Shutdown::Write).unwrap();
     until("the link is down", || (info(&mut followed.client, "master_link_status")? == "down").then_some(()));
-    assert_eq!(ask(&mut followed.client, "REPLICAOF NO ONE"), Reply::ok());
+    assert!(!ask(&mut followed.client, "REPLICAOF NO ONE").is_error());
     assert_eq!(followed.values("from to"), "10 0");
 }
