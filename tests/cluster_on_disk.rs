@@ -355,8 +355,28 @@ fn shards_stay_where_they_are_if_their_target_has_no_room() {
     fill(&first);
     let second = b.start(&[&a]);
     until("it is full", || second.output().contains("no room for further shards").then_some(()));
+    let advice = format!("no shard can move to {}", b.peer);
+    until("the leader names it", || ask(&first, "STATUS")["to_do"].as_str()?.contains(&advice).then_some(()));
     until("no shard moves", || (ask(&first, "STATUS")["shards"]["moving"] == 0).then_some(()));
     assert_all(&first, &[0; KEYS]);
+}
+
+#[test]
+fn a_start_that_is_refused_for_its_shards_leaves_a_directory_that_takes_the_right_number() {
+    let [a, b] = [FILE, FILE].map(Machine::new);
+    let first = a.start(&[]);
+    let mut flags: Vec<&str> = b.flags(&[&a]).into_iter().map(|flag| if flag == "32" { "64" } else { flag }).collect();
+    flags.extend(["--listen", "127.0.0.1:0", "--http", "none"]);
+    let refusal = refused(&flags).output;
+    assert!(refusal.contains("start it with --shards 32"), "{refusal}");
+    let mut second = b.start(&[&a]);
+    spread(&first, 2);
+    // Now it holds shards, though no key.
+    kill(&mut second);
+    let layout = || fs::read_to_string(b.dir.join("data/layout")).expect("the directory has a layout");
+    let before = layout();
+    assert!(!refused(&flags).status.success());
+    assert_eq!(layout(), before);
 }
 
 #[test]

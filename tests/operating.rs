@@ -235,3 +235,25 @@ fn a_dry_run_says_that_a_running_member_returns_and_that_voters_forbid_a_takeove
     });
     assert!(asked.contains("joins again as a new member"), "{asked}");
 }
+
+#[test]
+fn an_isolated_node_names_no_leader_and_its_advice_logs_in_as_the_status_did() {
+    let (password, seed) = (TestFile::new("the operator's password", "sesame\n"), free_peer_address().to_string());
+    let start = |more: &[&str]| {
+        Node::start(&[&["--cores", "1", "--shards", "32", "--requirepass-file", password.path()], more].concat())
+    };
+    let first = start(&["--peer-listen", &seed]);
+    let mut others = [(); 2].map(|()| start(&["--peer-listen", "127.0.0.1:0", "--seed", &seed]));
+    let login = ["--password-file", password.path(), "status"];
+    let json = || -> Value { serde_json::from_str(&admin(&first, &[&login[..], &["--json"]].concat())).expect("JSON") };
+    until("all three vote", || Some(json()).filter(|now| now["voters"][2].is_u64() && now["next_voters"][0].is_null()));
+    until("it leads", || (json()["leader"] == 1).then_some(()));
+    for node in &mut others {
+        node.signal(libc::SIGKILL);
+        node.wait();
+    }
+    let isolated = until("it is isolated", || Some(json()).filter(|now| now["isolated"] == true));
+    let (table, quoted) = (admin(&first, &login), password.path().replace('\'', r"'\''"));
+    let command = format!("`gridkv-node admin --node {} --password-file '{quoted}' takeover`", first.resp);
+    assert_eq!((&isolated["leader"], table.contains(&command)), (&Value::Null, true), "{table}");
+}

@@ -197,7 +197,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 .map_err(|error| Refusal::new(format!("{} did not answer with JSON: {error}", access.node)))?;
             Ok(match request.word.as_str() {
                 _ if request.json => as_json(&value),
-                "status" => status(&with_node(value, &access.node)),
+                "status" => status(&with_access(value, access)),
                 "members" => members(&value),
                 HOTKEYS => hot_keys(&value),
                 REPAIR => repaired(&value),
@@ -297,12 +297,11 @@ fn copies_here(here: &Value) -> String {
     format!("{copies}, {done} % filled, {left}")
 }
 
-/// Has the commands of the line `to do` name the node that was asked.
-fn with_node(mut value: Value, node: &str) -> Value {
-    if let Value::String(text) = &mut value["to_do"]
-        && !text.contains("admin --node")
-    {
-        *text = text.replace("`gridkv-node admin ", &format!("`gridkv-node admin --node {node} "));
+/// Has the commands of the line `to do` log in as this one did, at the node that was asked unless they name another.
+fn with_access(mut value: Value, access: &NodeAccess) -> Value {
+    if let Value::String(text) = &mut value["to_do"] {
+        let flags = access.flags(!text.contains("admin --node"));
+        *text = text.replace("`gridkv-node admin ", &format!("`gridkv-node admin {flags}"));
     }
     value
 }

@@ -84,6 +84,21 @@ impl NodeAccess {
         }
     }
 
+    /// The flags of `admin` that repeat this access, for a shell, each with a blank behind it. Never a password.
+    pub(crate) fn flags(&self, with_node: bool) -> String {
+        let path = |path: &PathBuf| path.display().to_string();
+        let given = [
+            ("node", with_node.then(|| self.node.clone())),
+            ("user", (self.user != "default").then(|| self.user.clone())),
+            ("password-file", self.password_file.as_ref().map(path)),
+            ("tls", self.tls.as_ref().map(path)),
+            ("cert", self.certificate.as_ref().map(|(cert, _)| path(cert))),
+            ("key", self.certificate.as_ref().map(|(_, key)| path(key))),
+        ];
+        let flag = |(name, value): (&str, Option<String>)| Some(format!("--{name} {} ", shell_word(value?)));
+        given.into_iter().filter_map(flag).collect()
+    }
+
     /// The password, if there is one. A file beats the environment.
     fn password(&self) -> Result<Option<String>, Refusal> {
         let Some(path) = &self.password_file else { return Ok(self.password.clone()) };
@@ -269,6 +284,14 @@ pub(crate) fn send(node: &mut BufReader<impl Read + Write>, words: &[&str]) -> i
 pub(crate) fn ask(node: &mut BufReader<impl Read + Write>, words: &[&str]) -> io::Result<FeedReply> {
     send(node, words)?;
     read_reply(node)
+}
+
+/// A text as one word of a shell's command.
+fn shell_word(text: String) -> String {
+    match !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:@".contains(c)) {
+        true => text,
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
 }
 
 #[cfg(test)]

@@ -644,13 +644,15 @@ impl ControlDriver {
                 differing: others().filter(|at| seal.has_same_file(*at) == Some(false)).collect(),
             }
         });
+        let isolated = control.is_isolated() || control.was_cut_off();
         Some(ClusterView {
             me: control.me(),
             map,
             secret,
             alive: control.alive().clone(),
-            leader: control.leader(),
-            isolated: control.is_isolated() || control.was_cut_off(),
+            // Without most voters a node finds itself first, but can change nothing.
+            leader: control.leader().filter(|_| !isolated),
+            isolated,
             refused_by: self.door.refusing_node(&control.asked()).map(|(at, why)| (at, why.to_owned())),
             quarantined: control.clock().0,
             clock_offset_ms: control.clock().1,
@@ -658,6 +660,11 @@ impl ControlDriver {
             memory_full: false,
             cores: Vec::new(),
         })
+    }
+
+    /// See [`Control::full_members`].
+    pub(crate) fn full_members(&self) -> Vec<NodeNo> {
+        self.control.full_members()
     }
 
     /// How long the node has been a member.

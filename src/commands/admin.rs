@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere};
+use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere, with_full_members};
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, cost, view, word};
 use crate::config::LinkProtection;
@@ -83,6 +83,8 @@ async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Re
             if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
                 (status["state"], status["to_do"]) = ("full".into(), DISK_FULL.into());
             }
+            let full = view::full_members(core).await;
+            status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
             if view.secret.is_some() {
                 status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
                 let peers = core.state.borrow().settings.config.peers;

@@ -100,6 +100,18 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
     })
 }
 
+/// Adds to the next step what to do about other members that are `full`: no shard can move to them.
+pub(super) fn with_full_members(first: Option<&str>, view: &ClusterView, full: &[NodeNo]) -> Option<String> {
+    let is_named = |no: NodeNo| no != view.me && view.alive.contains(&no) && full.contains(&no);
+    let at = list(view.map.present().filter(|member| is_named(member.no)).map(|member| member.about.peer));
+    let room = format!("no shard can move to {at}, for lack of room: raise maxmemory there, or free its disk");
+    match (first, at.is_empty()) {
+        (first, true) => first.map(str::to_owned),
+        (None, false) => Some(room),
+        (Some(first), false) => Some(format!("{first}; besides, {room}")),
+    }
+}
+
 /// How to order a takeover at the member that may take over, unless that is this node. All nodes that reach each other
 /// name the same member.
 pub(crate) fn takeover_elsewhere(view: &ClusterView) -> Option<String> {

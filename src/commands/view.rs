@@ -2,6 +2,7 @@
 //! applications.
 
 use futures_channel::oneshot;
+use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::MapChange;
 use gridkv_cluster::repair::SweepStats;
 
@@ -35,6 +36,12 @@ pub(crate) fn seen(core: &CoreRc) -> Option<ClusterView> {
     let part = part.as_ref()?;
     view.alive.retain(|node| !part.has_lost(*node));
     Some(view)
+}
+
+/// The members that have told this node, as their leader, that they have no room for further shards.
+pub(crate) async fn full_members(core: &CoreRc) -> Vec<NodeNo> {
+    let told = |core: &CoreRc| Some(core.control.borrow().as_ref()?.full_members());
+    on_core(core, 0, told).await.flatten().unwrap_or_default()
 }
 
 /// Proposes a change of the map.

@@ -621,6 +621,12 @@ impl Control {
         seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no).find(|no| self.answers(*no))
     }
 
+    /// The members that have no room for further shards. Only the leader is told; on other nodes there are none.
+    pub fn full_members(&self) -> Vec<NodeNo> {
+        let is_told = self.leader() == Some(self.me);
+        self.statuses.iter().filter(|(_, status)| is_told && status.is_full).map(|(&no, _)| no).collect()
+    }
+
     /// Whether a life is reachable, and has not fallen silent while shards moved to it.
     fn answers(&self, no: NodeNo) -> bool {
         self.alive.contains(&no) && !self.joiners.is_silent(no)
