@@ -8,6 +8,7 @@
 //! | `idle` | how long a sleeping node takes for one request; fails if that is too long |
 //! | `growth` | pauses while a table grows to ten times its keys |
 //! | `embed` | the engine inside this process, compared with concurrent maps |
+//! | `embed callers` | the same from an application's tokio tasks and threads |
 //! | `scale` | work, hops and waiting for each number of cores, and a projection for more |
 //! | `memory` | what an entry costs beyond its key and value |
 //! | `storage` | backends that keep data on disk, compared with redis-server and RocksDB |

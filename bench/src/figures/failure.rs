@@ -41,6 +41,10 @@ pub(crate) enum RunFailure {
     /// A run found a broken promise, and has already reported which one.
     #[error("a promise was broken")]
     Broken,
+    /// A store in this process answered a read of this key with no value, or with that of another key.
+    #[cfg(feature = "embedded")]
+    #[error("a read of {0} did not return a value that was written for it")]
+    WrongValue(String),
     /// The embedded engine failed.
     #[cfg(feature = "embedded")]
     #[error("the embedded node: {0}")]

@@ -26,7 +26,10 @@
 //! results are the median over the rounds, the lowest and the highest. Rates use wall time, so other programs on
 //! the cores reduce them. *CPU* is the time for which the workers' threads ran per operation, including polling,
 //! and does not depend on other programs.
+//!
+//! Not here: the tasks and threads of an application as callers, `embed callers` ([`callers`]).
 
+mod callers;
 mod lines;
 mod maps;
 mod node;
@@ -48,7 +51,10 @@ pub(crate) use stage::{EmbeddedStage, StageOutcome, StageSetup, core_set};
 
 /// Measure the engine inside this process, and compare it with concurrent maps.
 #[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct EmbedArgs {
+    #[command(subcommand)]
+    part: Option<EmbedPart>,
     /// Cores of the node, as for its --cores: all, a number, or a list such as 0-3,6
     #[arg(long, default_value = "2", value_parser = core_set)]
     cores: String,
@@ -70,6 +76,11 @@ pub(crate) struct EmbedArgs {
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum EmbedPart {
+    Callers(callers::CallerArgs),
 }
 
 /// A case to measure.
@@ -136,6 +147,9 @@ struct Latency {
 
 /// Measures and prints.
 pub(crate) fn run(args: EmbedArgs) -> Result<(), RunFailure> {
+    if let Some(EmbedPart::Callers(args)) = &args.part {
+        return callers::run(args);
+    }
     let chosen = choose(&args.cases)?;
     let setup = StageSetup { cores: args.cores, keys: args.keys, value_size: args.value_size, seconds: args.seconds };
     let progress = ProgressDisplay::new(false);
