@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::figures::failure::RunFailure;
 use crate::figures::latency::{median, spread};
@@ -45,17 +45,6 @@ const WHOLE: Duration = Duration::from_secs(180);
 const MOST_COPIES: u8 = 7;
 /// Most nodes, limited by their ports.
 const MOST_NODES: usize = 9;
-
-/// The source of the figures for the Go original, and their conditions.
-const GO_BY: [&str; 2] = [
-    "GridKV (Go) at edf7ca6, as it is and with two faults mended; 3 nodes in one process on two cores,",
-    "N=3, R=W=2, values of 100 B, 32 clients; not measured here, see docs/PERFORMANCE.md",
-];
-/// Operations per second there: the lowest and the highest.
-const GO_READS: [f64; 2] = [3.4e3, 3.6e3];
-const GO_WRITES: [f64; 2] = [0.8e3, 7.4e3];
-/// The 99th percentile of its reads, in milliseconds.
-const GO_READS_P99_MS: [f64; 2] = [19.0, 31.0];
 
 /// Measure quorum operations of a cluster on this machine
 #[derive(Clone, Debug, clap::Args)]
@@ -154,11 +143,6 @@ impl ClusterCase {
             ClientPath::Resp => ["RESP SET", "RESP GET"][usize::from(reads)],
         }
     }
-
-    /// The best rate of the Go original for such operations.
-    fn best_of_go(&self) -> f64 {
-        if self.kind == OperationKind::Get { GO_READS[1] } else { GO_WRITES[1] }
-    }
 }
 
 /// The results of a case, one for each round.
@@ -194,8 +178,6 @@ struct ClusterRow {
     /// For a whole group, if there is one.
     p50_us: f64,
     p99_us: f64,
-    /// The rate divided by the best one of the Go original.
-    times_go: f64,
     errors: u64,
 }
 
@@ -212,7 +194,6 @@ impl ClusterRow {
             rounds: rounds.rates.clone(),
             p50_us: median(&rounds.p50_us),
             p99_us: median(&rounds.p99_us),
-            times_go: middle / case.best_of_go(),
             errors: rounds.errors,
         }
     }
@@ -384,7 +365,7 @@ fn measure(args: &ClusterArgs, cases: &[ClusterCase], clusters: &mut Clusters) -
 }
 
 fn text(rows: &[ClusterRow]) -> String {
-    let mut table = TextTable::new(["case", "at once", "median", "min–max", "p50", "p99", "Go's best", "errors"]);
+    let mut table = TextTable::new(["case", "at once", "median", "min–max", "p50", "p99", "errors"]);
     for row in rows {
         table.row([
             row.case.to_owned(),
@@ -393,24 +374,10 @@ fn text(rows: &[ClusterRow]) -> String {
             format!("{}–{}", units::count(row.least_per_second), units::count(row.greatest_per_second)),
             units::latency(row.p50_us),
             units::latency(row.p99_us),
-            units::ratio(row.times_go),
             if row.errors > 0 { row.errors.to_string() } else { String::new() },
         ]);
     }
-    let range = |[low, high]: [f64; 2]| format!("{} to {}", units::count(low), units::rate(high));
-    let [low, high] = GO_READS_P99_MS;
-    let notes = [
-        "Rates count keys; the times of get_many and set_many are those of a whole group.".to_owned(),
-        "Go's best: how many times the best rate of".to_owned(),
-        GO_BY[0].to_owned(),
-        GO_BY[1].to_owned(),
-        format!("Reads there: {}, p99 {low} to {high} ms; writes: {}", range(GO_READS), range(GO_WRITES)),
-    ];
-    format!("{table}\n{}\n", notes.join("\n"))
-}
-
-fn go() -> Value {
-    json!({"by": GO_BY.join(" "), "reads_per_second": GO_READS, "reads_p99_ms": GO_READS_P99_MS, "writes_per_second": GO_WRITES})
+    format!("{table}\nRates count keys; the times of get_many and set_many are those of a whole group.\n")
 }
 
 /// Measures and prints.
@@ -428,7 +395,7 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), RunFailure> {
             "shards": args.each.shards(), "clients": args.clients, "threads": args.threads, "keys": args.data.keys,
             "key_size": args.data.sizes.key_size.to_string(), "value_size": args.data.sizes.value_size.to_string(),
             "rounds": args.rounds, "seconds": args.seconds.as_secs_f64(), "interrupted": interrupt::requested(),
-            "rows": rows, "go": go(),
+            "rows": rows,
         });
         println!("{document:#}");
         return Ok(());
@@ -506,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_the_median_of_the_rounds_beside_the_best_of_go() {
+    fn a_row_is_the_median_of_the_rounds() {
         let mut rounds = CaseRounds::default();
         for (rate, us) in [(7.2e3, 100), (3.6e3, 300), (14.4e3, 200)] {
             let mut report = LoadReport::new();
@@ -517,12 +484,10 @@ mod tests {
         let row =
             ClusterRow::new(&ClusterCase { way: ClientPath::Resp, kind: OperationKind::Get, together: 16 }, &rounds);
         assert_eq!((row.median_per_second, row.least_per_second, row.greatest_per_second), (7.2e3, 3.6e3, 14.4e3));
-        assert_eq!((row.times_go, row.errors), (2.0, 3));
+        assert_eq!(row.errors, 3);
         assert!((row.p50_us - 200.0).abs() < 1.0 && (row.p99_us - 200.0).abs() < 1.0);
         let text = text(&[row]);
-        assert!(text.contains("RESP GET") && text.contains("2.00x") && text.contains("3.40 k to 3.60 k/s"), "{text}");
-        assert_eq!(ClusterCase { way: ClientPath::Resp, kind: OperationKind::Set, together: 1 }.best_of_go(), 7.4e3);
-        assert_eq!(go()["reads_p99_ms"][1], 31.0);
+        assert!(text.contains("RESP GET") && text.contains("7.20 k/s"), "{text}");
     }
 
     #[test]

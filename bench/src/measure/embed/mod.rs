@@ -46,6 +46,7 @@ use crate::figures::progress::ProgressDisplay;
 use crate::figures::table::TextTable;
 use crate::figures::units;
 
+pub(crate) use callers::hundred_tasks;
 pub(crate) use node::{local_get, local_set, uniform_get, uniform_get_many_64, uniform_set};
 pub(crate) use stage::{EmbeddedStage, StageOutcome, StageSetup, core_set};
 

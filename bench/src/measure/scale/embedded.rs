@@ -186,7 +186,7 @@ pub(super) fn text(curves: &[ScalingCurve]) -> String {
     if local.points.len() < 3 {
         return text;
     }
-    let mut laws = TextTable::new(["law X(n) = λn / (1 + σ(n−1) + κn(n−1))", "λ", "σ", "κ", "limit"]);
+    let mut laws = TextTable::new(["fitted law X(n) = λn / (1 + σ(n−1) + κn(n−1))", "λ", "σ", "κ", "projected limit"]);
     for curve in curves {
         if let Some(law) = &curve.law {
             laws.row([

@@ -7,8 +7,10 @@
 //!   n / (work + (n−1)/n · hop)   requests per second
 //! ```
 //!
-//! Not here: how the two costs are measured for an application (`embedded.rs`) and for Redis clients (`clients.rs`).
+//! Not here: how the two costs are measured for an application's own tasks (`callers.rs`), for its code on the cores
+//! (`embedded.rs`), and for Redis clients (`clients.rs`).
 
+mod callers;
 mod clients;
 mod embedded;
 mod projection;
@@ -29,7 +31,8 @@ pub(crate) struct ScaleArgs {
     /// Largest number of cores [default: all that this process may use]
     #[arg(long, value_parser = count, value_name = "COUNT")]
     max: Option<usize>,
-    /// Measure only one way to use a node
+    /// Measure only one way to use a node: from tokio tasks (callers), from these and on its cores (embedded), or
+    /// from Redis clients
     #[arg(long, value_name = "WAY")]
     only: Option<ScaledWay>,
     /// Path of gridkv-node [default: beside this program]
@@ -52,6 +55,7 @@ pub(crate) struct ScaleArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum ScaledWay {
+    Callers,
     Embedded,
     Clients,
 }
@@ -67,8 +71,14 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
     if *only == Some(ScaledWay::Clients) && (max == 1 || svg.is_some()) {
         return Err(RunFailure::Usage("--only clients needs at least 2 cores, and has no chart for --svg".into()));
     }
-    let (counts, mut curves, mut costs) = (counts(max), Vec::new(), Vec::new());
+    if *only == Some(ScaledWay::Callers) && svg.is_some() {
+        return Err(RunFailure::Usage("--only callers has no chart for --svg".into()));
+    }
+    let (counts, mut callers, mut curves, mut costs) = (counts(max), Vec::new(), Vec::new(), Vec::new());
     if *only != Some(ScaledWay::Clients) {
+        callers = callers::measure(&cpus, &counts, rounds, data)?;
+    }
+    if matches!(only, None | Some(ScaledWay::Embedded)) {
         curves = embedded::measure(&counts, rounds, data)?;
     }
     if let Some(path) = svg {
@@ -76,24 +86,27 @@ pub(crate) fn run(args: ScaleArgs) -> Result<(), RunFailure> {
         std::fs::write(path, chart::svg("Operations per second over cores", &series))
             .map_err(RunFailure::io(format!("writing {}", path.display())))?;
     }
-    if *only != Some(ScaledWay::Embedded) {
+    if matches!(only, None | Some(ScaledWay::Clients)) {
         let load = ClientLoad { node: node.as_deref(), mix, pipelines, rounds, data };
         for &cores in counts[1..].iter().take_while(|_| !interrupt::requested()) {
             costs.extend(load.measure(cpus.split_at(cores))?);
         }
     }
-    let embedded = curves.iter().filter_map(|curve| curve.cost(max));
+    let ordinary = callers.iter().filter(|row| row.cpus == max).map(|row| row.cost());
+    let embedded = ordinary.chain(curves.iter().filter_map(|curve| curve.cost(max)));
     let all: Vec<_> = embedded.chain(costs.iter().filter(|row| row.cores == max).map(|row| row.cost())).collect();
     if rounds.json {
         let document = serde_json::json!({
             "command": "scale", "keys": data.keys, "rounds": rounds.rounds, "seconds": rounds.seconds.as_secs_f64(),
-            "curves": curves, "clients": costs, "costs": all,
-            "published": { "by": projection::PUBLISHED_BY, "points": projection::PUBLISHED },
+            "callers": callers, "curves": curves, "clients": costs, "costs": all,
         });
         println!("{document:#}");
         return Ok(());
     }
     println!("{} keys with values of {}; medians of {} rounds\n", data.keys, data.sizes.value_size, rounds.rounds);
+    if !callers.is_empty() {
+        println!("{}", callers::text(&callers));
+    }
     if !curves.is_empty() {
         println!("{}", embedded::text(&curves));
     }

@@ -1,16 +1,11 @@
-//! From the cost of work and hops to the rates of more cores, beside the published rates of GridKV (Go).
+//! From the cost of work and hops to the rates of more cores.
 
 use serde::Serialize;
 
 use crate::figures::table::TextTable;
 use crate::figures::units;
 
-/// The source of [`PUBLISHED`].
-pub(super) const PUBLISHED_BY: &str =
-    "GridKV (Go) README, memory-sharded backend called in process, i7-12700H (20 threads)";
-/// Threads and operations per second. The last one is given there as "10M+".
-pub(super) const PUBLISHED: [(usize, f64); 4] = [(1, 0.7e6), (8, 5e6), (16, 8e6), (32, 10e6)];
-/// Cores beside the last three of them: the 32 threads had 20.
+/// The numbers of cores for which rates are projected.
 const PROJECTED: [usize; 3] = [8, 16, 20];
 
 /// Microseconds of a core for one request of a load.
@@ -32,18 +27,15 @@ impl RequestCost {
 
 /// The projection from `costs` on that many cores.
 pub(super) fn text(costs: &[RequestCost], measured: usize) -> String {
-    let mut table = TextTable::new(["projected", "work", "per hop", "8 cores", "16 cores", "20 cores"]);
+    let mut table = TextTable::new(["projection, not measured", "work", "per hop", "8 cores", "16 cores", "20 cores"]);
     for cost in costs {
         let hop = if cost.hop_us > 0.0 { units::latency(cost.hop_us) } else { String::new() };
         let rates = PROJECTED.map(|cores| units::rate(cost.rate(cores)));
         table.row([cost.load.clone(), units::latency(cost.work_us), hop].into_iter().chain(rates));
     }
-    let published = PUBLISHED[1..].iter().map(|(_, rate)| units::rate(*rate));
-    table.row(["our predecessor in Go, published", "", ""].map(str::to_owned).into_iter().chain(published));
     format!(
         "{table}The projection assumes a CPU for each core, clients elsewhere, no waiting, and the costs of {measured} \
-         cores.\nWith more cores fewer hops share a batch, and all share the memory: read it as an upper bound.\n\
-         Published: {PUBLISHED_BY}.\n"
+         cores.\nWith more cores fewer hops share a batch, and all share the memory: read it as an upper bound.\n"
     )
 }
 
@@ -52,9 +44,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_projection_charges_the_requests_that_hop_and_names_its_source() {
+    fn a_projection_charges_the_requests_that_hop_and_says_what_it_is() {
         let costs = [0.0, 2.0, -0.5].map(|hop_us| RequestCost { load: String::new(), work_us: 1.0, hop_us });
         assert_eq!(costs.each_ref().map(|cost| cost.rate(4).round()), [4e6, 1.6e6, 4e6]);
-        assert!(text(&costs, 2).contains("GridKV (Go) README"));
+        assert!(text(&costs, 2).starts_with("projection, not measured"));
     }
 }

@@ -34,13 +34,15 @@ use crate::figures::table::TextTable;
 use crate::figures::units;
 use crate::load::distribution::KeyDistribution;
 use crate::load::options::count;
-use crate::measure::rounds::in_turn;
+use crate::measure::rounds::{RoundArgs, in_turn};
 use crew::{CallerCrew, CallerKind, CallerLoad, CallerOutcome, CallerSpan};
 use draws::KeyDraws;
 use stores::{CalledStoreName, LoadedStore};
 
 /// The warm-up ends early after this many requests for each thread: 25 for each of 10 000 keys.
 const WARM_REQUESTS: u64 = 250_000;
+/// The default of the longest warm-up: enough for one thread to read 10 000 keys a dozen times, with a hop each.
+const WARMUP: &str = "1500ms";
 /// Tasks per worker in the warm-up. A single task would warm only some workers, and may then run on another.
 const WARM_TASKS: usize = 32;
 /// The part of a measurement's length for which its load runs before it, to take back the CPU's caches.
@@ -82,7 +84,7 @@ pub(crate) struct CallerArgs {
     #[arg(long, default_value = "100ms", value_parser = units::duration, value_name = "TIME")]
     seconds: Duration,
     /// Longest warm-up of the node before a case that reads; it ends earlier after 250k requests per thread
-    #[arg(long, default_value = "1500ms", value_parser = units::duration, value_name = "TIME")]
+    #[arg(long, default_value = WARMUP, value_parser = units::duration, value_name = "TIME")]
     warmup: Duration,
     /// Print JSON instead of tables
     #[arg(long)]
@@ -91,24 +93,24 @@ pub(crate) struct CallerArgs {
 
 /// The results of a case.
 #[derive(Debug, Serialize)]
-struct CallerRow {
+pub(crate) struct CallerRow {
     keys: u32,
     distribution: String,
-    write_percent: u8,
+    pub(crate) write_percent: u8,
     caller: String,
-    stores: Vec<CalledStoreFigures>,
+    pub(crate) stores: Vec<CalledStoreFigures>,
 }
 
 /// The results of one store in a case, over the rounds.
 #[derive(Debug, Serialize)]
-struct CalledStoreFigures {
+pub(crate) struct CalledStoreFigures {
     store: CalledStoreName,
     /// Requests per second: median, lowest, highest.
-    per_second: f64,
+    pub(crate) per_second: f64,
     lowest: f64,
     highest: f64,
     /// Nanoseconds of the process's CPU time per request, median.
-    cpu_ns: f64,
+    pub(crate) cpu_ns: f64,
 }
 
 /// Measures and prints.
@@ -140,6 +142,24 @@ pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
         println!("{document:#}");
     }
     Ok(())
+}
+
+/// Measures 100 tasks with uniform keys on the node alone, for `scale`: a row for each of 0, 5 and 100 % writes.
+pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> Result<Vec<CallerRow>, RunFailure> {
+    let args = CallerArgs {
+        callers: vec![CallerKind::Tasks(100)],
+        keys: vec![keys],
+        distribution: vec![KeyDistribution::Uniform],
+        writes: vec![0, 5, 100],
+        stores: vec![CalledStoreName::Gridkv],
+        value_size: value_size.max(draws::LEAST_VALUE as u32),
+        cores: None,
+        rounds: rounds.rounds,
+        seconds: rounds.seconds,
+        warmup: units::duration(WARMUP).expect("it is a time").max(rounds.warmup),
+        json: false,
+    };
+    args.measure(&CallerCrew::new(&args.callers)?, keys, rounds.progress())
 }
 
 impl CallerArgs {
