@@ -257,19 +257,22 @@ impl ChaosClient {
                 ClientOperation::Key(key, op) => self.operate(node, key, op),
                 ClientOperation::Counter { increments } => self.count(node, increments),
             };
-            self.insist(op, start, ending);
+            self.insist(op, [start, Instant::now()], ending);
         }
     }
 
-    /// Records how long the operation that began at `start` has not been served, if it must be.
-    fn insist(&mut self, op: ClientOperation, start: Instant, ending: WriteEnding) {
-        if ending == WriteEnding::Acknowledged || !self.shared.insist.load(Ordering::Relaxed) {
-            self.refused = None;
+    /// Records how long the operation of this attempt has not been served, if it must be.
+    fn insist(&mut self, op: ClientOperation, [start, end]: [Instant; 2], ending: WriteEnding) {
+        let since = self.refused.take().map_or(start, |(_, since)| since);
+        if !self.shared.insist.load(Ordering::Relaxed) {
             return;
         }
-        let (_, since) = *self.refused.get_or_insert((op, start));
         let depends = matches!(op, ClientOperation::Counter { increments: true });
-        self.seen().unserved(start - since, depends);
+        self.seen().attempted(end - since, depends);
+        if ending != WriteEnding::Acknowledged {
+            self.refused = Some((op, since));
+            self.seen().unserved(start - since, depends);
+        }
     }
 
     /// A random node, or the next one that accepts connections.
@@ -563,6 +566,21 @@ fn in_words(key: &[u8], node: usize, found: &str, expected: &str, ledger: &KeyLe
 mod tests {
     use super::*;
 
+    /// Two clients of two nodes, without their threads.
+    fn unstarted(addresses: Vec<SocketAddr>) -> (ClientArgs, ChaosClients) {
+        let shared = SharedByClients {
+            addresses,
+            used: AtomicU64::new(2),
+            aside: vec![AtomicU64::new(0), AtomicU64::new(0)],
+            insist: AtomicBool::new(false),
+            stop: AtomicBool::new(false),
+            start: Instant::now(),
+            seen: [(); 2].map(|()| Mutex::new(Observations::new(2))).into(),
+        };
+        let args = ClientArgs { clients: 2, keys: 4, rate: 0, value_size: 10, seed: 1 };
+        (args, ChaosClients { shared: Arc::new(shared), threads: Vec::new() })
+    }
+
     #[test]
     fn values_say_their_number() {
         let read = |bytes: Vec<u8>| found(ServerAnswer::Value(bytes));
@@ -591,22 +609,32 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_time_until_success_includes_every_attempt() {
+        let (args, load) = unstarted(Vec::new());
+        let mut client = ChaosClient::new(0, &args, load.shared.clone());
+        load.insist(true);
+        let (increment, began) = (ClientOperation::Counter { increments: true }, Instant::now());
+        let ms = Duration::from_millis;
+        for (op, attempt, ending) in [
+            (increment, [0, 100], WriteEnding::Refused),
+            (increment, [2600, 2610], WriteEnding::Unknown),
+            (increment, [2610, 2700], WriteEnding::Acknowledged),
+            (increment, [5000, 5001], WriteEnding::Acknowledged),
+            (ClientOperation::Key(0, KeyOperation::Read), [6000, 6040], WriteEnding::Acknowledged),
+        ] {
+            client.insist(op, attempt.map(|time| began + ms(time)), ending);
+        }
+        let seen = load.take();
+        assert_eq!((seen.until_success, seen.unserved), ([ms(40), ms(2700)], [ms(0), ms(2600)]));
+    }
+
     /// If a client gave up a paused node, its request would be done later than its operations elsewhere.
     #[test]
     fn half_of_the_clients_turn_away_from_a_node_that_stands_still() {
         let listeners = [0, 1].map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
-        let shared = SharedByClients {
-            addresses,
-            used: AtomicU64::new(2),
-            aside: vec![AtomicU64::new(0), AtomicU64::new(0)],
-            insist: AtomicBool::new(false),
-            stop: AtomicBool::new(false),
-            start: Instant::now(),
-            seen: [(); 2].map(|()| Mutex::new(Observations::new(2))).into(),
-        };
-        let args = ClientArgs { clients: 2, keys: 4, rate: 0, value_size: 10, seed: 1 };
-        let load = ChaosClients { shared: Arc::new(shared), threads: Vec::new() };
+        let (args, load) = unstarted(addresses);
         let nodes = |number| {
             let mut client = ChaosClient::new(number, &args, load.shared.clone());
             (0..64).filter_map(|_| client.any_node()).collect::<std::collections::BTreeSet<_>>().len()

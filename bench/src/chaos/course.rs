@@ -115,6 +115,12 @@ impl Incident {
         counts.share()
     }
 
+    /// The longest time until a request succeeded, in seconds: for plain requests, and for increments. `None` for
+    /// faults during which clients do not repeat their requests.
+    pub(super) fn until_success(&self) -> Option<[f64; 2]> {
+        self.fault.spares_a_majority().then(|| self.all.until_success.map(|time| time.as_secs_f64()))
+    }
+
     pub(super) fn json(&self) -> Value {
         let moved = self.moved.as_ref().map(|moved| {
             json!({"copies": moved.copies, "bytes": moved.bytes, "ideal_bytes": moved.ideal, "copies_per_node": moved.per_node,
@@ -125,7 +131,7 @@ impl Incident {
                "shards": self.shards, "held_up": self.held_up, "done": [self.share_of_others(), self.share_of_hit()],
                "given_up": self.given_up, "copies": self.copies.0, "copies_wanted": self.copies.1, "moved": moved,
                "longest_s": self.all.longest(), "held": self.all.held, "unserved_s": self.all.unserved.map(|time| time.as_secs_f64()),
-                "counts": self.all.total(), "errors": self.all.errors})
+               "until_success_s": self.until_success(), "counts": self.all.total(), "errors": self.all.errors})
     }
 }
 

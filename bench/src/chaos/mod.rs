@@ -124,6 +124,12 @@ fn tell(args: &ChaosArgs, record: &ChaosRecord, verdict: &Verdict) {
         ("rejoined_s", "one cluster again", seconds(&|one| one.rejoined)),
         ("whole_s", "whole again", seconds(&|one| Some(one.whole))),
         ("longest_s", "longest operation", seconds(&|one| Some(one.all.longest()))),
+        ("key_success_s", "until success, key", seconds(&|one| one.until_success().map(|[plain, _]| plain))),
+        (
+            "counter_success_s",
+            "until success, counter",
+            seconds(&|one| one.until_success().map(|[_, counter]| counter)),
+        ),
     ];
     if args.json {
         let mut report = json!({
@@ -140,6 +146,10 @@ fn tell(args: &ChaosArgs, record: &ChaosRecord, verdict: &Verdict) {
     }
     for (_, name, figures) in figures.iter().filter(|(_, _, figures)| !figures.is_empty()) {
         println!("{name:<22} {figures}");
+    }
+    println!("The longest operation is one attempt, which may have ended with an error.");
+    if record.incidents.iter().any(|one| one.until_success().is_some()) {
+        println!("Until success: the longest time in a fault from a request's first attempt until one succeeded.");
     }
     println!("all: {}", record.all.in_words());
     record.all.examples.values().for_each(|example| println!("  {example}"));

@@ -77,6 +77,9 @@ pub(super) struct Observations {
     /// The longest time for which a key was not served although it had to be: for plain requests, and for those
     /// that depend on the value that they find.
     pub(super) unserved: [Duration; 2],
+    /// For the same two kinds, the longest time from the start of a request's first attempt to the end of its last.
+    /// Unlike `took` it includes repetitions after errors, and unlike `unserved` the attempt that succeeds.
+    pub(super) until_success: [Duration; 2],
     /// Reads that contradict an acknowledged or refused write, by kind.
     pub(super) lost: u64,
     pub(super) resurrected: u64,
@@ -128,6 +131,7 @@ impl Observations {
         self.held.refused += other.held.refused;
         self.held.unknown += other.held.unknown;
         self.unserved = [0, 1].map(|class| self.unserved[class].max(other.unserved[class]));
+        self.until_success = [0, 1].map(|class| self.until_success[class].max(other.until_success[class]));
         self.lost += other.lost;
         self.resurrected += other.resurrected;
         self.unmade += other.unmade;
@@ -160,6 +164,12 @@ impl Observations {
     /// Records how long a key has not been served. `depends`: the operation depends on the value that it finds.
     pub(super) fn unserved(&mut self, time: Duration, depends: bool) {
         let longest = &mut self.unserved[usize::from(depends)];
+        *longest = time.max(*longest);
+    }
+
+    /// Records how long a request has taken so far, with all its attempts.
+    pub(super) fn attempted(&mut self, time: Duration, depends: bool) {
+        let longest = &mut self.until_success[usize::from(depends)];
         *longest = time.max(*longest);
     }
 
