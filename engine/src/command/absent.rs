@@ -5,16 +5,16 @@
 //! (`tests/foreign_clients.rs`).
 
 /// Commands that are missing for the same reason.
-struct Absence {
+pub(super) struct Absence {
     /// The text after `'name' is not supported: `.
-    why: &'static str,
+    pub(super) why: &'static str,
     /// In lower case. `client|pause` is a subcommand, `json.` matches all names that begin with it. A container
     /// covers its subcommands.
-    names: &'static [&'static str],
+    pub(super) names: &'static [&'static str],
 }
 
 #[rustfmt::skip]
-static ABSENT: &[Absence] = &[
+pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "GridKV holds byte strings only, no lists", names: &[
         "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "lindex", "linsert", "llen", "lmove", "lmpop", "lpop", "lpos",
         "lpush", "lpushx", "lrange", "lrem", "lset", "ltrim", "rpop", "rpoplpush", "rpush", "rpushx",

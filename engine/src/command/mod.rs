@@ -18,6 +18,8 @@ mod bitfield;
 mod bits;
 mod compare;
 mod counter;
+#[cfg(test)]
+mod differences;
 mod dump;
 mod expire;
 mod failure;

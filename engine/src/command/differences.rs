@@ -1,0 +1,199 @@
+//! How the commands of the table differ from those of Redis, and the test that makes `docs/COMMANDS.md` of it.
+//!
+//! Each command stands in [`AS_IN_REDIS`] or in [`DIFFERENCES`], so whoever adds one must decide which is true. Names
+//! are those of the table, separated by blanks. A container covers its subcommands.
+//!
+//! Not here: bounds on sizes and counts (`docs/LIMITS.md`), and commands that GridKV lacks ([`super::absent`]).
+
+use std::fs;
+
+use super::absent::ABSENT;
+use super::table::SPECS;
+use super::{Route, Spec};
+
+/// Commands with no known difference from Redis or Valkey on a standalone node.
+const AS_IN_REDIS: &str = "\
+    append bitcount bitfield bitfield_ro bitpos client|getname client|id client|setinfo client|setname dbsize decr \
+    decrby delex delifeq digest discard echo expire expireat expiretime flushall flushdb get getbit getdel getex \
+    getrange getset incr incrby keys lastsave move multi object|refcount persist pexpire pexpireat pexpiretime ping \
+    psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch";
+
+/// Commands, and how they differ on every node.
+#[rustfmt::skip]
+const DIFFERENCES: &[(&str, &str)] = &[
+    (ONE_SHARD, "All keys must be in one shard, even on a standalone node; otherwise `-CROSSSLOT`. Give them one hash tag: `{user:7}:name`, `{user:7}:mail`."),
+    ("mget mset msetex del unlink exists touch", "Take any keys, but are not one atomic step. `MSETEX` with `NX` or `XX` is, and needs one shard."),
+    ("exec watch", "Atomic if all keys are in one shard, and no command needs all shards, as `DBSIZE` does. Otherwise the commands run in order, each on its own; with `WATCH` such a transaction is refused. `-OOM` comes at `EXEC`, not when a command is queued."),
+    ("auth hello client|reply", "Refused inside `MULTI`; `CLIENT REPLY` only if it would turn replies off or on."),
+    ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
+    ("incrbyfloat increx", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
+    ("dump restore", "Exchange strings with Redis and Valkey; other types are refused. `IDLETIME` and `FREQ` have no effect."),
+    ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
+    ("object|encoding", "Follows from the value alone: `int`, `embstr` or `raw`."),
+    ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
+    ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
+    ("select", "Always 16 databases."),
+    ("hello info", "Report Redis 7.2.0; `INFO` adds `gridkv_version`. The mode is `cluster` unless the node has `--peer-listen none`. Fields about features that GridKV lacks are 0."),
+    ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
+    ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
+    ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
+    ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
+    ("acl", "See [USERS](USERS.md)."),
+    ("command", "`DOCS` lists no arguments."),
+    ("config", "Has only the parameters that `CONFIG GET *` lists; [CONFIGURATION](CONFIGURATION.md) says which can be set. `requirepass` reads as `(redacted)`. `maxmemory-clients` takes no percentage. `REWRITE` is refused."),
+    ("bgsave bgrewriteaof", "Both take a snapshot; refused without [data on disk](DURABILITY.md). No `CANCEL`."),
+    ("shutdown", "With data on disk, `NOSAVE` has no effect. Without, `SAVE` is refused unless `FORCE` is given."),
+    ("replicaof slaveof", "Follow a Redis or Valkey server until the next restart, never a GridKV node: see [MOVING](MOVING.md)."),
+    ("wait", "Waits 60 s at most, also with timeout 0."),
+    ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node does not record a plain `GET` or `SET` as slow."),
+    ("memory", "`STATS` has fewer fields. `USAGE` is exact and ignores `SAMPLES`."),
+    ("debug", "Only `CHANGE-REPL-ID` (no effect), `OBJECT`, `PROTOCOL`, `SET-ACTIVE-EXPIRE` and `SLEEP`, which delays only its own connection."),
+];
+
+/// The commands with [`Route::Shard`], except MOVE: a key has the same shard in all databases.
+const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy";
+
+/// Commands, and how else they differ in a cluster.
+#[rustfmt::skip]
+const IN_A_CLUSTER: &[(&str, &str)] = &[
+    ("scan keys dbsize randomkey", "Show the copies on this node only. On a core's own port (`--core-ports`) all but `RANDOMKEY` show that core's keys."),
+    ("flushall flushdb", "Refused on replicated data. With `--replicas 1` they empty only the node that gets them."),
+    ("exec", "The keys are written one by one: a reader may see some before the others."),
+    ("rename renamenx", "On replicated data, `-OOM` at the memory limit."),
+    ("select move", "Work, unlike in Redis Cluster."),
+    ("wait", "Returns the number of other replicas that the consistency level writes to. Asked for more, it returns that number after its timeout."),
+    ("replicaof slaveof", "Refused while other nodes hold a part of the data."),
+    ("shutdown", "Hands the node's data over first, unless `NOW` or `FORCE` is given."),
+    ("acl config", "Apply to this node only."),
+];
+
+/// The page; each `{name}` stands for a table.
+const PAGE: &str = "\
+# Redis commands
+
+Which commands of Redis and Valkey work, over RESP2 and RESP3, and how they differ. [LIMITS](LIMITS.md) has the bounds
+on sizes and counts. This page is generated from `engine/src/command/`: edit `differences.rs` there.
+
+## Supported commands
+
+† has [a difference](#differences), ‡ has one [in a cluster](#differences-in-a-cluster). Each command with subcommands
+also has `HELP`.
+
+| group | commands |
+|---|---|
+{supported}
+## Differences
+
+| commands | difference |
+|---|---|
+{differences}
+## Differences in a cluster
+
+[CONSISTENCY](CONSISTENCY.md) says what reads and writes guarantee, and which errors a cluster adds.
+
+| commands | difference |
+|---|---|
+{cluster}
+## Locks and rate limits
+
+Libraries that need scripts do not work, such as redis-py's `lock()`, redlock and flask-limiter. Use these commands:
+
+| to | send |
+|---|---|
+| take a lock | `SET lock me NX PX 30000` |
+| extend it | `SET lock me IFEQ me PX 30000` |
+| release it | `DELIFEQ lock me` |
+| count up to 100 requests a minute | `INCREX visits:me UBOUND 100 EX 60 ENX` |
+
+## Unsupported commands
+
+GridKV holds byte strings only. Each of these commands gets an error with the reason.
+
+| reason, or what to use | commands |
+|---|---|
+{absent}";
+
+/// Redis's groups of commands, with their titles.
+const GROUPS: [(&str, &str); 7] = [
+    ("string", "strings"),
+    ("bitmap", "bitmaps"),
+    ("generic", "keys"),
+    ("transactions", "transactions"),
+    ("connection", "connection"),
+    ("server", "server"),
+    ("cluster", "cluster"),
+];
+
+fn covers(names: &str, spec: &Spec) -> bool {
+    names.split(' ').any(|name| name == spec.name || spec.name.split('|').next() == Some(name))
+}
+
+/// Names as a client types them. Subcommands of one container share its name: `CLIENT LIST / KILL`.
+fn typed<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let (mut text, mut last) = (String::new(), None);
+    for name in names {
+        match name.split_once('|') {
+            Some((container, subcommand)) if last == Some(container) => text += &format!(" / {subcommand}"),
+            _ if name.ends_with('.') => text += &format!(", {name}…"),
+            _ => text += &format!(", {}", name.replace('|', " ")),
+        }
+        last = name.split_once('|').map(|(container, _)| container);
+    }
+    text.trim_start_matches(", ").to_uppercase()
+}
+
+/// The name of a command with its marks, and its subcommands.
+fn marked(spec: &Spec) -> String {
+    let mut text = spec.last_name().to_uppercase();
+    for (notes, mark) in [(DIFFERENCES, '†'), (IN_A_CLUSTER, '‡')] {
+        if notes.iter().any(|(names, _)| names.split(' ').any(|name| name == spec.name)) {
+            text.push(mark);
+        }
+    }
+    if spec.is_container() { format!("{text} ({})", listed(spec.subcommands().iter())) } else { text }
+}
+
+fn listed(specs: impl Iterator<Item = &'static Spec>) -> String {
+    let mut names: Vec<String> = specs.filter(|spec| spec.last_name() != "help").map(marked).collect();
+    names.sort_by_key(|name| name.replace(['†', '‡'], ""));
+    names.join(", ")
+}
+
+fn page() -> String {
+    let row = |left: &str, right: &str| format!("| {left} | {right} |\n");
+    let notes = |notes: &[(&str, &str)]| -> String {
+        notes.iter().map(|(names, text)| row(&typed(names.split(' ')), text)).collect()
+    };
+    let supported = GROUPS.map(|(group, title)| row(title, &listed(super::all().filter(|spec| spec.group == group))));
+    let absent = ABSENT.iter().map(|absence| {
+        row(absence.why.trim_start_matches("GridKV holds byte strings only, "), &typed(absence.names.iter().copied()))
+    });
+    PAGE.replace("{supported}", &supported.concat())
+        .replace("{differences}", &notes(DIFFERENCES))
+        .replace("{cluster}", &notes(IN_A_CLUSTER))
+        .replace("{absent}", &absent.collect::<String>())
+}
+
+#[test]
+fn each_command_is_as_in_redis_or_has_a_difference() {
+    for spec in SPECS.iter().filter(|spec| !spec.is_container() && spec.last_name() != "help") {
+        let (name, differs) = (spec.name, DIFFERENCES.iter().any(|(names, _)| covers(names, spec)));
+        assert_ne!(covers(AS_IN_REDIS, spec), differs, "name '{name}' either in AS_IN_REDIS or in DIFFERENCES");
+        assert_eq!(covers(ONE_SHARD, spec), spec.route == Route::Shard && name != "move", "ONE_SHARD and '{name}'");
+        assert!(GROUPS.iter().any(|(group, _)| *group == spec.group), "add the group of '{name}' to GROUPS");
+    }
+    let lists = DIFFERENCES.iter().chain(IN_A_CLUSTER).map(|(names, _)| *names).chain([AS_IN_REDIS]);
+    for name in lists.flat_map(|names| names.split(' ')) {
+        assert!(SPECS.iter().any(|spec| spec.name == name), "the table has no command '{name}'");
+    }
+}
+
+#[test]
+fn the_page_of_commands_follows_from_the_tables() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/COMMANDS.md");
+    let expected = page();
+    if !fs::read_to_string(path).is_ok_and(|written| written == expected) {
+        fs::write(path, expected).unwrap_or_else(|error| panic!("{path}: {error}"));
+        panic!("docs/COMMANDS.md did not follow from the tables of commands. It is written anew: commit it");
+    }
+}
