@@ -1,7 +1,7 @@
 # Ten alerts for GridKV, for Prometheus: load this file with `rule_files`. The job that scrapes the nodes is to be called `gridkv`.
 #
 # "page" wakes somebody: clients fail, or data is lost or about to be. "ticket" waits until morning. What to do about each:
-# docs/OPERATIONS.md, "Looking". `scripts/test alerts` holds these rules against numbers of real runs (alerts_test.yml).
+# docs/MONITORING.md. `scripts/test alerts` holds these rules against numbers of real runs (alerts_test.yml).
 groups:
   - name: gridkv
     rules:
