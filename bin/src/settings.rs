@@ -160,7 +160,8 @@ fn command() -> Command {
         .after_help(
             "Every setting can also be an environment variable (GRIDKV_MAXMEMORY=4gb) or a line of the file that \
              --config names (maxmemory = \"4gb\"). A flag beats the environment, which beats the file.\n\n\
-             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. Only the backends `file` and `tiered` keep data.",
+             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. Data outlives it only with the backends \
+             `file` and `tiered`.",
         )
         .arg(
             Arg::new("config")
@@ -173,7 +174,7 @@ fn command() -> Command {
             Arg::new("print-config")
                 .long("print-config")
                 .action(ArgAction::SetTrue)
-                .help("Print all settings as such a file, with the source of each value, and exit")
+                .help("Print all settings as a TOML file, with the source of each value, and exit")
                 .help_heading("Configuration"),
         )
         .subcommand(admin::command())
@@ -211,7 +212,7 @@ fn command() -> Command {
 /// The defaults of the process.
 fn defaults() -> ProcessConfig {
     let mut told = ProcessConfig::default();
-    complete(&mut told).expect("the defaults make sense");
+    add_cluster(&mut told).and_then(|()| complete(&mut told)).expect("the defaults make sense");
     told
 }
 
@@ -304,8 +305,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
         warnings.push(format!(
-            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (a node that stands \
-             alone: --peer-listen none)",
+            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (a standalone \
+             node: --peer-listen none)",
             format_size(longest as u64)
         ));
     }
@@ -340,7 +341,7 @@ fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
         }
         None if told.cluster.seeds.is_empty() => told.node.cluster = None,
         None => {
-            return Err(Refusal::new("seed: a node with `peer_listen = none` stands alone and cannot join a cluster")
+            return Err(Refusal::new("seed: a node with `peer_listen = none` is standalone and cannot join a cluster")
                 .with_hint("set `peer_listen` to an address, such as `0.0.0.0:7380`, or leave `seed` out"));
         }
     }
@@ -771,24 +772,48 @@ mod tests {
         }
     }
 
+    /// The reference page with another text below one of its headings.
+    fn with_section(page: &str, heading: &str, text: &str) -> String {
+        let heading = format!("\n## {heading}\n");
+        let (before, rest) = page.split_once(&heading).expect("the page has this heading");
+        [before, &heading, text, &rest[rest.find("\n## ").expect("another section follows")..]].concat()
+    }
+
     #[test]
     fn the_reference_page_follows_from_the_table() {
         let defaults = defaults();
         let row = |setting: &Setting| {
-            let default = setting.show(&defaults).map_or("not set".to_owned(), |value| format!("`{value}`"));
-            let (name, flag, variable) = (setting.name, setting.flag(), setting.variable());
-            let more = if setting.more.is_empty() { String::new() } else { format!(" {}", setting.more) };
-            let redis =
-                setting.redis_name().map(|name| format!(" `CONFIG SET {name}` changes it while the node runs."));
-            let text = format!("{}.{more}{}", setting.help, redis.unwrap_or_default());
-            format!("| `{name}` | `--{flag}` | `{variable}` | {default} | {text} |\n")
+            let default = setting.show(&defaults).map_or(String::new(), |value| format!("`{value}` "));
+            let redis = setting.redis_name().map(|name| format!("`CONFIG SET {name}`."));
+            let text = [&format!("{}.", setting.help), setting.more, &redis.unwrap_or_default()].join(" ");
+            format!("| `{}` | {default}| {} |\n", setting.name, text.trim_end().replace("  ", " "))
         };
+        let table = |group: &[Setting]| {
+            let rows: String = group.iter().map(row).collect();
+            format!("\n### {}\n\n| setting | default | meaning |\n|---|---|---|\n{rows}", group[0].group)
+        };
+        let tables: String = SETTINGS.chunk_by(|one, next| one.group == next.group).map(table).collect();
+        let order = |order: &Command| {
+            let word = |arg: &Arg| {
+                let value: String =
+                    arg.get_value_names().iter().copied().flatten().map(|it| format!(" {it}")).collect();
+                arg.get_long().map_or(value.clone(), |flag| format!(" [--{flag}{value}]"))
+            };
+            let (flags, values): (Vec<_>, Vec<_>) = order.get_arguments().partition(|arg| arg.get_long().is_some());
+            let words: String = values.into_iter().chain(flags).map(word).collect();
+            format!("| `{}{words}` | {} |\n", order.get_name(), order.get_about().expect("each has a help"))
+        };
+        let orders: String = admin::command().get_subcommands().map(order).collect();
+        let orders = format!("\n| `gridkv-node admin` | what it does |\n|---|---|\n{orders}");
         follow("CONFIGURATION.md", |page| {
-            let head = "| Key in the file | Flag | Variable | Default | Meaning, and what happens at the limit |\n|---|---|---|---|---|\n";
-            let (before, rest) = page.split_once(head).expect("the page has the table of settings");
-            let after = &rest[rest.find("\n\n").expect("something follows the table") + 1..];
-            [before, head, &SETTINGS.iter().map(row).collect::<String>(), after].concat()
+            with_section(&with_section(page, "All settings", &tables), "Admin commands", &orders)
         });
+    }
+
+    #[test]
+    fn the_defaults_that_are_shown_are_those_of_a_node_without_settings() {
+        let (shown, printed) = (print(&defaults(), |_| String::new()), printed(&[], &[]));
+        assert_eq!(without_source(&shown), without_source(&printed));
     }
 
     #[test]
