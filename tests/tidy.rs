@@ -1,7 +1,7 @@
-//! Checks the documentation and code rules: the code map, links, module heads, names, line widths, where `unsafe` is.
+//! Checks the documentation and code rules: the code map, module heads, names, line widths, where `unsafe` is.
 //!
 //! Documentation becomes wrong if no machine checks it. These tests use only the files in the repository, so they
-//! need neither git nor a build. The node's own tests check `docs/CONFIGURATION.md`.
+//! need neither git nor a build. The node's own tests check `docs/CONFIGURATION.md`, and `pages.rs` the links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -342,24 +342,6 @@ fn unsafe_code_is_where_the_architecture_says() {
         .map(|path| path.to_string_lossy().into_owned())
         .collect();
     assert_eq!(found, said, "left: files that have it; right: files that docs/ARCHITECTURE.md names");
-}
-
-#[test]
-fn links_in_documents_lead_somewhere() {
-    let mut broken = Vec::new();
-    for document in &documents() {
-        let text = read(&root().join(document));
-        let folder = root().join(document).parent().expect("a file lies in a folder").to_path_buf();
-        let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-        let referenced = text.lines().filter(|line| line.starts_with('[')).filter_map(|line| line.split("]: ").nth(1));
-        for link in inline.chain(referenced) {
-            let path = link.split('#').next().expect("a split has a first part");
-            if !path.is_empty() && !path.contains("://") && !folder.join(path).exists() {
-                broken.push(format!("{}: {link}", document.display()));
-            }
-        }
-    }
-    complain("links that lead nowhere", &broken);
 }
 
 #[test]
