@@ -1,12 +1,15 @@
-//! An axum service under 1000 clients: with GridKV inside, and the same service with redis-server beside it.
+//! Reads from 100 tasks, then an axum service under 1000 clients: with GridKV inside, and with redis-server beside it.
 //!
 //! ```text
 //! cargo run --release --example 01_high_concurrency
 //! ```
 //!
-//! Each request counts a visit and reads a profile, which the service loads and keeps when it has none: two steps in a
-//! cache, as most services take. Clients connect over HTTP, and check every answer. Both services run in turn, several
-//! rounds each, on the same CPUs. Without redis-server the reference is a mutex around a `HashMap`.
+//! First the tasks call the cache directly, and read the profiles of all users again and again.
+//!
+//! Then each request to the service counts a visit and reads a profile, which the service loads and keeps when it has
+//! none: two steps in a cache, as most services take. Clients connect over HTTP, and check every answer. Both services
+//! run in turn, several rounds each, on the same CPUs. Without redis-server the reference is a mutex around a
+//! `HashMap`.
 
 #[path = "../shared/client.rs"]
 mod client;
@@ -27,6 +30,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+const TASKS: usize = 100;
 const CLIENTS: usize = 1000;
 const USERS: usize = 2000;
 const ROUNDS: usize = 5;
@@ -108,6 +112,50 @@ async fn profile<C: Cache>(State(cache): State<C>, Path(user): Path<usize>) -> R
         Outcome::Ok(profile.into_bytes())
     };
     answer.await.map_err(|error| error.to_string())
+}
+
+/// Reads per second of tasks that call the cache directly for a round, and check every answer.
+async fn read_directly(cache: &impl Cache, profiles: &Arc<[(String, String)]>) -> Outcome<f64> {
+    let (began, mut tasks, mut done) = (Instant::now(), JoinSet::new(), 0);
+    for task in 0..TASKS {
+        let (cache, profiles) = (cache.clone(), profiles.clone());
+        tasks.spawn(async move {
+            let mut done = 0;
+            for some in profiles.chunks(100).cycle().skip(task).take_while(|_| began.elapsed() < ROUND) {
+                for (key, profile) in some {
+                    if cache.read(key).await?.as_deref() != Some(profile.as_bytes()) {
+                        return Err(format!("wrong answer for {key}").into());
+                    }
+                }
+                done += some.len();
+                // A read that need not wait lets no other task run.
+                tokio::task::yield_now().await;
+            }
+            Outcome::Ok(done)
+        });
+    }
+    while let Some(reads) = tasks.join_next().await {
+        done += reads??;
+    }
+    Ok(done as f64 / began.elapsed().as_secs_f64())
+}
+
+/// Prints what tasks get from each cache without a service around it.
+async fn compare_reads(db: &GridKv, name: &str, reference: &impl Cache) -> Outcome<()> {
+    let profiles: Arc<[_]> = (0..USERS).map(|user| (format!("direct:{user}"), profile_of(user))).collect();
+    for (key, profile) in profiles.iter() {
+        db.write(key, profile).await?;
+        reference.write(key, profile).await?;
+    }
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        ours.push(read_directly(db, &profiles).await?);
+        theirs.push(read_directly(reference, &profiles).await?);
+    }
+    println!("{TASKS} tasks read {USERS} profiles again and again, {ROUNDS} rounds of {ROUND:?} each, in turn\n");
+    println!("{:<16}{:>12}", "directly from", "reads/s");
+    println!("{:<16}{:>12.0}\n{name:<16}{:>12.0}\n", "GridKV", median(ours), median(theirs));
+    Ok(())
 }
 
 /// A client that asks for one user after the other until the round is over, and fails at the first wrong answer.
@@ -195,7 +243,9 @@ impl<C: Cache> Service<C> {
 }
 
 async fn compare(name: &'static str, reference: impl Cache) -> Outcome<()> {
-    let mut inside = Service::start("GridKV", GridKv::builder().start()?).await?;
+    let db = GridKv::builder().start_async().await?;
+    compare_reads(&db, name, &reference).await?;
+    let mut inside = Service::start("GridKV", db).await?;
     let mut beside = Service::start(name, reference).await?;
     println!("{CLIENTS} clients, {ROUNDS} rounds of {ROUND:?} each, in turn\n");
     for _ in 0..ROUNDS {
