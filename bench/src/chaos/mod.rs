@@ -67,6 +67,9 @@ pub(crate) struct ChaosArgs {
     /// Length of each pause and partition [default: random for pauses, 30 s for partitions]
     #[arg(long = "for", value_parser = units::duration, value_name = "TIME")]
     lasts: Option<Duration>,
+    /// How long a killed node stays dead. A quick restart spares the others the wait for gossip
+    #[arg(long, default_value = "0", value_parser = units::duration, value_name = "TIME")]
+    dead_for: Duration,
     /// How long a node may be away before other nodes replace its copies [default: that of the nodes]
     #[arg(long, value_parser = units::duration, value_name = "TIME")]
     replace_after: Option<Duration>,
@@ -86,7 +89,8 @@ pub(crate) struct ChaosArgs {
 pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     let faults = deprecated::schedule(&mut args)?;
     let mut random = seeded(args.load.seed, u64::MAX);
-    let planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
+    let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
+    planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
     let count = args.nodes + schedule::joins(&faults);
     // The nodes are dropped before their network.
     let network = match planned.iter().any(|planned| planned.fault == ChaosFault::Partition) {

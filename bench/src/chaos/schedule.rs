@@ -117,6 +117,13 @@ pub(super) fn plan(
 }
 
 impl PlannedFault {
+    /// Makes a kill last that long. Other faults stay as they are.
+    pub(super) fn stay_dead(&mut self, time: Duration) {
+        if self.fault.damage() == Damage::Death {
+            self.beats.iter_mut().for_each(|[lasts, _]| *lasts = time);
+        }
+    }
+
     fn draw(
         fault: ChaosFault,
         hit: usize,
@@ -185,5 +192,15 @@ mod tests {
         let text = planned("kill/2", false, 1).unwrap_err().to_string();
         assert!(text.starts_with("kill/2: at most 1 of 5 nodes with 3 copies"), "{text}");
         assert!(planned("pause/5", false, 1).is_err() && planned("join:5", false, 1).is_err());
+    }
+
+    #[test]
+    fn only_killed_nodes_stay_dead() {
+        let lasts = |fault| {
+            let mut planned = PlannedFault { fault, hit: 1, beats: vec![[Duration::from_secs(1); 2]] };
+            planned.stay_dead(Duration::from_secs(5));
+            planned.beats[0].map(|time| time.as_secs())
+        };
+        assert_eq!([ChaosFault::Kill, ChaosFault::KillInFill, ChaosFault::Pause].map(lasts), [[5, 1], [5, 1], [1, 1]]);
     }
 }
