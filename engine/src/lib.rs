@@ -22,6 +22,7 @@
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
 //! | [`hot`] | which keys get most requests now |
+//! | [`changes`] | how other threads learn that a key has changed |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
 //! | [`rdb`] | the files of Redis and Valkey: how their strings are read |
@@ -29,6 +30,7 @@
 
 mod arena;
 pub mod backend;
+pub mod changes;
 pub mod cold;
 pub mod command;
 pub mod database;

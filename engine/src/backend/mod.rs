@@ -264,6 +264,13 @@ pub trait Backend {
         None
     }
 
+    /// Whether threads of the application may keep what they have read. Return true if entries change only through the
+    /// methods of this trait: the backend drops none by itself, and nobody else writes to its medium. Reads that a
+    /// thread answers from its cache do not reach the backend.
+    fn allows_read_cache(&self) -> bool {
+        false
+    }
+
     /// Moves the tables out of a backend in memory, so that the store can call them directly.
     fn take_in_memory(&mut self) -> Option<InMemory> {
         None
@@ -318,6 +325,10 @@ macro_rules! either {
 }
 
 impl Backend for Chosen {
+    fn allows_read_cache(&self) -> bool {
+        either!(self, backend => backend.allows_read_cache())
+    }
+
     #[inline]
     fn get(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Option<Entry<'_>> {
         either!(self, backend => backend.get(shard, hash, key))
@@ -770,6 +781,10 @@ fn show(record: &Record, tier: &mut Option<Box<Tier>>, look: &mut dyn FnMut(Entr
 }
 
 impl Backend for InMemory {
+    fn allows_read_cache(&self) -> bool {
+        true
+    }
+
     fn take_in_memory(&mut self) -> Option<InMemory> {
         let nothing = InMemory::new(self.keyspace, Vec::new(), self.buckets.clone(), 0, 0);
         Some(std::mem::replace(self, nothing))

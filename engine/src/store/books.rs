@@ -118,6 +118,7 @@ impl Store {
     pub(super) fn account_overwrite(&mut self, hash: KeyHash, old: Version, new: Version) {
         let bits = self.config.keyspace.shards.bits();
         self.stats.writes += 1;
+        self.changed(hash);
         let shard = self.shard_of(hash);
         let shard = self.shard(shard);
         shard.digest.replace(hash, old, new, bits);
@@ -128,6 +129,7 @@ impl Store {
     pub(super) fn account(&mut self, shard: ShardId, hash: KeyHash, old: Option<Meta>, new: Option<Meta>) {
         let bits = self.config.keyspace.shards.bits();
         self.stats.writes += 1;
+        self.changed(hash);
         let shard = self.shard(shard);
         if let Some(old) = old {
             shard.digest.remove(hash, old.version, bits);
@@ -159,6 +161,7 @@ impl Store {
     /// Records that the backend removed an entry without leaving a tombstone.
     pub(super) fn forget(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], old: Meta) {
         let bits = self.config.keyspace.shards.bits();
+        self.changed(hash);
         let state = self.shard(shard);
         state.digest.remove(hash, old.version, bits);
         state.live -= u64::from(!old.tombstone);

@@ -415,6 +415,7 @@ impl Store {
             self.eviction.ghosts.came(hash);
         }
         self.stats.evicted += 1;
+        self.note_eviction();
         true
     }
 

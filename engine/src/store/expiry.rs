@@ -70,6 +70,7 @@ impl Store {
             let known = known.meta;
             let grave = Meta { tombstone: true, ..known };
             self.backend.put(shard, hash, key, &[], grave)?;
+            self.changed(hash);
             self.account_graves(shard, key, None, Some(grave));
             self.account_key(shard, key, Some(known), Some(grave));
             let shard = self.shard(shard);

@@ -23,6 +23,7 @@
 //! | `merge.rs` | whether an entry from another replica replaces the local one |
 //! | `groups.rs` | how the cache misses of many reads overlap |
 //! | `walk.rs` | how many entries are visited in bounded steps |
+//! | `stamps.rs` | how other threads know that what they have read is still current |
 //! | `restore.rs` | how a store is restored from the changes on disk |
 //!
 //! Invariants: versions of a key only grow. Code that changes the backend updates the books in the same call.
@@ -37,6 +38,7 @@ mod groups;
 mod limit;
 mod merge;
 mod restore;
+mod stamps;
 #[cfg(test)]
 mod testing;
 mod tiers;
@@ -48,6 +50,7 @@ use std::ops::Range;
 
 use crate::Millis;
 use crate::backend::{Backend, BackendConfig, BackendError, Chosen, EntryFacts, InMemory, Old, ValuePart};
+use crate::changes::ChangeTracker;
 use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
@@ -65,6 +68,7 @@ pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
+pub use stamps::KeyStamp;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;
 
@@ -222,6 +226,8 @@ pub struct Store {
     /// Bytes that removals may still add to the log.
     removal_room: u64,
     log_behind: bool,
+    /// Counts changes for the read caches of other threads, if there are any.
+    changes: Option<ChangeTracker>,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
     /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
@@ -262,6 +268,7 @@ impl Store {
             config,
             backend: Chosen::new(backend),
             clock,
+            changes: None,
             keeps_expired: false,
             shards,
             limit,
@@ -672,6 +679,7 @@ impl Store {
         self.reads.doomed = None;
         let state = self.state(shard);
         if state.digest.count > 0 || state.floor > Version::ZERO {
+            self.changed_all();
             self.backend.clear(shard)?;
             let state = self.shard(shard);
             state.shedding = None;
@@ -692,6 +700,7 @@ impl Store {
     pub fn clear(&mut self, now: Millis) -> Result<(), StoreError> {
         self.admit_clearing()?;
         self.reads.doomed = None;
+        self.changed_all();
         let all_at_once = !self.config.keep_tombstones && self.backend.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {
