@@ -106,6 +106,11 @@ impl Backend for OrderedMap {
         self.entries.len()
     }
 
+    /// Only the node changes this map, so the application's threads may keep what they have read.
+    fn allows_read_cache(&self) -> bool {
+        true
+    }
+
     fn memory_bytes(&self) -> usize {
         self.bytes
     }

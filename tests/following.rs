@@ -556,3 +556,28 @@ fn a_node_gives_up_following_a_gridkv_node_at_once_and_keeps_its_keys() {
     until_info(client, "master_link_given_up", "1");
     assert_eq!(ask(client, "GET mine"), Reply::bulk("x"));
 }
+
+#[test]
+fn changes_and_new_copies_of_a_primary_reach_the_read_cache_of_an_embedded_node() {
+    let (primary, node) = (PlayedPrimary::new(), gridkv::GridKv::builder().cores("1").unwrap().start().unwrap());
+    let db = node.blocking();
+    let until_cached = |key: &str, value: Option<&[u8]>| {
+        until(&format!("{key} is {value:?}, from the cache"), || {
+            let hits = || db.stats().unwrap().read_cache().hits;
+            let before = hits();
+            (db.get(key).is_ok_and(|found| found.as_deref() == value) && hits() > before).then_some(())
+        });
+    };
+    db.set("own", "v").unwrap();
+    until_cached("own", Some(b"v"));
+    until_cached("k0", None);
+    node.command("REPLICAOF").arg("127.0.0.1").arg(primary.port().to_string()).wait().unwrap();
+    let mut link = primary.until_psync("? -1");
+    link.snapshot(&strings(2), 0);
+    until_cached("own", None);
+    until_cached("k0", Some(&[b'v'; 60]));
+    link.send(&encode(&["SET", "k0", "new"]));
+    until_cached("k0", Some(b"new"));
+    link.send(&encode(&["DEL", "k0"]));
+    until_cached("k0", None);
+}

@@ -110,7 +110,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     // clients yet.
     let starter = sender.clone();
     std::thread::spawn(move || {
-        let started = catch_unwind(AssertUnwindSafe(|| Builder::from_config(config).start()));
+        let started = catch_unwind(AssertUnwindSafe(|| Builder::from_config(config).read_cache(0).start()));
         drop(starter.send(End::Started(Box::new(started.unwrap_or(Err(Error::Panicked))))));
     });
     let db = match ends.recv().expect("the thread that watches signals holds a sender for ever") {

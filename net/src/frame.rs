@@ -314,7 +314,7 @@ impl Batch {
 
     /// Has the CPU fetch the first `len` bytes of its memory, which another core had last.
     #[inline]
-    pub(crate) fn prefetch(&self, len: usize) {
+    pub fn prefetch(&self, len: usize) {
         prefetch_to_write(self.bytes.as_ptr(), len.min(self.capacity()).min(PREFETCHED));
     }
 

@@ -38,11 +38,11 @@ use crate::cluster::unlogged::Unlogged;
 use crate::cluster::{Level, Map, Placement};
 use crate::config::Config;
 use crate::data::CoreState;
+use crate::data::exchange::ReplyTo;
 use crate::data::gate::Gate;
 use crate::data::owners::Owners;
 use crate::data::room::ReplyRoom;
 use crate::data::serve;
-use crate::data::waiters::ReplyTo;
 
 /// A batch of a foreign thread of which some requests have begun.
 struct BegunBatch {

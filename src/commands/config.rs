@@ -97,6 +97,7 @@ fn changes(settings: &Settings, args: &[&[u8]]) -> Result<Vec<SettingChange>, Re
 /// `CONFIG RESETSTAT`. It is itself the first call in the new statistics, because calls are counted when they end.
 pub(crate) async fn reset_statistics(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     each_core(core, |core| {
+        core.count_cached_reads();
         let state = &mut *core.state.borrow_mut();
         state.metrics.reset();
         state.store.reset_stats();

@@ -3,6 +3,8 @@
 //! Not here: requests of siblings, which use lanes ([`gridkv_net::mesh`]).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::time::Duration;
 
 use gridkv_net::frame::Batch;
 use gridkv_net::peer::HandOver;
@@ -12,15 +14,19 @@ use crate::Error;
 use crate::clients::ClientAddresses;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cores::CoreRc;
-use crate::data::waiters::ReplyTo;
+use crate::data::exchange::ReplyTo;
 
 /// Messages that fit into a core's inbox before foreign threads must wait.
-pub(crate) const INBOX_MESSAGES: usize = 4096;
+const INBOX_MESSAGES: usize = 4096;
+/// Messages that may be lost are taken while fewer than so many wait.
+const OFFERS_BELOW: usize = 256;
 
 /// A message from a foreign thread or another core.
 pub(crate) enum CoreMessage {
-    /// Requests as frames. The batch that is sent back answers each one, in order.
-    Requests(Batch, ReplyTo),
+    /// An exchange with requests.
+    Requests(ReplyTo),
+    /// Keys that a thread has found in its read cache, as groups; the `index` of a key is its number of hits.
+    CacheHits(Box<Batch>),
     /// Code to run on the core between two turns: of an application, or a question about the whole node.
     Run(Box<dyn FnOnce(&CoreRc) + Send>),
     /// Start to listen for clients at these addresses. The answer says whether that worked.
@@ -34,7 +40,7 @@ pub(crate) enum CoreMessage {
 }
 
 // An inbox moves whole messages, so the rare kinds must not make it larger than a request.
-const _: () = assert!(size_of::<CoreMessage>() == size_of::<(Batch, ReplyTo)>());
+const _: () = assert!(size_of::<CoreMessage>() == size_of::<ReplyTo>());
 
 /// Where a core must listen, and the sender for the result.
 pub(crate) struct Listen {
@@ -44,29 +50,119 @@ pub(crate) struct Listen {
 
 /// The sending end of one core's inbox, with the signal that wakes the core.
 pub(crate) struct CoreInbox {
-    pub(crate) sender: flume::Sender<CoreMessage>,
+    sender: flume::Sender<CoreMessage>,
+    /// Takes out what is left when the core has ended. A channel would keep it, and its senders would wait for ever.
+    remains: flume::Receiver<CoreMessage>,
+    is_closed: AtomicBool,
+    answers_at_once: AtomicBool,
+    gives_stamps: AtomicBool,
     pub(crate) signal: Arc<Signal>,
 }
 
 impl CoreInbox {
-    /// Sends a message if there is room; otherwise returns it.
-    pub(crate) fn try_send(&self, message: CoreMessage) -> Result<(), flume::TrySendError<CoreMessage>> {
-        self.sender.try_send(message)?;
-        self.signal.post();
-        Ok(())
+    /// An inbox, and the end for its core.
+    pub(crate) fn new(signal: Arc<Signal>) -> (CoreInbox, flume::Receiver<CoreMessage>) {
+        let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
+        let [is_closed, answers_at_once, gives_stamps] = [false; 3].map(AtomicBool::new);
+        (CoreInbox { sender, remains: receiver.clone(), is_closed, answers_at_once, gives_stamps, signal }, receiver)
+    }
+
+    /// Sends a message if there is room; otherwise returns it. Returns whether the core was asleep.
+    pub(crate) fn try_send(&self, message: CoreMessage) -> Result<bool, flume::TrySendError<CoreMessage>> {
+        self.enqueue(message)?;
+        Ok(self.post())
+    }
+
+    /// As [`CoreInbox::try_send`], but a core that is awake leaves the message for some microseconds, or until the next
+    /// [`CoreInbox::post`].
+    pub(crate) fn try_send_unhurried(&self, message: CoreMessage) -> Result<bool, flume::TrySendError<CoreMessage>> {
+        self.enqueue(message)?;
+        let has_woken = self.signal.post_unhurried();
+        self.drop_remains_if_closed();
+        Ok(has_woken)
+    }
+
+    fn enqueue(&self, message: CoreMessage) -> Result<(), flume::TrySendError<CoreMessage>> {
+        if self.is_closed() {
+            return Err(flume::TrySendError::Disconnected(message));
+        }
+        self.sender.try_send(message)
     }
 
     /// Sends a message, and waits for room if necessary. Returns false if the core is gone.
     pub(crate) async fn send(&self, message: CoreMessage) -> bool {
         match self.try_send(message) {
-            Ok(()) => true,
+            Ok(_) => true,
             Err(flume::TrySendError::Disconnected(_)) => false,
             Err(flume::TrySendError::Full(message)) => {
                 let sent = self.sender.send_async(message).await.is_ok();
-                self.signal.post();
+                self.post();
                 sent
             }
         }
+    }
+
+    /// As [`CoreInbox::send`], for a thread that may block, for `patience` at most.
+    pub(crate) fn send_blocking(&self, message: CoreMessage, patience: Option<Duration>) -> bool {
+        let sent = !self.is_closed()
+            && match patience {
+                Some(patience) => self.sender.send_timeout(message, patience).is_ok(),
+                None => self.sender.send(message).is_ok(),
+            };
+        self.post();
+        sent
+    }
+
+    /// Sends a message that may be lost: it never takes the room of another.
+    pub(crate) fn offer(&self, message: CoreMessage) {
+        if self.sender.len() < OFFERS_BELOW {
+            let _ = self.try_send(message);
+        }
+    }
+
+    /// Tells the core of its messages. Returns whether it was asleep.
+    pub(crate) fn post(&self) -> bool {
+        let has_woken = self.signal.post_and_tell();
+        self.drop_remains_if_closed();
+        has_woken
+    }
+
+    /// Either [`CoreInbox::close`] finds a message that was just posted, or this finds the inbox closed: the signal and
+    /// `close` each have a fence between their write and their read.
+    fn drop_remains_if_closed(&self) {
+        if self.is_closed() {
+            self.remains.try_iter().for_each(drop);
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// The core has ended: drops its messages, now and in future, so that nobody waits for an answer.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        self.set_hints(false, false);
+        self.drop_remains_if_closed();
+    }
+
+    /// Whether no single request waits for a disk or another node. Like [`CoreInbox::gives_stamps`] it is a hint for
+    /// senders, which may be out of date.
+    #[inline]
+    pub(crate) fn answers_at_once(&self) -> bool {
+        self.answers_at_once.load(Ordering::Relaxed)
+    }
+
+    /// Whether threads may cache what the core answers.
+    #[inline]
+    pub(crate) fn gives_stamps(&self) -> bool {
+        self.gives_stamps.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_hints(&self, answers_at_once: bool, gives_stamps: bool) {
+        self.answers_at_once.store(answers_at_once, Ordering::Relaxed);
+        self.gives_stamps.store(gives_stamps, Ordering::Relaxed);
     }
 }
 
@@ -78,6 +174,19 @@ pub(crate) mod tests {
     /// An inbox without a core.
     pub(crate) fn inbox() -> CoreInbox {
         let fd = eventfd(0, EventfdFlags::CLOEXEC).expect("an eventfd can be made");
-        CoreInbox { sender: flume::bounded(1).0, signal: Arc::new(Signal::new(fd)) }
+        CoreInbox::new(Arc::new(Signal::new(fd))).0
+    }
+
+    #[test]
+    fn the_end_of_a_core_drops_the_messages_that_wait_in_its_inbox_or_for_room() {
+        let (inbox, held) = (inbox(), Arc::new(()));
+        let message = |held: Arc<()>| CoreMessage::Run(Box::new(move |_| drop(held)));
+        while inbox.try_send(message(held.clone())).is_ok() {}
+        let mut waiting = Box::pin(inbox.send(message(held.clone())));
+        assert_eq!(futures_lite::future::block_on(futures_lite::future::poll_once(&mut waiting)), None);
+        inbox.close();
+        futures_lite::future::block_on(waiting);
+        assert!(inbox.try_send(message(held.clone())).is_err());
+        assert_eq!(Arc::strong_count(&held), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! One core: a pinned executor, its part of the data, its sockets and its inbox; and how others ask it.
+//! One core: an executor, its part of the data, its sockets and its inbox; and how others ask it.
 //!
 //! Invariant: the parts are borrowed only inside a turn or inside one call of a [`crate::CoreHandle`], never
 //! across an await.
@@ -7,6 +7,7 @@
 
 pub(crate) mod gather;
 pub(crate) mod inbox;
+mod threads;
 pub(crate) mod topology;
 
 use std::cell::{Cell, RefCell};
@@ -14,7 +15,7 @@ use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
@@ -52,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) ticked: Cell<bool>,
     pub(crate) inbox: flume::Receiver<CoreMessage>,
     pub(crate) signal: Arc<Signal>,
+    /// Since when the core knows of an unhurried message.
+    pub(crate) lingers: Cell<Option<Instant>>,
     pub(crate) sleeper: CoreSleep,
     pub(crate) asleep: Cell<bool>,
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
@@ -108,6 +111,7 @@ impl Core {
 
     /// A copy of the metrics, with the present sizes filled in.
     pub(crate) fn metrics(&self) -> CoreMetrics {
+        self.count_cached_reads();
         let state = &mut *self.state.borrow_mut();
         state.attend_heat();
         state.metrics.count_in_place();
@@ -120,6 +124,9 @@ impl Core {
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();
         metrics.output_bytes = self.connections.borrow().as_ref().map_or(0, |connections| connections.held_bytes());
         metrics.client_memory_bytes = if self.id.0 == 0 { state.mesh.budget().used() as u64 } else { 0 };
+        if let Some(cache) = self.topology.read_cache.as_ref().filter(|_| self.id.0 == 0) {
+            (metrics.read_cache.bytes, metrics.read_cache.limit_bytes) = (cache.used() as u64, cache.limit() as u64);
+        }
         metrics
     }
 }

@@ -9,6 +9,7 @@ use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
+use crate::data::read_cache::ReadCache;
 use crate::executor;
 use crate::follow::FollowingOrders;
 
@@ -20,6 +21,8 @@ pub(crate) struct Topology {
     /// Whether FLUSHALL may run.
     pub(crate) flushes: Arc<Flushes>,
     pub(crate) following_orders: FollowingOrders,
+    /// `None` if the application's threads keep nothing.
+    pub(crate) read_cache: Option<Arc<ReadCache>>,
 }
 
 impl Topology {
@@ -31,6 +34,7 @@ impl Topology {
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: FollowingOrders::new(),
+            read_cache: None,
         }
     }
 

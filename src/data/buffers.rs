@@ -13,15 +13,11 @@
 
 use std::cell::RefCell;
 
-use bytes::Bytes;
 use gridkv_net::frame::Batch;
 
 /// Most buffers that a thread keeps, and the largest capacity of one.
-const MOST_BUFFERS: usize = 64;
-const MOST_BYTES: usize = 4 << 10;
-
-/// Values up to this length are copied out of their reply.
-const COPIED_BYTES: usize = 1 << 10;
+const MOST_BUFFERS: usize = 32;
+const MOST_BYTES: usize = 16 << 10;
 
 thread_local! {
     static KEPT: RefCell<Vec<Batch>> = const { RefCell::new(Vec::new()) };
@@ -44,51 +40,25 @@ pub(crate) fn keep(mut buffer: Batch) {
     });
 }
 
-/// Returns the value at `at` in `reply`: a copy, or a reference into the buffer if the buffer is hardly larger. So
-/// a small value that an application keeps never holds a large buffer.
-pub(crate) fn value_of(reply: Batch, at: usize, len: usize) -> Bytes {
-    if len <= COPIED_BYTES || len < reply.capacity() / 2 {
-        let value = Bytes::copy_from_slice(&reply.bytes()[at..at + len]);
-        keep(reply);
-        value
-    } else {
-        Bytes::from_owner(reply).slice(at..at + len)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use gridkv_net::frame::{FrameHead, FrameKind};
 
-    fn reply(len: usize, room: usize) -> (Batch, usize) {
+    fn buffer(room: usize) -> Batch {
         let mut batch = Batch::new();
         batch.reserve(1, room);
-        batch.push(FrameHead::default(), FrameKind::Reply, &[&vec![7; len]]);
-        let at = batch.frames().next().unwrap().unwrap().payload_at;
-        (batch, at)
+        batch
     }
 
     #[test]
     fn a_thread_reuses_what_it_read_within_its_bound() {
         for _ in 0..2 * MOST_BUFFERS {
-            let (batch, at) = reply(100, 100);
-            assert_eq!(value_of(batch, at, 100), vec![7; 100]);
+            keep(buffer(100));
         }
         assert_eq!(KEPT.with_borrow(Vec::len), MOST_BUFFERS);
-        let buffer = take();
-        assert!(buffer.is_empty() && buffer.capacity() >= 100);
-        keep(reply(2 * MOST_BYTES, 0).0);
+        let kept = take();
+        assert!(kept.is_empty() && kept.capacity() >= 100);
+        keep(buffer(2 * MOST_BYTES));
         assert_eq!(take().capacity(), 0, "a large buffer is not kept");
-    }
-
-    #[test]
-    fn a_value_holds_no_buffer_that_is_much_larger() {
-        let (batch, at) = reply(COPIED_BYTES + 1, 100 << 10);
-        let buffer = batch.bytes().as_ptr_range();
-        assert!(!buffer.contains(&value_of(batch, at, COPIED_BYTES + 1).as_ptr()));
-        let (batch, at) = reply(100 << 10, 0);
-        let buffer = batch.bytes().as_ptr_range();
-        assert!(buffer.contains(&value_of(batch, at, 100 << 10).as_ptr()), "a large value is not copied");
     }
 }

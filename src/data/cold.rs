@@ -34,7 +34,7 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
-use crate::data::waiters::ReplyTo;
+use crate::data::exchange::ReplyTo;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with
 /// further ones.

@@ -69,6 +69,7 @@ impl Lifecycle {
     }
 
     /// Whether the node was told to stop. Cores check this after their signal was posted.
+    #[inline]
     pub(crate) fn is_stopping(&self) -> bool {
         self.stop.load(Ordering::Acquire)
     }

@@ -3,12 +3,14 @@
 pub(crate) mod buffers;
 pub(crate) mod cold;
 mod due;
+pub(crate) mod exchange;
 pub(crate) mod flush;
 pub(crate) mod gate;
 pub(crate) mod keep;
 pub(crate) mod lifecycle;
 pub(crate) mod owners;
 pub(crate) mod pace;
+pub(crate) mod read_cache;
 pub(crate) mod replies;
 pub(crate) mod room;
 pub(crate) mod run;
@@ -22,6 +24,7 @@ mod work;
 use std::sync::Arc;
 
 use cold::{ColdRequests, ReplyWay};
+use exchange::ReplyTo;
 use flush::Flushes;
 use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
@@ -34,10 +37,11 @@ use gridkv_net::frame::{Batch, FrameHead, Mark};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::request::Request;
 use keep::CoreLog;
+use read_cache::CachedReads;
 use room::ReplyRoom;
 use run::{OwnShards, Runner, ShortRunner, SlowRequest, Way};
 use serve::Serving;
-use waiters::{ReplyTo, Waiters};
+use waiters::Waiters;
 
 use crate::config::settings::Settings;
 use crate::follow::{Following, PrimaryLink};
@@ -73,6 +77,8 @@ pub(crate) struct CoreState {
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
     pub(crate) metrics: CoreMetrics,
+    /// The reads in the caches of application threads that `metrics` has counted.
+    pub(crate) cached_reads: CachedReads,
     /// Reused for RESP replies to siblings.
     pub(crate) buffer: Vec<u8>,
     /// Per sibling: a batch that was served only in part because its replies grew large or it took long, and where to

@@ -39,6 +39,18 @@ impl Values {
         self.spans[key] = ValueSpan::At { part, at, len };
     }
 
+    /// Adds a value that is a buffer of its own.
+    #[inline]
+    pub(crate) fn place_whole(&mut self, key: usize, value: Bytes) {
+        let len = value.len();
+        let part = self.add_part(value);
+        self.place(key, part, 0, len);
+    }
+
+    pub(crate) fn has_failed(&self, key: usize) -> bool {
+        matches!(self.spans[key], ValueSpan::Failed(_))
+    }
+
     pub(crate) fn fail(&mut self, key: usize, error: Error) {
         self.errors.push(error);
         self.spans[key] = ValueSpan::Failed(self.errors.len() as u32 - 1);
@@ -66,7 +78,7 @@ impl Values {
         }
     }
 
-    /// The result for the key at this position. The value shares its reply buffer.
+    /// The result for the key at this position. The value is not copied.
     ///
     /// # Errors
     /// The error of this key only; other keys are not affected.

@@ -4,12 +4,9 @@
 //! early, its slot becomes *abandoned* and is free again only after its last reply has arrived. So a late reply
 //! can never reach another future. The mesh limits the pending requests, and so the number of slots.
 
-use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
-use futures_channel::oneshot;
-use gridkv_net::frame::Batch;
 use gridkv_net::frame::{Frame, NO_SLOT, ReplyStatus};
 
 use crate::Error;
@@ -253,27 +250,6 @@ fn keep(waker: &mut Option<Waker>, current: &Waker) {
     match waker {
         Some(known) if known.will_wake(current) => {}
         _ => *waker = Some(current.clone()),
-    }
-}
-
-/// Where a core sends the replies to a foreign thread. If it is dropped unused, no replies will come.
-#[derive(Debug)]
-pub(crate) struct ReplyTo {
-    to: oneshot::Sender<Batch>,
-    /// Shared by all cores that one call has asked. The caller wakes up only when the last core drops it.
-    _all: Option<Arc<oneshot::Sender<()>>>,
-}
-
-impl ReplyTo {
-    /// For a call that waits for one core, or for several with `all`.
-    pub(crate) fn new(all: Option<Arc<oneshot::Sender<()>>>) -> (ReplyTo, oneshot::Receiver<Batch>) {
-        let (to, pending) = oneshot::channel();
-        (ReplyTo { to, _all: all }, pending)
-    }
-
-    /// Sends the replies. Nobody waits any more if the caller's future was dropped.
-    pub(crate) fn send(self, replies: Batch) {
-        let _ = self.to.send(replies);
     }
 }
 

@@ -16,7 +16,7 @@ use crate::{Error, GridKv};
 /// Configures an embedded node; made by [`GridKv::builder`].
 ///
 /// Every setting has a default: half of the CPUs that the process may use, 256 shards in memory, no memory limit,
-/// no server.
+/// a read cache of 64 MiB, no server.
 ///
 /// ```
 /// # fn main() -> Result<(), gridkv::Error> {
@@ -28,16 +28,17 @@ use crate::{Error, GridKv};
 #[derive(Clone, Debug)]
 pub struct Builder {
     config: Config,
+    read_cache: Option<u64>,
 }
 
 impl Builder {
     pub(crate) fn new() -> Builder {
-        Builder { config: Config { listen: None, http: None, ..Config::default() } }
+        Builder::from_config(Config { listen: None, http: None, ..Config::default() })
     }
 
     /// Starts from a complete configuration.
     pub fn from_config(config: Config) -> Builder {
-        Builder { config }
+        Builder { config, read_cache: None }
     }
 
     /// The cores to run on, written as for the node's `--cores`: `half`, `all`, a count, or a list such as `0-3,6`.
@@ -112,6 +113,21 @@ impl Builder {
         self
     }
 
+    /// Limit in bytes for the read caches of all threads together; 0 turns them off.
+    ///
+    /// Each thread of the application keeps values that it has read, and answers further reads itself until the key
+    /// changes. That changes no answer: a read that begins after a write has completed sees it, whoever wrote. The
+    /// default is 64 MiB, or a sixteenth of [`Builder::max_memory`] if that is less; it comes on top of that limit.
+    /// One thread uses half of it at most.
+    ///
+    /// Nothing is cached while other nodes hold copies of the data, or with a backend of your own that does not
+    /// [allow it](crate::backend::Backend::allows_read_cache). [`Stats::read_cache`](crate::Stats::read_cache) counts
+    /// hits and bytes.
+    pub fn read_cache(mut self, bytes: u64) -> Builder {
+        self.read_cache = Some(bytes);
+        self
+    }
+
     /// Also serves RESP clients at this address; port 0 picks a free port.
     pub fn listen(mut self, addr: SocketAddr) -> Builder {
         self.config.listen = Some(addr);
@@ -156,7 +172,8 @@ impl Builder {
         self
     }
 
-    /// How long an idle core polls before it sleeps: longer means lower latency and more CPU use.
+    /// How long an idle core polls before it sleeps: longer means lower latency and more CPU use. A caller
+    /// polls for its reply as long, but 10 µs at most, before it parks.
     pub fn spin(mut self, spin: Duration) -> Builder {
         self.config.spin = spin;
         self
@@ -274,6 +291,6 @@ impl Builder {
         if let Some(warning) = self.config.cluster.as_ref().and_then(ClusterConfig::warning) {
             tracing::warn!("{warning}");
         }
-        Ok(GridKv::new(Arc::new(crate::node::start(self.config)?)))
+        Ok(GridKv::new(Arc::new(crate::node::start(self.config, self.read_cache)?)))
     }
 }

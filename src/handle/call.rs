@@ -219,7 +219,7 @@ impl<'a> CommandCall<'a> {
             ));
         }
         let request = Request::Command(spec, words, Some(PROTOCOL));
-        CommandReply::of(self.db.ask_inner(first, level_word(self.level), request).await?)
+        CommandReply::of(self.db.hop(self.db.locate(first), level_word(self.level), &request, false).await?.0)
     }
 
     /// Runs a command with independent keys: each core gets the keys that it owns.

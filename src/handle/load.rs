@@ -181,7 +181,7 @@ impl GridKv {
             if let Some(value) = known.clone().filter(|_| is_fresh) {
                 return Ok(value);
             }
-            let other = match self.loads.begin(key)? {
+            let other = match self.handles.loads.begin(key)? {
                 Loader::Me(loading) => break loading,
                 Loader::Other(load) => load,
             };
@@ -205,7 +205,7 @@ impl GridKv {
             Ok(value) => {
                 let value = value.into();
                 if let Err(error) = self.set_with(key, &value, SetOptions::new().or_ttl(options.lifetime())).await {
-                    self.loads.warn(key, "a loaded value cannot be stored", &error);
+                    self.handles.loads.warn(key, "a loaded value cannot be stored", &error);
                 }
                 let _ = loading.load.outcome.set(Ok(value.clone()));
                 return Ok(value);
@@ -214,7 +214,7 @@ impl GridKv {
         };
         match known {
             Some(old) => {
-                self.loads.warn(key, "a load failed; the old value is used", &error);
+                self.handles.loads.warn(key, "a load failed; the old value is used", &error);
                 Ok(old)
             }
             None => {
@@ -229,7 +229,7 @@ impl GridKv {
         if options.stale.is_zero() {
             return Ok((self.get(key).await?, true));
         }
-        let Some((value, left)) = self.get_with_ttl(key).await? else { return Ok((None, true)) };
+        let Some((value, left)) = self.read_with_ttl(key).await? else { return Ok((None, true)) };
         Ok((Some(value), options.is_fresh(left)))
     }
 }

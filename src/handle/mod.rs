@@ -1,26 +1,30 @@
 //! [`GridKv`], the handle of an embedded node: for any thread and any async runtime.
 //!
-//! The handle knows which core owns a key and sends the request straight to it: as a frame in a batch, through the
-//! core's flume inbox. The core serves it in its next turn and answers with a batch in the same format. The
-//! futures use only the waker that they are polled with, nothing else of a runtime.
+//! The handle knows which core owns a key and sends the request straight to it (`hop.rs`), unless the thread's read
+//! cache has the answer (`cache/`). The core serves it in its next turn. The futures use only the waker that they are
+//! polled with, nothing else of a runtime.
 //!
 //! ```text
-//!   your thread            core that owns the key
-//!   frame ── flume ──────▶ serve, in its turn
-//!   value ◀── oneshot ──── reply batch
+//!   your thread                      core that owns the key
+//!   read cache ─ miss, or a write ─▶ serve, in its turn
+//!   value ◀── spin, or park ──────── reply
 //! ```
 
 pub(crate) mod builder;
+mod cache;
 pub(crate) mod call;
 #[cfg(all(test, feature = "fault-injection"))]
 mod doors;
+mod hop;
 pub(crate) mod load;
 pub(crate) mod map;
 pub(crate) mod on_core;
 pub(crate) mod scan;
+mod waiting;
 
 use std::borrow::Cow;
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,19 +45,17 @@ use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
-use crate::data::waiters::ReplyTo;
 use crate::data::{LOCAL, buffers};
 use crate::executor;
+use crate::handle::cache::CacheLookup;
 use crate::handle::call::CommandReply;
+use crate::handle::hop::{GroupPart, Hop};
 use crate::handle::load::{LoadOptions, Loads};
 use crate::handle::on_core::CoreHandle;
 use crate::handle::scan::{Scan, ScanKeys};
 use crate::node::RunningNode;
 use crate::{Builder, Error, Stats};
 
-/// Limits for preallocating a batch: frames, and the expected bytes of a key.
-const MOST_ROOM: usize = 1024;
-const EXPECTED_KEY: usize = 32;
 /// Time between two checks in [`GridKv::ready`].
 const READY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -74,7 +76,20 @@ const READY_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub struct GridKv {
     running: Arc<RunningNode>,
-    loads: Arc<Loads>,
+    /// Dropped after `running`.
+    handles: Arc<NodeHandles>,
+}
+
+/// What the handles of a node share besides the node.
+#[derive(Default)]
+struct NodeHandles {
+    loads: Loads,
+}
+
+impl Drop for NodeHandles {
+    fn drop(&mut self) {
+        cache::forget_stopped();
+    }
 }
 
 impl std::fmt::Debug for GridKv {
@@ -166,7 +181,7 @@ impl GridKv {
     }
 
     pub(crate) fn new(running: Arc<RunningNode>) -> GridKv {
-        GridKv { running, loads: Arc::default() }
+        GridKv { running, handles: Arc::default() }
     }
 
     fn topology(&self) -> &Topology {
@@ -245,21 +260,28 @@ impl GridKv {
         self.running.http_addr
     }
 
-    /// Reads a key. A large value is not copied again: it refers to the core's reply buffer.
+    /// Reads a key. If this thread has read it before and it has not changed, the value comes from the
+    /// [read cache](Builder::read_cache), without a hop or a copy.
     ///
     /// # Errors
     /// [`Error::Closed`] when the node has stopped; [`Error::KeyTooLong`]; [`Error::Reply`] when the request
     /// failed on its core. Nothing was changed in any case.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let key = key.as_ref();
-        self.ask(key, 0, Request::Get(key)).await?.value()
+        if waiting::must_yield(1) {
+            futures_lite::future::yield_now().await;
+        }
+        match self.cached_value(key) {
+            CacheLookup::Hit(value) => Ok(value),
+            CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, 0, keep)).await,
+        }
     }
 
     /// Writes a key without an expiry.
     ///
     /// # Errors
-    /// As [`GridKv::get`], and [`Error::OutOfMemory`], after which nothing was changed. After [`Error::Closed`]
-    /// the write may or may not have been applied.
+    /// As [`GridKv::get`], and [`Error::OutOfMemory`], after which nothing was changed. After [`Error::Closed`],
+    /// and in a cluster after [`Error::Unknown`], the write may or may not have been applied.
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let (key, value) = (key.as_ref(), value.as_ref());
         check_value(value)?;
@@ -300,7 +322,14 @@ impl GridKv {
     /// As [`GridKv::get`].
     pub async fn get_with(&self, key: impl AsRef<[u8]>, level: Level) -> Result<Option<Bytes>, Error> {
         let key = key.as_ref();
-        self.ask(key, level_word(level), Request::Get(key)).await?.value()
+        if waiting::must_yield(1) {
+            futures_lite::future::yield_now().await;
+        }
+        // A core whose answers are cached has the only copy, so all levels are the same.
+        match self.cached_value(key) {
+            CacheLookup::Hit(value) => Ok(value),
+            CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, level_word(level), keep)).await,
+        }
     }
 
     /// Whether a key exists.
@@ -308,8 +337,7 @@ impl GridKv {
     /// # Errors
     /// As [`GridKv::get`].
     pub async fn exists(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
-        let key = key.as_ref();
-        Ok(self.run(key, &[b"EXISTS", key]).await?.integer()? != 0)
+        self.read_existence(key.as_ref()).await
     }
 
     /// Sets a TTL that begins now, in whole milliseconds, at least one. Returns whether the key exists.
@@ -374,35 +402,12 @@ impl GridKv {
         self.run(key, &[b"DECRBY", key, by.to_string().as_bytes()]).await?.integer()
     }
 
-    /// Reads many keys: one message per core, all cores in parallel.
+    /// Reads many keys: those that the read cache lacks with one message per core, all cores in parallel.
     ///
     /// # Errors
     /// [`Error::Closed`] and [`Error::KeyTooLong`] for the whole call; other errors are per key, in the answer.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        let mut values = Values::missing(keys.len());
-        let batches = self.group(keys.iter().map(AsRef::as_ref), |head, key, _, batch| batch.push_key(&head, key))?;
-        for part in self.ask_all(batches).await? {
-            let part = Bytes::from_owner(part);
-            let number = values.add_part(part.clone());
-            for frame in gridkv_net::frame::Frames::new(&part) {
-                let frame = frame.expect("batches inside a node are whole");
-                let key = frame.head.index as usize;
-                match frame.status() {
-                    ReplyStatus::Values => {
-                        for value in frame.values() {
-                            let (key, place) = value.expect("batches inside a node are whole");
-                            if let Some(place) = place {
-                                values.place(key as usize, number, frame.payload_at + place.start, place.len());
-                            }
-                        }
-                    }
-                    ReplyStatus::Value => values.place(key, number, frame.payload_at, frame.payload.len()),
-                    ReplyStatus::Nil => {}
-                    _ => values.fail(key, Error::from_reply(frame.payload)),
-                }
-            }
-        }
-        Ok(values)
+        self.read_many(keys).await
     }
 
     /// Writes many pairs without an expiry: one message per core, in parallel. Not atomic: each pair has its own
@@ -436,9 +441,9 @@ impl GridKv {
 
     /// Streams all pairs whose key starts with `prefix`, in no useful order.
     ///
-    /// A key that exists during the whole scan is seen exactly once (twice only if its core's table repeats a
-    /// page). A key that is added or removed meanwhile may or may not be seen. In a cluster with more nodes than
-    /// copies, the scan covers only the keys of which this node has a copy.
+    /// A key that exists during the whole scan is seen exactly once. A key that is added or removed meanwhile may or
+    /// may not be seen. In a cluster with more nodes than copies, the scan covers only the keys of which this node
+    /// has a copy.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), prefix.as_ref())
     }
@@ -453,6 +458,7 @@ impl GridKv {
     /// # Errors
     /// [`Error::Closed`].
     pub async fn stats(&self) -> Result<Stats, Error> {
+        self.report_hits();
         let mut cores = Vec::with_capacity(self.cores());
         for core in 0..self.cores() {
             cores.push(self.call(core, CoreHandle::metrics).await?);
@@ -492,7 +498,9 @@ impl GridKv {
         std::thread::spawn(move || {
             let _ = done.send(running.join());
         });
-        ended.await.map_err(|_| Error::Closed)?
+        let ended = ended.await;
+        cache::forget_stopped();
+        ended.map_err(|_| Error::Closed)?
     }
 
     /// Waits until the node has stopped, by [`GridKv::close`] on another clone or by a client's `SHUTDOWN`. Every
@@ -528,9 +536,7 @@ impl GridKv {
             let handle = CoreHandle::new(core.clone());
             crate::cores::spawn_guarded(core, async move { work(handle).await }, done);
         });
-        if !self.topology().inboxes[core].send(CoreMessage::Run(run)).await {
-            return Err(Error::Closed);
-        }
+        self.tell(core, CoreMessage::Run(run)).await?;
         result.await.map_err(|_| Error::Closed)?
     }
 
@@ -552,9 +558,7 @@ impl GridKv {
                 let handle = CoreHandle::new(core.clone());
                 crate::cores::spawn_guarded(core, async move { work(handle).await }, done);
             });
-            if !self.topology().inboxes[core].send(CoreMessage::Run(run)).await {
-                return Err(Error::Closed);
-            }
+            self.tell(core, CoreMessage::Run(run)).await?;
             pending.push(result);
         }
         let mut results = Vec::with_capacity(pending.len());
@@ -574,74 +578,41 @@ impl GridKv {
     }
 
     /// Runs one command of the command table on the owner of `key`.
-    async fn run(&self, key: &[u8], args: &[&[u8]]) -> Result<OwnedReply, Error> {
-        self.run_at(key, args, 0).await
+    fn run(&self, key: &[u8], args: &[&[u8]]) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
+        self.run_at(key, args, 0)
     }
 
     /// As [`GridKv::run`], with a consistency level in the encoding of a frame head.
-    async fn run_at(&self, key: &[u8], args: &[&[u8]], level: u32) -> Result<OwnedReply, Error> {
-        self.ask(key, level, Request::Command(spec_of(args), args, None)).await
+    fn run_at(
+        &self,
+        key: &[u8],
+        args: &[&[u8]],
+        level: u32,
+    ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
+        self.ask(key, level, Request::Command(spec_of(args), args, None))
     }
 
-    /// Sends one request to the core that owns `key`, and waits for the reply.
-    async fn ask(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
-        match has_other_names(key, &request) {
-            true => Box::pin(self.ask_renamed(key, level, request)).await,
-            false => self.ask_inner(key, level, request).await,
-        }
+    /// Sends one request to the core that owns `key`. The future waits for the reply; poll it at once.
+    #[inline]
+    fn ask(
+        &self,
+        key: &[u8],
+        level: u32,
+        request: Request<'_>,
+    ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
+        let mut hop = match has_other_names(key, &request) {
+            true => self.hop_renamed(key, level, request),
+            false => self.hop(self.locate(key), level, &request, false),
+        };
+        poll_fn(move |cx| Pin::new(&mut hop).poll(cx).map_ok(|(reply, _)| reply))
     }
 
-    /// As [`GridKv::ask`], for keys whose inner key differs.
-    async fn ask_renamed(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
+    /// For keys whose inner key differs.
+    #[cold]
+    fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>) -> Hop<'_> {
         let (key, args) = (inner(key), inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-        self.ask_inner(&key, level, renamed(request, &key, &args)).await
-    }
-
-    async fn ask_inner(&self, key: &[u8], level: u32, request: Request<'_>) -> Result<OwnedReply, Error> {
-        check_key(key)?;
-        let topology = self.topology();
-        let hash = topology.owners.keyspace().locate(key);
-        let mut batch = buffers::take();
-        request.write(FrameHead { conn: LOCAL, hash: hash.0, level, ..FrameHead::default() }, &mut batch);
-        let pending = self.send(topology.owners.owner_of(hash), batch, None).await?;
-        Ok(reply_of(pending.await.map_err(|_| Error::Closed)?))
-    }
-
-    /// The value of a key and its remaining TTL; `None` means no expiry.
-    async fn get_with_ttl(&self, key: &[u8]) -> Result<Option<(Bytes, Option<Duration>)>, Error> {
-        check_key(key)?;
-        let owners = &self.topology().owners;
-        let hash = owners.keyspace().locate(key);
-        let head = FrameHead { conn: LOCAL, hash: hash.0, ..FrameHead::default() };
-        let pttl: [&[u8]; 2] = [b"PTTL", key];
-        let mut batch = buffers::take();
-        Request::Command(spec_of(&pttl), &pttl, None).write(head, &mut batch);
-        Request::Get(key).write(head, &mut batch);
-        let answers = self.send(owners.owner_of(hash), batch, None).await?.await.map_err(|_| Error::Closed)?;
-        let mut frames = answers.frames().map(|frame| frame.expect("batches inside a node are whole"));
-        let mut next = || OwnedReply::copied(&frames.next().expect("each request is answered"));
-        let left = next().integer()?;
-        let value = next().value()?;
-        buffers::keep(answers);
-        // -1 means no expiry. A negative TTL otherwise means that the key was absent then; it may have been
-        // written since.
-        let left = if left == -1 { None } else { Some(Duration::from_millis(left.max(0) as u64)) };
-        Ok(value.map(|value| (value, left)))
-    }
-
-    async fn send(
-        &self,
-        core: CoreId,
-        batch: Batch,
-        all: Option<Arc<oneshot::Sender<()>>>,
-    ) -> Result<oneshot::Receiver<Batch>, Error> {
-        let (reply, pending) = ReplyTo::new(all);
-        if self.topology().inboxes[core.index()].send(CoreMessage::Requests(batch, reply)).await {
-            Ok(pending)
-        } else {
-            Err(Error::Closed)
-        }
+        self.hop(self.locate(&key), level, &renamed(request, &key, &args), false)
     }
 
     fn group<'k>(
@@ -650,10 +621,9 @@ impl GridKv {
         mut push: impl FnMut(FrameHead, &[u8], usize, &mut Batch),
     ) -> Result<Vec<Batch>, Error> {
         let topology = self.topology();
-        let mut batches: Vec<Batch> = (0..topology.cores()).map(|_| buffers::take()).collect();
         // Keys spread almost evenly over the cores.
-        let share = keys.size_hint().0 / batches.len();
-        batches.iter_mut().for_each(|batch| batch.reserve((share + share / 4).min(MOST_ROOM), EXPECTED_KEY));
+        let share = keys.size_hint().0 / topology.cores();
+        let mut batches: Vec<Batch> = (0..topology.cores()).map(|_| hop::batch_for(share)).collect();
         for (i, key) in keys.enumerate() {
             let key: &[u8] = &inner(key);
             check_key(key)?;
@@ -665,22 +635,17 @@ impl GridKv {
         Ok(batches)
     }
 
-    /// Sends all batches and waits for the last answer, so the caller's thread wakes up only once.
+    /// Sends each batch that is not empty to the core of its position, and returns the replies.
     async fn ask_all(&self, batches: Vec<Batch>) -> Result<Vec<Batch>, Error> {
-        let (all, ended) = oneshot::channel();
-        let all = Arc::new(all);
-        let mut pending = Vec::with_capacity(batches.len());
-        for (core, batch) in batches.into_iter().enumerate() {
-            if !batch.is_empty() {
-                pending.push(self.send(CoreId(core as u16), batch, Some(all.clone())).await?);
+        let mut parts = Vec::with_capacity(batches.len());
+        for (core, requests) in (0..).map(CoreId).zip(batches) {
+            if requests.is_empty() {
+                buffers::keep(requests);
             } else {
-                buffers::keep(batch);
+                parts.push(GroupPart { core, requests, watched: Vec::new() });
             }
         }
-        drop(all);
-        // Nothing is ever sent here: the wait ends when all senders are dropped.
-        let _ = ended.await;
-        pending.into_iter().map(|mut answer| answer.try_recv().ok().flatten().ok_or(Error::Closed)).collect()
+        Ok(self.hop_all(parts).await?.into_iter().map(|(replies, _)| replies).collect())
     }
 
     async fn collect<T>(
@@ -862,14 +827,6 @@ impl Blocking {
     {
         futures_lite::future::block_on(self.db.on_each_core(work))
     }
-}
-
-/// The only reply in a batch.
-fn reply_of(batch: Batch) -> OwnedReply {
-    let frame = batch.frames().next().expect("each request is answered").expect("batches inside a node are whole");
-    let (status, aux) = (frame.status(), frame.head.aux);
-    let (at, len) = (frame.payload_at, frame.payload.len());
-    OwnedReply { status, aux, bytes: buffers::value_of(batch, at, len) }
 }
 
 /// Builds the words of a SET with options, and reads its reply.

@@ -21,6 +21,7 @@ pub(crate) mod commands;
 pub(crate) mod latency;
 pub(crate) mod notes;
 pub(crate) mod rates;
+mod read_cache;
 mod report;
 pub(crate) mod seldom;
 pub(crate) mod slowlog;
@@ -43,6 +44,7 @@ pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
 pub use gridkv_engine::hot::HotKey;
 use rates::Rates;
 pub use rates::Traffic;
+pub use read_cache::ReadCacheStats;
 
 /// Prefixes of error replies that are counted by name.
 pub const ERROR_KINDS: [&str; 20] = [
@@ -120,6 +122,8 @@ pub struct CoreMetrics {
     pub hops_served: u64,
     /// Requests served for foreign threads.
     pub foreign: u64,
+    /// Reads of this core's keys in the caches of foreign threads.
+    pub read_cache: ReadCacheStats,
     /// The data on disk.
     pub disk: OnDisk,
     /// Batches sent to siblings, with requests or replies.
@@ -189,6 +193,7 @@ impl CoreMetrics {
             hops: 0,
             hops_served: 0,
             foreign: 0,
+            read_cache: ReadCacheStats::default(),
             disk: OnDisk::default(),
             batches: 0,
             wakes: 0,
@@ -619,7 +624,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 43] = [
+static NUMBERS: [Number<CoreMetrics>; 47] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -644,6 +649,11 @@ static NUMBERS: [Number<CoreMetrics>; 43] = [
     number!(Counter "hops_total" "Requests that other cores of this node answered.", hops),
     number!(Counter "hops_served_total" "Requests served for other cores of this node.", hops_served),
     number!(Counter "foreign_requests_total" "Requests served for threads of the application.", foreign),
+    number!(Counter "read_cache_hits_total" "Reads that threads of the application answered from their caches.",
+        read_cache.hits),
+    number!(Counter "read_cache_misses_total" "Reads that missed those caches.", read_cache.misses),
+    number!(Gauge "read_cache_bytes" "Bytes of those caches; all are shown at core 0.", read_cache.bytes),
+    number!(Gauge "read_cache_limit_bytes" "Limit of those bytes, 0 if off; shown at core 0.", read_cache.limit_bytes),
     number!(Counter "batches_total" "Batches of requests sent to other cores of this node.", batches),
     number!(Counter "wakes_total" "Times that a core woke another one.", wakes),
     number!(Gauge "inbox_depth" "Messages from threads of the application that wait.", inbox_depth),

@@ -305,9 +305,7 @@ impl NodeKeys {
                 }
             }));
             // This thread may wait for room, and a core that has ended needs no secret.
-            if topology.inboxes[0].sender.send(replace).is_ok() {
-                topology.inboxes[0].signal.post();
-            }
+            if topology.inboxes[0].send_blocking(replace, None) {}
         }
         Ok(())
     }

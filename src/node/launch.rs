@@ -34,6 +34,7 @@ use crate::data::CoreState;
 use crate::data::cold::ColdRequests;
 use crate::data::gate::{Gate, GatedQueue};
 use crate::data::keep::CoreLog;
+use crate::data::read_cache::CachedReads;
 use crate::data::waiters::Waiters;
 use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
@@ -96,6 +97,7 @@ pub(crate) fn start_core(
                     if let Some(link) = Following::left_over(&core.topology.lifecycle.copy) {
                         core.state.borrow_mut().follow(Some(link));
                     }
+                    core.update_for_threads();
                     background::start(&core);
                     watch::start(&core, pulse);
                     if core.clustered {
@@ -189,6 +191,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             waiters: Waiters::new(),
             cold: ColdRequests::default(),
             metrics: CoreMetrics::new(),
+            cached_reads: CachedReads::default(),
             buffer: Vec::new(),
             unfinished: (0..start.topology.cores()).map(|_| None).collect(),
             now: unix_ms(),
@@ -215,6 +218,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         topology: start.topology,
         inbox: start.inbox,
         signal: start.signal,
+        lingers: Cell::new(None),
         sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),

@@ -16,12 +16,12 @@ pub(crate) mod threads;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use gridkv_cluster::control::ClusterEvent;
 use gridkv_engine::hash::Keyspace;
 use gridkv_engine::store::StoreConfig;
-use gridkv_net::mesh::Mesh;
+use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::ring::{Io, LocalSocket, PortClaim};
 use gridkv_net::signal::Signal;
 use gridkv_net::system::{AlarmEnds, alarm};
@@ -30,9 +30,10 @@ use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
 use crate::config::LinkProtection;
 use crate::config::settings::Facts;
-use crate::cores::inbox::{CoreInbox, CoreMessage, INBOX_MESSAGES, Listen};
+use crate::cores::inbox::{CoreInbox, CoreMessage, Listen};
 use crate::cores::topology::Topology;
 use crate::data::owners::shards_of;
+use crate::data::read_cache::{self, ReadCache};
 use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
 use crate::node::launch::{ClusterStart, CoreStart};
@@ -45,12 +46,15 @@ use crate::{Config, Error, cores};
 /// the whole node stops: without some of its shards, their clients would wait for ever.
 pub(crate) struct Alive {
     topology: Arc<Topology>,
+    core: CoreId,
     _alive: flume::Sender<()>,
 }
 
 impl Drop for Alive {
     fn drop(&mut self) {
         self.topology.lifecycle.stop();
+        self.topology.inboxes[self.core.index()].close();
+        self.topology.read_cache.iter().for_each(|cache| cache.table(self.core).close());
     }
 }
 
@@ -60,6 +64,8 @@ pub(crate) struct RunningNode {
     pub(crate) resp_addr: Option<SocketAddr>,
     pub(crate) http_addr: Option<SocketAddr>,
     pub(crate) started: Instant,
+    /// How long an idle core polls.
+    pub(crate) spin: Duration,
     /// The driver in use.
     pub(crate) io: Io,
     /// Listening address for other nodes, in a cluster.
@@ -109,11 +115,11 @@ impl Drop for RunningNode {
     }
 }
 
-/// Starts a node.
+/// Starts a node. `read_cache` is the budget for the caches of application threads; `None` takes the default.
 ///
 /// # Errors
 /// [`Error::Start`]: what is missing and how to get it. Nothing keeps running.
-pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
+pub(crate) fn start(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
     config.validate()?;
     // Apply the limits of a cluster even before other nodes join: longer values would be a problem then.
     config.complete();
@@ -160,13 +166,16 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
     let mut receivers = Vec::new();
     for _ in &cpus {
         let AlarmEnds { heard, rung, .. } = alarm().map_err(|e| Error::os("creating the wake-up of a core", e))?;
-        let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
-        inboxes.push(CoreInbox { sender, signal: Arc::new(Signal::new(rung)) });
+        let (inbox, receiver) = CoreInbox::new(Arc::new(Signal::new(rung)));
+        inboxes.push(inbox);
         receivers.push(receiver);
         alarms.push(heard);
     }
     let signals: Vec<_> = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
-    let topology = Arc::new(Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some()));
+    let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
+    let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
+    topology.read_cache = ReadCache::new(read_cache, cpus.len()).map(Arc::new);
+    let topology = Arc::new(topology);
     let config = Arc::new(config);
     let keys = NodeKeys::open(&config, resp)?;
     let mut seal = keys.seal()?;
@@ -180,6 +189,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
         resp_addr: resp,
         http_addr: http,
         started: Instant::now(),
+        spin: config.spin,
         io: facts.io.io,
         peer_addr: member.map(|(_, peer)| peer),
         events,
@@ -223,7 +233,7 @@ pub(crate) fn start(mut config: Config) -> Result<RunningNode, Error> {
             users: users.clone(),
             place: place.clone(),
         };
-        let alive = Alive { topology: topology.clone(), _alive: alive.clone() };
+        let alive = Alive { topology: topology.clone(), core: start.id, _alive: alive.clone() };
         pulses.push(thread.pulse.clone());
         let thread = launch::start_core(thread, start, ready.clone(), alive);
         running.threads.get_mut().unwrap_or_else(|e| e.into_inner()).push(thread);
@@ -265,9 +275,7 @@ fn listen(topology: &Topology, addresses: impl Fn(usize) -> ClientAddresses) -> 
     let (done, results) = flume::bounded(topology.cores());
     for (core, inbox) in topology.inboxes.iter().enumerate() {
         let listen = Listen { addresses: addresses(core), done: done.clone() };
-        if inbox.sender.send(CoreMessage::Listen(Box::new(listen))).is_ok() {
-            inbox.signal.post();
-        }
+        inbox.send_blocking(CoreMessage::Listen(Box::new(listen)), None);
     }
     drop(done);
     for _ in &topology.inboxes {

@@ -33,6 +33,7 @@ pub(crate) fn start(core: &CoreRc) {
             executor::sleep(REST).await;
             let Some(awake) = core.upgrade() else { return };
             close_clients(&awake);
+            awake.count_cached_reads();
             report_refused(&awake, &mut refused);
             let held = awake.state.borrow().store.held_bytes();
             most_held = held.max(most_held);
@@ -124,7 +125,9 @@ fn limit_memory(core: &CoreRc) -> bool {
     held.store(store.held_bytes() as u64, Ordering::Relaxed);
     let data: u64 = settings.facts.held.iter().map(|held| held.load(Ordering::Relaxed)).sum();
     let cores = settings.facts.held.len() as u64;
-    let taken = resident_bytes().saturating_sub(data).saturating_sub(BESIDES_DATA + BESIDES_DATA_PER_CORE * cores);
+    // The read cache has a limit of its own, and must not push data out.
+    let cached = core.topology.read_cache.as_ref().map_or(0, |cache| cache.used() as u64);
+    let taken = resident_bytes().saturating_sub(data + cached + BESIDES_DATA + BESIDES_DATA_PER_CORE * cores);
     if settings.config.max_memory > 0 {
         // Half of the limit always remains for data. Otherwise nothing would be left of a small limit when clients
         // send much at once.

@@ -62,8 +62,7 @@ fn deliver(topology: &Arc<Topology>, input: ControlInput) {
         && !cores::on_core()
     {
         // The disk thread may wait a little. If an answer is dropped, it is requested again.
-        let _ = to.sender.send_timeout(message, DELIVERY);
-        to.signal.post();
+        to.send_blocking(message, Some(DELIVERY));
     }
 }
 

@@ -19,6 +19,7 @@
 
 pub(crate) mod background;
 mod control;
+mod inbox;
 pub(crate) mod peers;
 pub(crate) mod snapshots;
 mod spin;
@@ -35,7 +36,6 @@ use crate::clock::unix_ms;
 use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
 use crate::cores::Core;
-use crate::cores::inbox::{CoreMessage, Listen};
 use crate::data::cold::ReplyWay;
 use crate::data::pace::TurnPace;
 use crate::data::serve::Serving;
@@ -43,11 +43,6 @@ use crate::data::{LOCAL, buffers, serve};
 use crate::executor;
 use crate::turn::spin::SpinHabit;
 
-/// Most messages of foreign threads served per turn.
-const INBOX_PER_TURN: usize = 256;
-/// Limits for preallocating the replies to a foreign thread: frames, and the expected bytes of each.
-const MOST_ROOM: usize = 1024;
-const EXPECTED_REPLY: usize = 64;
 /// Most batches of one sibling served per turn.
 const BATCHES_PER_TURN: usize = 8;
 
@@ -75,9 +70,9 @@ impl Core {
         }
         work |= self.take_replies();
         work |= self.serve_siblings();
-        if self.signal.take_post() {
-            self.stopping.set(self.topology.lifecycle.is_stopping());
-            work |= self.serve_foreign();
+        if self.is_inbox_due() {
+            self.serve_inbox(clock_due);
+            work = true;
         }
         if self.state.borrow().store.is_tiered() {
             work |= self.serve_cold();
@@ -279,57 +274,10 @@ impl Core {
         any
     }
 
-    fn serve_foreign(self: &Rc<Self>) -> bool {
-        for taken in 0.. {
-            if taken == INBOX_PER_TURN {
-                // There may be more messages: continue in the next turn.
-                self.signal.post();
-                break;
-            }
-            let Ok(message) = self.inbox.try_recv() else { break };
-            match message {
-                CoreMessage::Requests(requests, reply) => {
-                    let state = &mut *self.state.borrow_mut();
-                    state.metrics.record_foreign(requests.len());
-                    if !state.solo {
-                        let mut part = self.cluster_part.borrow_mut();
-                        let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
-                        part.begin_group(state, requests, reply);
-                        continue;
-                    }
-                    if state.store.is_tiered() && state.cold.must_any_wait(&mut state.store, &requests) {
-                        state.cold.keep_all(&mut state.store, requests, ReplyWay::Thread(reply));
-                        continue;
-                    }
-                    let mut replies = buffers::take();
-                    replies.reserve(requests.len().min(MOST_ROOM), EXPECTED_REPLY);
-                    serve::batch(&mut state.serving(None), &requests, Mark::default(), usize::MAX, &mut replies);
-                    buffers::keep(requests);
-                    if state.gate.may_shut() {
-                        state.foreign.push((replies, reply));
-                    } else {
-                        reply.send(replies);
-                    }
-                }
-                CoreMessage::Run(f) => f(self),
-                CoreMessage::Listen(listen) => self.listen(*listen),
-                CoreMessage::TakeLink(handed) => peers::take_link(self, *handed),
-                CoreMessage::News(news) => peers::on_news(self, news),
-                CoreMessage::Control(input) => control::on_input(self, *input),
-            }
-        }
-        true
-    }
-
-    /// Starts to listen for clients.
-    fn listen(&self, Listen { addresses, done }: Listen) {
-        let listened = self.connections.borrow_mut().as_mut().map_or(Ok(()), |all| all.listen(addresses));
-        let _ = done.send(listened);
-    }
-
     /// Whether a turn would find work.
     fn has_work(&self) -> bool {
         self.signal.has_post()
+            || self.signal.has_unhurried()
             || self.ticked.get()
             || self.state.borrow().has_work()
             || self.connections.borrow_mut().as_mut().is_some_and(|c| c.has_work())

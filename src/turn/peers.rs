@@ -119,6 +119,7 @@ fn apply_news(core: &Core, news: ControlNews) {
             }
         }
     }
+    core.update_for_threads();
 }
 
 /// The cluster's part of a turn, before output is sent. Deadlines are checked only when the turn reads the clock;

@@ -1,0 +1,46 @@
+//! What a core does for the read caches of the application's threads: it gives stamps while it can count all changes,
+//! and counts the reads that never reach it.
+
+use gridkv_engine::command;
+use gridkv_engine::hash::KeyHash;
+use gridkv_net::frame::Batch;
+
+use crate::cores::Core;
+use crate::data::CoreState;
+
+impl Core {
+    /// Call this when the core begins or ceases to be solo, before it tells anybody. If other nodes hold copies, a
+    /// write may complete without this core; so all stamps are outdated then, and it gives no more.
+    pub(crate) fn update_for_threads(&self) {
+        let CoreState { store, solo, .. } = &mut *self.state.borrow_mut();
+        let table = self.topology.read_cache.as_ref().filter(|_| *solo).map(|cache| cache.table(self.id));
+        let gives_stamps = store.track_changes(table);
+        self.topology.inboxes[self.id.index()].set_hints(*solo && !store.is_tiered(), gives_stamps);
+    }
+
+    /// Counts hits that a thread has reported, for eviction and hot keys.
+    pub(crate) fn on_cache_hits(&self, hits: &Batch) {
+        let CoreState { store, now, .. } = &mut *self.state.borrow_mut();
+        for group in hits.frames().map(|group| group.expect("batches inside a node are whole")) {
+            for key in group.keys(0).map_while(Result::ok) {
+                store.note_reads(KeyHash(key.hash), key.bytes, key.index, *now);
+            }
+        }
+    }
+
+    /// Adds the reads in caches since the last call to the metrics. A hit counts as the read that it has replaced.
+    pub(crate) fn count_cached_reads(&self) {
+        let Some(cache) = &self.topology.read_cache else { return };
+        let CoreState { store, metrics, cached_reads, .. } = &mut *self.state.borrow_mut();
+        let now = cache.reads(self.id);
+        let before = std::mem::replace(cached_reads, now);
+        let (found, absent) = (now.found - before.found, now.absent - before.absent);
+        store.count_reads(found, absent);
+        metrics.read_cache.hits += found + absent;
+        metrics.read_cache.misses += now.missed - before.missed;
+        metrics.gets_in_place += now.gets - before.gets;
+        if let Some(exists) = command::lookup(b"EXISTS").filter(|_| now.exists > before.exists) {
+            metrics.record_command(exists, now.exists - before.exists);
+        }
+    }
+}

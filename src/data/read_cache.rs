@@ -1,0 +1,187 @@
+//! What the read caches of an application's threads share: a budget of bytes, the change counters of the cores, and
+//! a list of their statistics.
+//!
+//! A thread may hold as many bytes as are still free. So a thread that has filled its cache and sleeps leaves room
+//! for those that come later, and `n` busy threads end up with `1 / (n + 1)` of the budget each.
+//!
+//! Not here: the cached values, which only their thread sees ([`crate::handle`]).
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use gridkv_engine::changes::ChangeTable;
+use gridkv_net::mesh::CoreId;
+
+/// The budget unless the application sets one, and the largest part of `max_memory` that it may then be.
+const DEFAULT_BYTES: u64 = 64 << 20;
+const PART_OF_MAX_MEMORY: u64 = 16;
+/// Bytes of the budget for each change counter: a few counters for each value that fits.
+const BYTES_PER_COUNTER: usize = 1024;
+/// Bounds of the counters of one core.
+const COUNTERS: (usize, usize) = (1024, 1 << 20);
+
+/// The budget of a node whose application sets none.
+pub(crate) fn default_bytes(max_memory: u64) -> u64 {
+    if max_memory == 0 { DEFAULT_BYTES } else { DEFAULT_BYTES.min(max_memory / PART_OF_MAX_MEMORY) }
+}
+
+/// Reads of one core's keys by application threads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CachedReads {
+    /// Hits for keys that exist, and for keys that do not.
+    pub(crate) found: u64,
+    pub(crate) absent: u64,
+    /// The same hits, by their call.
+    pub(crate) gets: u64,
+    pub(crate) exists: u64,
+    /// Reads that went to the core.
+    pub(crate) missed: u64,
+}
+
+/// [`CachedReads`] of one thread, which alone writes them.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct ReadTally {
+    pub(crate) found: TallyCount,
+    pub(crate) absent: TallyCount,
+    pub(crate) gets: TallyCount,
+    pub(crate) exists: TallyCount,
+    pub(crate) missed: TallyCount,
+}
+
+/// A number with one writer.
+#[derive(Debug, Default)]
+pub(crate) struct TallyCount(AtomicU64);
+
+impl TallyCount {
+    #[inline(always)]
+    pub(crate) fn add_one(&self) {
+        self.0.store(self.get() + 1, Ordering::Relaxed);
+    }
+
+    #[inline(always)]
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl CachedReads {
+    fn plus(self, tally: &ReadTally) -> CachedReads {
+        CachedReads {
+            found: self.found + tally.found.get(),
+            absent: self.absent + tally.absent.get(),
+            gets: self.gets + tally.gets.get(),
+            exists: self.exists + tally.exists.get(),
+            missed: self.missed + tally.missed.get(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ReadTallies {
+    /// For each thread, for each core.
+    threads: Vec<Arc<[ReadTally]>>,
+    /// For each core, the sum of the threads that have ended.
+    ended: Vec<CachedReads>,
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(crate) struct ReadCache {
+    limit: usize,
+    /// The counters, and what threads were granted; at most `limit`.
+    used: AtomicUsize,
+    tables: Box<[ChangeTable]>,
+    /// Locked when a thread comes or goes, and for statistics.
+    tallies: Mutex<ReadTallies>,
+}
+
+impl ReadCache {
+    /// `None` if `limit` leaves no room beside the counters.
+    pub(crate) fn new(limit: u64, cores: usize) -> Option<ReadCache> {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(usize::MAX / 4);
+        let counters = (limit / BYTES_PER_COUNTER / cores).clamp(COUNTERS.0, COUNTERS.1);
+        let tables: Box<[_]> = (0..cores).map(|_| ChangeTable::new(counters)).collect();
+        let used: usize = tables.iter().map(|table| table.bytes()).sum();
+        let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
+        (used < limit).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, tallies })
+    }
+
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
+    #[inline(always)]
+    pub(crate) fn table(&self, core: CoreId) -> &ChangeTable {
+        &self.tables[core.index()]
+    }
+
+    /// Changes a thread's grant from `held` bytes to `wanted`, or to its share if that is less. Returns the new grant.
+    pub(crate) fn grant(&self, held: usize, wanted: usize) -> usize {
+        let mut granted = held;
+        let _ = self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+            granted = wanted.min(self.share(held, used));
+            (granted != held).then(|| used - held + granted)
+        });
+        granted
+    }
+
+    fn share(&self, held: usize, used: usize) -> usize {
+        (self.limit - (used - held)) / 2
+    }
+
+    fn tallies(&self) -> MutexGuard<'_, ReadTallies> {
+        self.tallies.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A thread begins to read. Returns its tally for each core.
+    pub(crate) fn enter(&self) -> Arc<[ReadTally]> {
+        let tally: Arc<[ReadTally]> = self.tables.iter().map(|_| ReadTally::default()).collect();
+        self.tallies().threads.push(tally.clone());
+        tally
+    }
+
+    /// A thread with this tally ends.
+    pub(crate) fn leave(&self, tally: &Arc<[ReadTally]>) {
+        let tallies = &mut *self.tallies();
+        tallies.threads.retain(|other| !Arc::ptr_eq(other, tally));
+        tallies.ended.iter_mut().zip(&**tally).for_each(|(sum, part)| *sum = sum.plus(part));
+    }
+
+    /// The reads of a core's keys by all threads, since the start.
+    pub(crate) fn reads(&self, core: CoreId) -> CachedReads {
+        let tallies = self.tallies();
+        tallies.threads.iter().fold(tallies.ended[core.index()], |sum, tally| sum.plus(&tally[core.index()]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_that_sleeps_leaves_room_and_busy_threads_share_evenly() {
+        let cache = ReadCache::new(64 << 20, 2).unwrap();
+        let (counters, room) = (cache.used(), cache.limit() - cache.used());
+        let sleeper = cache.grant(0, usize::MAX);
+        assert_eq!(sleeper, room / 2);
+        let mut busy = [0; 3];
+        for turn in 0..60 {
+            busy[turn % 3] = cache.grant(busy[turn % 3], usize::MAX);
+            assert!(cache.used() < cache.limit());
+        }
+        assert!(busy.iter().all(|held| held.abs_diff(room / 8) < 1000), "{busy:?}");
+        busy.into_iter().chain([sleeper]).for_each(|held| assert_eq!(cache.grant(held, 0), 0));
+        assert_eq!(cache.used(), counters);
+    }
+
+    #[test]
+    fn a_budget_without_room_for_values_makes_no_cache_and_a_huge_one_bounds_its_counters() {
+        assert!(ReadCache::new(0, 1).is_none() && ReadCache::new(4096, 1).is_none());
+        assert_eq!(ReadCache::new(u64::MAX, 1).unwrap().used(), COUNTERS.1 * 4);
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads through the read cache: each thread keeps what it has read, and answers from there until the key changes.
+//!
+//! ```text
+//!   get ─▶ this thread's entry ─▶ stamp current, time not over? ─ yes ─▶ value: no hop, no lock, no copy
+//!                 │ none                    │ no
+//!                 └──────▶ hop to the owner ◀┘ ─▶ stamp, then read ─▶ (the log is safe) ─▶ keep ─▶ value
+//! ```
+//!
+//! Invariant: a hit returns what the owner would have answered at some moment of the call. The owner takes the stamp
+//! before it reads, and counts each change before the write completes ([`gridkv_engine::changes`]). A thread keeps
+//! only what has come as a reply, so it shows nothing that the log does not have yet.
+//!
+//! A core that cannot count all changes gives no stamps: its shards are on other nodes too, or its backend may change
+//! by itself. To cache in a cluster, a core has to learn of changes elsewhere, and nothing here has to change.
+
+mod entries;
+mod thread;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use gridkv_engine::store::KeyStamp;
+use gridkv_net::frame::{Batch, FrameHead, Frames, ReplyStatus};
+use gridkv_net::request::Request;
+
+use crate::clock::unix_ms;
+use crate::data::replies::OwnedReply;
+use crate::data::values::Values;
+use crate::data::{LOCAL, buffers};
+use crate::handle::hop::{GroupPart, OwnedKey, batch_for};
+use crate::handle::{check_key, inner, spec_of, waiting};
+use crate::{Error, GridKv};
+use entries::{CachedEntry, KeyKnowledge, KeyRead};
+use thread::ReadNeed;
+pub(super) use thread::{CacheLookup, forget_stopped};
+
+#[inline(always)]
+fn value_of(entry: &CachedEntry) -> Option<Bytes> {
+    (entry.known() != KeyKnowledge::Absent).then(|| entry.value())
+}
+
+fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
+    value.map_or(KeyKnowledge::Absent, KeyKnowledge::Value)
+}
+
+impl GridKv {
+    #[inline(always)]
+    fn look<T>(&self, key: &[u8], need: ReadNeed, take: impl FnOnce(&CachedEntry) -> T) -> CacheLookup<T> {
+        let found = thread::with(
+            &self.running,
+            #[inline(always)]
+            |cache| cache.look(&self.running, key, need, take),
+        );
+        found.unwrap_or(CacheLookup::Miss { keep: false })
+    }
+
+    fn keep(&self, (core, hash, key): OwnedKey<'_>, stamp: Option<KeyStamp>, known: KeyKnowledge<&[u8]>) {
+        if let Some(stamp) = stamp {
+            thread::with(&self.running, |cache| cache.keep(core, KeyRead { hash, key, stamp, known }));
+        }
+    }
+
+    /// Tells the cores of the hits that this thread has noted.
+    pub(super) fn report_hits(&self) {
+        thread::with(&self.running, thread::ThreadCache::send_reports);
+    }
+
+    /// The value of a key, if this thread has it. No future, so that a hit pays for none.
+    #[inline]
+    pub(super) fn cached_value(&self, key: &[u8]) -> CacheLookup<Option<Bytes>> {
+        self.look(&inner(key), ReadNeed::Value, value_of)
+    }
+
+    /// Asks for a value after a miss, at a consistency level in the encoding of a frame head.
+    pub(super) async fn fetch_value(&self, key: &[u8], level: u32, keep: bool) -> Result<Option<Bytes>, Error> {
+        let key = inner(key);
+        let key = self.locate(&key);
+        let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), keep).await?;
+        let value = reply.value()?;
+        self.keep(key, stamp, knowledge(value.as_deref()));
+        Ok(value)
+    }
+
+    pub(super) async fn read_existence(&self, key: &[u8]) -> Result<bool, Error> {
+        let key = inner(key);
+        match self.look(&key, ReadNeed::Existence, |entry| entry.known() != KeyKnowledge::Absent) {
+            CacheLookup::Hit(exists) => {
+                waiting::give_way(1).await;
+                Ok(exists)
+            }
+            CacheLookup::Miss { keep } => {
+                let key = self.locate(&key);
+                let args: [&[u8]; 2] = [b"EXISTS", key.2];
+                let (reply, stamp) = self.hop(key, 0, &Request::Command(spec_of(&args), &args, None), keep).await?;
+                let exists = reply.integer()? != 0;
+                self.keep(key, stamp, if exists { KeyKnowledge::Present } else { KeyKnowledge::Absent });
+                Ok(exists)
+            }
+        }
+    }
+
+    /// The value of a key and its remaining TTL; `None` means no expiry.
+    pub(super) async fn read_with_ttl(&self, key: &[u8]) -> Result<Option<(Bytes, Option<Duration>)>, Error> {
+        let key = inner(key);
+        let key = self.locate(&key);
+        let keep = match self.look(key.2, ReadNeed::Value, |entry| (value_of(entry), entry.stamp.expires_at)) {
+            CacheLookup::Hit((value, expires_at)) => {
+                let left = (expires_at != 0).then(|| Duration::from_millis(expires_at.saturating_sub(unix_ms())));
+                waiting::give_way(1).await;
+                return Ok(value.map(|value| (value, left)));
+            }
+            CacheLookup::Miss { keep } => keep,
+        };
+        let (core, hash, bytes) = key;
+        check_key(bytes)?;
+        let head = FrameHead { conn: LOCAL, hash: hash.0, ..FrameHead::default() };
+        let pttl: [&[u8]; 2] = [b"PTTL", bytes];
+        let mut requests = buffers::take();
+        Request::Command(spec_of(&pttl), &pttl, None).write(head, &mut requests);
+        Request::Get(bytes).write(head, &mut requests);
+        let part = GroupPart { core, requests, watched: keep.then_some((hash, bytes)).into_iter().collect() };
+        let (replies, stamps) = self.hop_all(vec![part]).await?.pop().expect("each part is answered");
+        let mut frames = replies.frames().map(|frame| frame.expect("batches inside a node are whole"));
+        let mut next = || OwnedReply::copied(&frames.next().expect("each request is answered"));
+        let (left, value) = (next().integer()?, next().value()?);
+        buffers::keep(replies);
+        self.keep(key, stamps.first().copied(), knowledge(value.as_deref()));
+        // -1 means no expiry. A negative TTL otherwise means that the key was absent then; it may have been
+        // written since.
+        let left = if left == -1 { None } else { Some(Duration::from_millis(left.max(0) as u64)) };
+        Ok(value.map(|value| (value, left)))
+    }
+
+    /// Reads many keys. Those of one core are read at one moment, whichever of them were cached: if a cached one has
+    /// changed while the others were read, all are read again.
+    pub(super) async fn read_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
+        let names: Vec<_> = keys.iter().map(|key| inner(key.as_ref())).collect();
+        let keys = names.iter().map(|key| check_key(key).map(|()| self.locate(key)));
+        let keys: Vec<OwnedKey<'_>> = keys.collect::<Result<_, _>>()?;
+        if let Some(values) = self.read_group(&keys, true).await? {
+            return Ok(values);
+        }
+        Ok(self.read_group(&keys, false).await?.expect("without the cache nothing is outdated"))
+    }
+
+    /// `None` if a value from the cache has become outdated.
+    async fn read_group(&self, keys: &[OwnedKey<'_>], is_cached: bool) -> Result<Option<Values>, Error> {
+        let mut values = Values::missing(keys.len());
+        let (mut hits, mut kept, mut parts) = (Vec::new(), Vec::new(), Vec::<GroupPart<'_>>::new());
+        let mut part_of = vec![None; self.cores()];
+        for (index, &key) in keys.iter().enumerate() {
+            let (core, hash, bytes) = key;
+            let take = |entry: &CachedEntry| (value_of(entry), entry.stamp.change);
+            match if is_cached { self.look(key.2, ReadNeed::Value, take) } else { CacheLookup::Miss { keep: false } } {
+                CacheLookup::Hit((value, stamp)) => {
+                    value.into_iter().for_each(|value| values.place_whole(index, value));
+                    hits.push((core, hash, stamp));
+                }
+                CacheLookup::Miss { keep } => {
+                    let at = *part_of[core.index()].get_or_insert_with(|| {
+                        let requests = batch_for((keys.len() - index) / self.cores());
+                        parts.push(GroupPart { core, requests, watched: Vec::new() });
+                        parts.len() - 1
+                    });
+                    let head = FrameHead { conn: LOCAL, hash: hash.0, index: index as u32, ..FrameHead::default() };
+                    parts[at].requests.push_key(&head, bytes);
+                    if keep {
+                        kept.push((index, at, parts[at].watched.len()));
+                        parts[at].watched.push((hash, bytes));
+                    }
+                }
+            }
+        }
+        if parts.is_empty() {
+            waiting::give_way(keys.len()).await;
+            return Ok(Some(values));
+        }
+        let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts).await?.into_iter().unzip();
+        replies.into_iter().for_each(|replies| place_all(&mut values, replies));
+        for (index, part, watch) in kept.into_iter().filter(|(index, ..)| !values.has_failed(*index)) {
+            self.keep(keys[index], stamps[part].get(watch).copied(), knowledge(values.get(index)));
+        }
+        let cache = self.topology().read_cache.as_ref();
+        let is_current = |&(core, hash, stamp)| cache.is_some_and(|cache| cache.table(core).current(hash) == stamp);
+        Ok(hits.iter().all(is_current).then_some(values))
+    }
+}
+
+/// Puts the replies of one core into their places.
+fn place_all(values: &mut Values, replies: Batch) {
+    let part = Bytes::from_owner(replies);
+    let number = values.add_part(part.clone());
+    for frame in Frames::new(&part) {
+        let frame = frame.expect("batches inside a node are whole");
+        let key = frame.head.index as usize;
+        match frame.status() {
+            ReplyStatus::Values => {
+                for value in frame.values() {
+                    let (key, place) = value.expect("batches inside a node are whole");
+                    if let Some(place) = place {
+                        values.place(key as usize, number, frame.payload_at + place.start, place.len());
+                    }
+                }
+            }
+            ReplyStatus::Value => values.place(key, number, frame.payload_at, frame.payload.len()),
+            ReplyStatus::Nil => {}
+            _ => values.fail(key, Error::from_reply(frame.payload)),
+        }
+    }
+}
