@@ -329,7 +329,7 @@ pub(crate) fn run(args: IdleArgs) -> Result<(), RunFailure> {
     }
 
     #[cfg(feature = "embedded")]
-    let embedded = gridkv::GridKv::builder().cores(&pin::words(server))?.start()?;
+    let embedded = gridkv::GridKv::builder().cores(&pin::words(server))?.read_cache(0).start()?;
     #[cfg(feature = "embedded")]
     {
         let node = embedded.blocking();

@@ -10,7 +10,7 @@
 //! | `uniform-get-many-64`, `-256` | one task per core reads that many keys of any core at once |
 //! | `line` | a cache line is written on one CPU and read on another, 64 in a row: the lower limit for a hop |
 //! | `hop` | one read of a sibling's key, there and back, one at a time, both cores awake |
-//! | `foreign-get` | a thread outside of the node reads one key after the other |
+//! | `foreign-get` | a thread outside of the node reads one key after the other, without the read cache |
 //! | `foreign-get-idle` | the same with a pause before each read, so that the core is asleep when the request comes |
 //! | `foreign-get-spin0` | as `foreign-get`, on a node whose cores sleep as soon as they have no work |
 //! | `foreign-get-many` | 2 threads outside of the node read 64 keys at once |

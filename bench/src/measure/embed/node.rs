@@ -151,16 +151,20 @@ pub(crate) fn hop(stage: &EmbeddedStage) -> Result<StageOutcome, RunFailure> {
 }
 
 pub(crate) fn foreign_get(stage: &EmbeddedStage) -> Result<StageOutcome, RunFailure> {
-    stage.on_threads(&[None], |task| foreign(&stage.db, task, None))
+    foreign_hops(stage, true, None)
 }
 
 pub(crate) fn foreign_get_idle(stage: &EmbeddedStage) -> Result<StageOutcome, RunFailure> {
-    stage.on_threads(&[None], |task| foreign(&stage.db, task, Some(PAUSE)))
+    foreign_hops(stage, true, Some(PAUSE))
 }
 
 pub(crate) fn foreign_get_without_spin(stage: &EmbeddedStage) -> Result<StageOutcome, RunFailure> {
-    let db = stage.node_without_spin()?;
-    let outcome = stage.on_threads(&[None], |task| foreign(&db, task, None))?;
+    foreign_hops(stage, false, None)
+}
+
+fn foreign_hops(stage: &EmbeddedStage, spins: bool, pause: Option<Duration>) -> Result<StageOutcome, RunFailure> {
+    let db = stage.node_without_cache(spins)?;
+    let outcome = stage.on_threads(&[None], |task| foreign(&db, task, pause))?;
     db.blocking().close()?;
     Ok(outcome)
 }

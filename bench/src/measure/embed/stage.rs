@@ -263,9 +263,10 @@ impl EmbeddedStage {
         Ok(EmbeddedStage { db, setup, value, cpus, all: all.into(), own, dashmap, papaya })
     }
 
-    /// Another node with the same settings and keys, but without polling.
-    pub(crate) fn node_without_spin(&self) -> Result<GridKv, RunFailure> {
-        let db = GridKv::builder().cores(&self.setup.cores)?.spin(Duration::ZERO).start()?;
+    /// Another node with the same cores and keys, on which each read is a hop. It may poll when idle, or not.
+    pub(crate) fn node_without_cache(&self, spins: bool) -> Result<GridKv, RunFailure> {
+        let node = GridKv::builder().cores(&pin::words(&self.cpus))?.read_cache(0);
+        let db = if spins { node } else { node.spin(Duration::ZERO) }.start()?;
         fill(&db, &self.all, &self.value)?;
         Ok(db)
     }

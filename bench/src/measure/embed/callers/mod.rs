@@ -77,6 +77,9 @@ pub(crate) struct CallerArgs {
     /// Cores of the node, as for its --cores [default: the node's own default]
     #[arg(long, value_parser = core_set)]
     cores: Option<String>,
+    /// Size of the node's read cache; 0 turns it off [default: the node's own default]
+    #[arg(long, value_parser = units::bytes_of, value_name = "BYTES")]
+    read_cache: Option<u64>,
     /// Number of measurements per case and store; the median counts
     #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
     rounds: usize,
@@ -111,6 +114,9 @@ pub(crate) struct CalledStoreFigures {
     highest: f64,
     /// Nanoseconds of the process's CPU time per request, median.
     pub(crate) cpu_ns: f64,
+    /// The share of the node's reads that its read cache has answered, if there were any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hit_share: Option<f64>,
 }
 
 /// Measures and prints.
@@ -154,6 +160,7 @@ pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> R
         stores: vec![CalledStoreName::Gridkv],
         value_size: value_size.max(draws::LEAST_VALUE as u32),
         cores: None,
+        read_cache: None,
         rounds: rounds.rounds,
         seconds: rounds.seconds,
         warmup: units::duration(WARMUP).expect("it is a time").max(rounds.warmup),
@@ -165,7 +172,7 @@ pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> R
 impl CallerArgs {
     /// The node that is measured.
     fn node(&self) -> Result<gridkv::Builder, RunFailure> {
-        let node = GridKv::builder();
+        let node = self.read_cache.into_iter().fold(GridKv::builder(), gridkv::Builder::read_cache);
         Ok(match &self.cores {
             Some(cores) => node.cores(cores)?,
             None => node,
@@ -214,22 +221,34 @@ impl CallerArgs {
             let span = CallerSpan { time: self.warmup, requests: WARM_REQUESTS * threads as u64 };
             node.run(crew, &CallerLoad { caller, ..load.clone() }, span)?;
         }
+        let before = stores.iter().map(cached_reads).collect::<Result<Vec<_>, _>>()?;
         let mut outcomes = vec![Vec::new(); stores.len()];
         for (_, at) in in_turn(self.rounds, stores.len()) {
             let run = |time| stores[at].run(crew, load, CallerSpan { time, requests: u64::MAX });
             run(self.seconds.mul_f64(LEAD_IN))?;
             outcomes[at].push(run(self.seconds)?);
         }
-        Ok(self.stores.iter().zip(&outcomes).map(|(&store, rounds)| CalledStoreFigures::of(store, rounds)).collect())
+        let figures = |at: usize| {
+            let (hits, reads) = cached_reads(&stores[at]).map(|now| (now.0 - before[at].0, now.1 - before[at].1))?;
+            Ok(CalledStoreFigures::of(self.stores[at], &outcomes[at], (reads > 0).then(|| hits as f64 / reads as f64)))
+        };
+        (0..stores.len()).map(figures).collect()
     }
 }
 
+/// The hits of a node's read cache, and all reads that have looked into it.
+fn cached_reads(store: &LoadedStore) -> Result<(u64, u64), RunFailure> {
+    let LoadedStore::Node(db) = store else { return Ok((0, 0)) };
+    let cache = db.blocking().stats()?.read_cache();
+    Ok((cache.hits, cache.hits + cache.misses))
+}
+
 impl CalledStoreFigures {
-    fn of(store: CalledStoreName, rounds: &[CallerOutcome]) -> CalledStoreFigures {
+    fn of(store: CalledStoreName, rounds: &[CallerOutcome], hit_share: Option<f64>) -> CalledStoreFigures {
         let rates: Vec<f64> = rounds.iter().map(|round| round.per_second).collect();
         let (lowest, highest) = spread(&rates);
         let cpu_ns = median(&rounds.iter().map(|round| round.cpu_ns).collect::<Vec<_>>());
-        CalledStoreFigures { store, per_second: median(&rates), lowest, highest, cpu_ns }
+        CalledStoreFigures { store, per_second: median(&rates), lowest, highest, cpu_ns, hit_share }
     }
 }
 
@@ -239,11 +258,14 @@ fn table(keys: u32, stores: &[CalledStoreName], rows: &[CallerRow]) -> TextTable
     let mut header = vec![format!("{keys} keys"), "writes".to_owned(), "caller".to_owned()];
     header.extend(stores.iter().flat_map(|store| [store.word(), "CPU"]).map(str::to_owned));
     header.insert(4, "range".to_owned());
+    header.push("cache hits".to_owned());
     table.row(header);
     for row in rows {
         let mut cells = vec![row.distribution.clone(), format!("{} %", row.write_percent), row.caller.clone()];
         cells.extend(row.stores.iter().flat_map(|store| [units::rate(store.per_second), nanoseconds(store.cpu_ns)]));
         cells.insert(4, format!("{}–{}", units::count(row.stores[0].lowest), units::count(row.stores[0].highest)));
+        let hits = row.stores.iter().find_map(|store| store.hit_share);
+        cells.push(hits.map_or("-".to_owned(), |share| format!("{:.0} %", share * 100.0)));
         table.row(cells);
     }
     table
