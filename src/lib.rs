@@ -109,13 +109,14 @@ pub use cluster::Level;
 pub use config::{Config, Io};
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};
+pub use handle::blocking::Blocking;
 pub use handle::builder::Builder;
 pub use handle::call::{CommandCall, CommandReply};
 pub use handle::load::LoadOptions;
 pub use handle::map::TypedMap;
 pub use handle::on_core::CoreHandle;
 pub use handle::scan::{Scan, ScanKeys};
-pub use handle::{Blocking, GridKv, SetOptions, SetOutcome};
+pub use handle::{GridKv, SetOptions, SetOutcome};
 pub use metrics::NodeMetrics as Stats;
 
 pub use gridkv_engine::evict::EvictionPolicy;

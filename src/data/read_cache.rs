@@ -1,8 +1,9 @@
 //! What the read caches of an application's threads share: a budget of bytes, the change counters of the cores, and
 //! a list of their statistics.
 //!
-//! A thread may hold as many bytes as are still free. So a thread that has filled its cache and sleeps leaves room
-//! for those that come later, and `n` busy threads end up with `1 / (n + 1)` of the budget each.
+//! Nobody can take the entries of a thread that sleeps. So a thread may hold only as many bytes as are still free, and
+//! `n` busy threads end up with `1 / (n + 1)` of the budget each. Each sleeper may halve what is free, so the last
+//! eighth is given out only in small shares.
 //!
 //! Not here: the cached values, which only their thread sees ([`crate::handle`]).
 
@@ -17,6 +18,9 @@ const DEFAULT_BYTES: u64 = 64 << 20;
 const PART_OF_MAX_MEMORY: u64 = 16;
 /// Bytes of the budget for each change counter: a few counters for each value that fits.
 const BYTES_PER_COUNTER: usize = 1024;
+/// The part of the budget that is kept for small shares, and the part that one of them is.
+const RESERVED_PART: usize = 8;
+const SMALL_PART: usize = 256;
 /// Bounds of the counters of one core.
 const COUNTERS: (usize, usize) = (1024, 1 << 20);
 
@@ -65,6 +69,12 @@ impl TallyCount {
     }
 }
 
+impl ReadTally {
+    pub(crate) fn hits(&self) -> u64 {
+        self.found.get() + self.absent.get()
+    }
+}
+
 impl CachedReads {
     fn plus(self, tally: &ReadTally) -> CachedReads {
         CachedReads {
@@ -97,14 +107,14 @@ pub(crate) struct ReadCache {
 }
 
 impl ReadCache {
-    /// `None` if `limit` leaves no room beside the counters.
+    /// `None` if `limit` leaves too little room beside the counters.
     pub(crate) fn new(limit: u64, cores: usize) -> Option<ReadCache> {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).min(usize::MAX / 4);
         let counters = (limit / BYTES_PER_COUNTER / cores).clamp(COUNTERS.0, COUNTERS.1);
         let tables: Box<[_]> = (0..cores).map(|_| ChangeTable::new(counters)).collect();
         let used: usize = tables.iter().map(|table| table.bytes()).sum();
         let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
-        (used < limit).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, tallies })
+        (used <= limit / 4).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, tallies })
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -131,7 +141,8 @@ impl ReadCache {
     }
 
     fn share(&self, held: usize, used: usize) -> usize {
-        (self.limit - (used - held)) / 2
+        let free = self.limit - (used - held);
+        (free.saturating_sub(self.limit / RESERVED_PART) / 2).max(free.min(self.limit / SMALL_PART))
     }
 
     fn tallies(&self) -> MutexGuard<'_, ReadTallies> {
@@ -166,7 +177,7 @@ mod tests {
     #[test]
     fn a_thread_that_sleeps_leaves_room_and_busy_threads_share_evenly() {
         let cache = ReadCache::new(64 << 20, 2).unwrap();
-        let (counters, room) = (cache.used(), cache.limit() - cache.used());
+        let (counters, room) = (cache.used(), cache.limit() / 8 * 7 - cache.used());
         let sleeper = cache.grant(0, usize::MAX);
         assert_eq!(sleeper, room / 2);
         let mut busy = [0; 3];
@@ -180,8 +191,15 @@ mod tests {
     }
 
     #[test]
+    fn dozens_of_threads_that_sleep_leave_a_small_share_and_never_exceed_the_limit() {
+        let cache = ReadCache::new(64 << 20, 2).unwrap();
+        let shares: Vec<usize> = (0..100).map(|_| cache.grant(0, usize::MAX)).collect();
+        assert_eq!((shares[35], shares[99], cache.used()), (256 << 10, 0, cache.limit()));
+    }
+
+    #[test]
     fn a_budget_without_room_for_values_makes_no_cache_and_a_huge_one_bounds_its_counters() {
-        assert!(ReadCache::new(0, 1).is_none() && ReadCache::new(4096, 1).is_none());
+        assert!(ReadCache::new(0, 1).is_none() && ReadCache::new((16 << 10) - 1, 1).is_none());
         assert_eq!(ReadCache::new(u64::MAX, 1).unwrap().used(), COUNTERS.1 * 4);
     }
 }

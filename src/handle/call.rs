@@ -176,7 +176,7 @@ impl<'a> CommandCall<'a> {
     /// # Errors
     /// See [`GridKv::command`].
     pub fn wait(self) -> Result<CommandReply, Error> {
-        futures_lite::future::block_on(self.run())
+        super::blocking::block_on(self.run())
     }
 
     async fn run(self) -> Result<CommandReply, Error> {

@@ -11,8 +11,8 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use crate::data::replies::OwnedReply;
 use crate::data::{LOCAL, buffers};
 use crate::handle::check_key;
 use crate::handle::waiting::{self, CallerWait};
+use crate::node::RunningNode;
 use crate::{Error, GridKv};
 
 /// Limits for preallocating a batch: frames, and the expected bytes of a key.
@@ -42,8 +43,8 @@ const MOST_RECENT: usize = 32;
 /// The exchanges of one thread.
 #[derive(Default)]
 struct ThreadExchanges {
-    /// The one that others may join, and the address of its node; by the number of the core.
-    open: Vec<Option<(Arc<CallExchange>, usize)>>,
+    /// The one that others may join, and its node; by the number of the core.
+    open: Vec<Option<(Arc<CallExchange>, Weak<RunningNode>)>>,
     /// The last ones, the oldest first, to be used again.
     recent: VecDeque<Arc<CallExchange>>,
     /// Its calls that wait.
@@ -63,7 +64,7 @@ fn with_exchanges<T>(work: impl FnOnce(&mut ThreadExchanges) -> T) -> T {
 }
 
 impl ThreadExchanges {
-    fn open(&mut self, core: CoreId) -> &mut Option<(Arc<CallExchange>, usize)> {
+    fn open(&mut self, core: CoreId) -> &mut Option<(Arc<CallExchange>, Weak<RunningNode>)> {
         if self.open.len() <= core.index() {
             self.open.resize(core.index() + 1, None);
         }
@@ -203,7 +204,7 @@ impl GridKv {
         request: &Request<'_>,
         watch: bool,
     ) -> Hop<'_> {
-        let (inbox, node) = (&self.topology().inboxes[core.index()], Arc::as_ptr(&self.running).addr());
+        let (inbox, node) = (&self.topology().inboxes[core.index()], Arc::as_ptr(&self.running));
         let spin = self.running.spin.min(waiting::SPIN);
         if let Err(error) = check_key(key) {
             return Hop { ticket: None, inbox, spin, step: HopStep::Fail(error) };
@@ -219,7 +220,7 @@ impl GridKv {
             let wait = self.how_to_wait(exchanges);
             // The callers of an exchange get their replies together, so none of them may be slow.
             let is_joint = wait == CallerWait::InCrowd && inbox.answers_at_once();
-            let open = exchanges.open(core).as_ref().filter(|(_, its_node)| is_joint && *its_node == node);
+            let open = exchanges.open(core).as_ref().filter(|(_, its_node)| is_joint && its_node.as_ptr() == node);
             if let Some(ticket) = open.and_then(|(open, _)| open.join(payload_len(request), board)) {
                 return (ticket, HopStep::Park);
             }
@@ -234,7 +235,7 @@ impl GridKv {
             let step = match if is_joint { inbox.try_send_unhurried(message) } else { inbox.try_send(message) } {
                 Ok(_) if is_joint => {
                     // Only now: an exchange that waits for room ends if its opener gives up.
-                    let open = Some((exchange.clone(), node));
+                    let open = Some((exchange.clone(), Arc::downgrade(&self.running)));
                     *exchanges.open(core) = open;
                     HopStep::Gather
                 }

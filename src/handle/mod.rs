@@ -10,6 +10,7 @@
 //!   value ◀── spin, or park ──────── reply
 //! ```
 
+pub(crate) mod blocking;
 pub(crate) mod builder;
 mod cache;
 pub(crate) mod call;
@@ -47,10 +48,11 @@ use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
 use crate::executor;
+use crate::handle::blocking::Blocking;
 use crate::handle::cache::CacheLookup;
 use crate::handle::call::CommandReply;
 use crate::handle::hop::{GroupPart, Hop};
-use crate::handle::load::{LoadOptions, Loads};
+use crate::handle::load::Loads;
 use crate::handle::on_core::CoreHandle;
 use crate::handle::scan::{Scan, ScanKeys};
 use crate::node::RunningNode;
@@ -663,169 +665,6 @@ impl GridKv {
             buffers::keep(batch);
         }
         Ok(results)
-    }
-}
-
-/// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
-#[derive(Clone, Debug)]
-pub struct Blocking {
-    db: GridKv,
-}
-
-macro_rules! blocking {
-    ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
-        $($(#[$doc])*
-        pub fn $name(&self, $($arg: $type),*) -> $out {
-            futures_lite::future::block_on(self.db.$name($($arg),*))
-        })*
-    };
-}
-
-impl Blocking {
-    blocking! {
-        /// See [`GridKv::get`].
-        ///
-        /// # Errors
-        /// The same.
-        get(key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error>;
-        /// See [`GridKv::set`].
-        ///
-        /// # Errors
-        /// The same.
-        set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error>;
-        /// See [`GridKv::set_with`].
-        ///
-        /// # Errors
-        /// The same.
-        set_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: SetOptions) -> Result<SetOutcome, Error>;
-        /// See [`GridKv::delete`].
-        ///
-        /// # Errors
-        /// The same.
-        delete(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::exists`].
-        ///
-        /// # Errors
-        /// The same.
-        exists(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::expire`].
-        ///
-        /// # Errors
-        /// The same.
-        expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
-        /// See [`GridKv::touch`].
-        ///
-        /// # Errors
-        /// The same.
-        touch(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::incr_with_ttl`].
-        ///
-        /// # Errors
-        /// The same.
-        incr_with_ttl(key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error>;
-        /// See [`GridKv::ready`].
-        ///
-        /// # Errors
-        /// The same.
-        ready() -> Result<(), Error>;
-        /// See [`GridKv::incr`].
-        ///
-        /// # Errors
-        /// The same.
-        incr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
-        /// See [`GridKv::decr`].
-        ///
-        /// # Errors
-        /// The same.
-        decr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
-        /// See [`GridKv::stats`].
-        ///
-        /// # Errors
-        /// The same.
-        stats() -> Result<Stats, Error>;
-        /// See [`GridKv::clear`].
-        ///
-        /// # Errors
-        /// The same.
-        clear() -> Result<(), Error>;
-        /// See [`GridKv::close`].
-        ///
-        /// # Errors
-        /// The same.
-        close() -> Result<(), Error>;
-    }
-
-    /// See [`GridKv::get_or_load`]. `load` may block as well.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn get_or_load<V: Into<Bytes>, E: From<Error> + std::fmt::Display>(
-        &self,
-        key: impl AsRef<[u8]>,
-        options: impl Into<LoadOptions>,
-        load: impl FnOnce() -> Result<V, E>,
-    ) -> Result<Bytes, E> {
-        futures_lite::future::block_on(self.db.get_or_load(key, options, || async { load() }))
-    }
-
-    /// See [`GridKv::get_many`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        futures_lite::future::block_on(self.db.get_many(keys))
-    }
-
-    /// See [`GridKv::set_many`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn set_many<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(K, V)]) -> Result<Vec<Result<(), Error>>, Error> {
-        futures_lite::future::block_on(self.db.set_many(pairs))
-    }
-
-    /// See [`GridKv::delete_many`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn delete_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
-        futures_lite::future::block_on(self.db.delete_many(keys))
-    }
-
-    /// All pairs whose key starts with `prefix`, page by page; see [`GridKv::scan`].
-    pub fn scan(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
-        futures_lite::stream::block_on(self.db.scan(prefix))
-    }
-
-    /// All keys that start with `prefix`; see [`GridKv::scan_keys`].
-    pub fn scan_keys(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<Bytes, Error>> {
-        futures_lite::stream::block_on(self.db.scan_keys(prefix))
-    }
-
-    /// See [`GridKv::on_core`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn on_core<F, Fut, T>(&self, core: usize, work: F) -> Result<T, Error>
-    where
-        F: FnOnce(CoreHandle) -> Fut + Send + 'static,
-        Fut: Future<Output = T> + 'static,
-        T: Send + 'static,
-    {
-        futures_lite::future::block_on(self.db.on_core(core, work))
-    }
-
-    /// See [`GridKv::on_each_core`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn on_each_core<F, Fut, T>(&self, work: F) -> Result<Vec<T>, Error>
-    where
-        F: FnOnce(CoreHandle) -> Fut + Clone + Send + 'static,
-        Fut: Future<Output = T> + 'static,
-        T: Send + 'static,
-    {
-        futures_lite::future::block_on(self.db.on_each_core(work))
     }
 }
 

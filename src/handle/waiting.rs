@@ -10,11 +10,14 @@
 //! | the last spins were in vain | the core is busy, waits for a disk or a peer, or needs this very CPU |
 //!
 //! A call that is answered without parking never returns to its runtime. So a thread counts such calls, and its task
-//! yields when it has run for [`SLICE`].
+//! yields when it has run for [`SLICE`]. A runtime may need dozens of yields before it looks at its timers and sockets
+//! (tokio: 61), so a task that works long between its hits yields at each.
 
 use std::cell::Cell;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
 
 /// The longest spin of a caller.
 pub(super) const SPIN: Duration = Duration::from_micros(10);
@@ -26,7 +29,7 @@ const REMEMBERED_FOR: u16 = 256;
 const MOST_SKIPPED: u16 = 255;
 /// How long a task runs on calls that never park.
 const SLICE: Duration = Duration::from_micros(50);
-/// Hits between two looks at the clock. A spin counts as so many hits.
+/// Most hits between two looks at the clock. A spin counts as so many hits.
 const HITS_PER_LOOK: usize = 64;
 pub(super) const HITS_PER_SPIN: usize = 8;
 const SPINS_PER_LOOK: usize = 32;
@@ -82,12 +85,45 @@ impl CallerHabit {
     }
 }
 
+/// When the tasks of a thread yield. Pure.
+#[derive(Clone, Copy, Debug)]
+struct TaskSlices {
+    /// Hits from one look at the clock to the next.
+    stride: usize,
+    /// The first look since a task has parked or yielded: its time, the thread's CPU time then, and the hits since.
+    began: Option<(Instant, Duration, usize)>,
+}
+
+impl TaskSlices {
+    const NEW: TaskSlices = TaskSlices { stride: HITS_PER_LOOK, began: None };
+
+    /// Returns whether the slice is over. The thread's CPU time costs a system call, so it is read once per slice.
+    fn on_look(&mut self, now: Instant, cpu_time: impl FnOnce() -> Duration) -> bool {
+        let Some((since, cpu_before, hits)) = &mut self.began else {
+            (self.began, self.stride) = (Some((now, cpu_time(), 0)), HITS_PER_LOOK.min(self.stride * 2));
+            return false;
+        };
+        *hits += self.stride;
+        let elapsed = now.duration_since(*since);
+        if elapsed < SLICE {
+            self.stride = HITS_PER_LOOK.min(self.stride * 2);
+            return false;
+        }
+        // A thread that has mostly slept has been in its runtime.
+        let cpu = cpu_time();
+        let is_busy = cpu.saturating_sub(*cpu_before) >= elapsed / 8;
+        let per_slice = (*hits as f64 * SLICE.div_duration_f64(elapsed)) as usize;
+        self.stride = if is_busy { per_slice.clamp(1, HITS_PER_LOOK) } else { HITS_PER_LOOK };
+        self.began = Some((now, cpu, 0));
+        true
+    }
+}
+
 thread_local! {
     static HABIT: Cell<CallerHabit> = const { Cell::new(CallerHabit::NEW) };
-    /// Hits since the last look at the clock.
-    static HITS: Cell<usize> = const { Cell::new(0) };
-    /// The first look at the clock since a task of this thread has parked or yielded.
-    static RUNS_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// Hits until the next look at the clock.
+    static HITS_LEFT: Cell<usize> = const { Cell::new(HITS_PER_LOOK) };
+    static SLICES: Cell<TaskSlices> = const { Cell::new(TaskSlices::NEW) };
 }
 
 fn with_habit<T>(work: impl FnOnce(&mut CallerHabit) -> T) -> T {
@@ -122,16 +158,17 @@ pub(super) fn spin(most: Duration, is_over: impl Fn() -> bool) {
 
 /// The running task returns to its runtime.
 pub(super) fn on_park() {
-    HITS.set(0);
-    RUNS_SINCE.set(None);
+    let slices = TaskSlices { began: None, ..SLICES.get() };
+    SLICES.set(slices);
+    HITS_LEFT.set(slices.stride);
 }
 
 /// Counts so many hits. Returns whether the task has run for long, and must yield now.
 #[inline(always)]
 pub(super) fn must_yield(hits: usize) -> bool {
-    let hits = HITS.get() + hits;
-    HITS.set(hits);
-    hits >= HITS_PER_LOOK && is_slice_over()
+    let left = HITS_LEFT.get().saturating_sub(hits);
+    HITS_LEFT.set(left);
+    left == 0 && is_slice_over()
 }
 
 /// Counts so many hits, and yields if it is time.
@@ -149,11 +186,11 @@ pub(super) fn yield_task<T>(cx: &Context<'_>) -> Poll<T> {
 
 #[cold]
 fn is_slice_over() -> bool {
-    let now = Instant::now();
-    let since = RUNS_SINCE.get().unwrap_or(now);
-    let is_over = now.duration_since(since) >= SLICE;
-    HITS.set(0);
-    RUNS_SINCE.set(Some(if is_over { now } else { since }));
+    let mut slices = SLICES.get();
+    let is_over =
+        slices.on_look(Instant::now(), || clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default());
+    SLICES.set(slices);
+    HITS_LEFT.set(slices.stride);
     is_over
 }
 
@@ -164,6 +201,24 @@ mod tests {
     /// The spins of so many calls of a lone caller.
     fn spins(habit: &mut CallerHabit, calls: usize, are_answered: bool) -> usize {
         (0..calls).filter(|_| habit.on_call(0) == CallerWait::Spin && (habit.on_spin(are_answered), true).1).count()
+    }
+
+    /// Of 6400 hits with this time between them, those at which the task yields.
+    fn yields(gap: Duration, cpu_share: f64) -> usize {
+        let (mut slices, zero, mut hits, mut yields) = (TaskSlices::NEW, Instant::now(), 0, 0);
+        while hits < 6400 {
+            hits += slices.stride as u32;
+            yields += usize::from(slices.on_look(zero + gap * hits, || (gap * hits).mul_f64(cpu_share)));
+        }
+        yields
+    }
+
+    #[test]
+    fn a_task_yields_once_per_slice_of_work_and_seldom_if_its_thread_sleeps() {
+        assert!((10..=13).contains(&yields(Duration::from_nanos(100), 1.0)));
+        assert!((400..=1300).contains(&yields(Duration::from_micros(10), 1.0)));
+        assert!(yields(Duration::from_millis(1), 0.5) > 6200);
+        assert_eq!(yields(Duration::from_millis(1), 0.02), 99);
     }
 
     #[test]

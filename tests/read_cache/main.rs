@@ -164,6 +164,60 @@ fn the_keys_of_one_core_in_a_group_are_read_at_one_moment() {
 }
 
 #[test]
+fn keys_of_a_group_that_expire_together_are_not_seen_apart() {
+    let db = GridKv::builder().cores("1").unwrap().start().unwrap();
+    let ends = std::time::SystemTime::now() + Duration::from_millis(1500);
+    let at = ends.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis().to_string();
+    for key in ["a", "b"] {
+        db.command("SET").args([key, "v", "PXAT", &at]).wait().unwrap();
+    }
+    cached(&db.blocking(), "a");
+    let ((release, released), (tell, has_begun)) = (std::sync::mpsc::channel::<()>(), std::sync::mpsc::channel());
+    let mut stall = Box::pin(db.on_core(0, move |_| async move { (tell.send(()), released.recv()) }));
+    assert!(block_on(futures_lite::future::poll_once(&mut stall)).is_none());
+    has_begun.recv().unwrap();
+    let mut read = Box::pin(db.get_many(&["a", "b"]));
+    assert!(block_on(futures_lite::future::poll_once(&mut read)).is_none());
+    until("their time is over", || ends.elapsed().ok());
+    drop(release);
+    assert_eq!(block_on(read).unwrap().found(), 0);
+}
+
+#[test]
+fn a_task_that_works_between_its_hits_yields_at_each() {
+    let db = GridKv::builder().cores("1").unwrap().start().unwrap();
+    cached(&db.blocking(), "k");
+    let cpu = || Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime)).unwrap();
+    until("a hundred reads in a row yield", || {
+        let yields = |_: &u32| {
+            let until = cpu() + Duration::from_micros(200);
+            while cpu() < until {}
+            block_on(futures_lite::future::poll_once(db.get("k"))).is_none()
+        };
+        ((0..100).filter(yields).count() == 100).then_some(())
+    });
+}
+
+#[test]
+fn a_thread_may_call_while_it_ends() {
+    struct LastWrite(Blocking);
+    impl Drop for LastWrite {
+        fn drop(&mut self) {
+            self.0.incr("ends", 1).unwrap();
+            assert!(self.0.get("ends").unwrap().is_some() && self.0.scan_keys("").count() == 1);
+        }
+    }
+    thread_local! {
+        static LAST: std::cell::OnceCell<LastWrite> = const { std::cell::OnceCell::new() };
+    }
+    let db = start(GridKv::builder());
+    let own = db.clone();
+    let thread = std::thread::spawn(move || LAST.with(|last| last.get_or_init(|| LastWrite(own)).0.get("ends")));
+    assert_eq!(thread.join().unwrap().unwrap(), None);
+    assert_eq!(db.get("ends").unwrap().unwrap(), "1");
+}
+
+#[test]
 fn nothing_is_shown_before_it_is_synced() {
     let folder = ScratchFolder::new("always");
     let db = GridKv::builder().cores("1").unwrap().data(&folder.0, Fsync::Always).start().unwrap().blocking();
@@ -245,6 +299,14 @@ fn a_key_that_is_only_read_from_the_cache_is_hot() {
         (0..5000).for_each(|_| _ = db.get("star").unwrap());
         db.stats().unwrap().hot_keys().first().filter(|hot| hot.key[..] == *b"star").map(drop)
     });
+}
+
+#[test]
+fn few_hits_and_hits_of_absent_keys_count_for_hot_keys() {
+    let db = start(GridKv::builder());
+    let reader = db.clone();
+    std::thread::spawn(move || (0..40).for_each(|_| _ = reader.get("absent").unwrap())).join().unwrap();
+    assert_eq!(db.stats().unwrap().hot_keys().iter().map(|hot| &hot.key[..]).collect::<Vec<_>>(), [b"absent"]);
 }
 
 #[test]

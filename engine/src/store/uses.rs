@@ -21,16 +21,18 @@ impl Store {
 
     /// Notes that a key was read about `count` times elsewhere, for example from a cache. That counts for the hot keys,
     /// as one sample of this weight, and as so many uses for eviction and tiers. It is neither a hit nor a miss, and
-    /// reads no disk. Does nothing for a key that is absent or belongs to another core.
+    /// reads no disk. Does nothing for a key that belongs to another core.
     pub fn note_reads(&mut self, hash: KeyHash, key: &[u8], count: u32, now: Millis) {
-        if count == 0 || !self.owns(hash) || !self.exists(hash, key, now) {
+        if count == 0 || !self.owns(hash) {
             return;
         }
         self.heat.age(now);
         self.heat.add(hash, key, KeyUse::Read, f64::from(count));
+        let is_live = self.exists(hash, key, now);
         let uses = count.saturating_add(self.uses(hash, key).into()).min(MOST_READS.into());
         if let Chosen::InMemory(tables) = &mut self.backend
             && tables.counts_uses
+            && is_live
         {
             tables.set_uses(hash, key, uses as u8);
         }
@@ -57,7 +59,8 @@ mod tests {
             store.note_reads(store.locate(key), key, 100, 9);
         }
         let hot = store.heat().hot_keys(9);
-        assert_eq!((hot.len(), &hot[0].key[..], hot[0].reads_per_second), (1, &b"k"[..], 2261.0));
+        assert_eq!((hot.len(), &hot[0].key[..], hot[0].reads_per_second), (3, &b"k"[..], 2261.0));
+        assert_eq!(store.uses(store.locate(b"expired"), b"expired"), 0);
         assert_eq!((store.stats().hits, store.stats().misses), (0, 0));
         store.reset_stats();
         assert_eq!(store.heat().hot_keys(9), []);

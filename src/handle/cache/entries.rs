@@ -22,7 +22,7 @@ const SLOT_BYTES: usize = size_of::<Option<CachedEntry>>() + size_of::<u8>() + s
 const BLOCK_OVERHEAD: usize = 32;
 const MOST_USES: u8 = 3;
 /// An entry's hits are reported after 1, 4, 16, … of them, and at last after this many.
-const MOST_UNREPORTED: u16 = 256;
+pub(super) const MOST_UNREPORTED: u16 = 256;
 
 /// What a read has learned about a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,12 +65,13 @@ impl CachedEntry {
         self.bytes.slice(usize::from(self.key_len)..)
     }
 
-    /// Counts a hit in the owner's eviction `round`. Returns a number of hits if it is time to report them.
+    /// Counts a hit in the owner's eviction `round`. Returns a number of hits if it is time to report them:
+    /// at the latest when there are `most`.
     #[inline(always)]
-    pub(super) fn on_hit(&mut self, round: u8) -> Option<u16> {
+    pub(super) fn on_hit(&mut self, round: u8, most: u16) -> Option<u16> {
         self.uses = MOST_USES.min(self.uses + 1);
         self.unreported += 1;
-        if self.unreported >> self.report_at == 0 && self.round == round {
+        if self.unreported >> self.report_at == 0 && self.unreported < most && self.round == round {
             return None;
         }
         self.round = round;
@@ -360,7 +361,7 @@ mod tests {
             let key = if number % 2 == 0 { number % 200 } else { 1000 + number }.to_le_bytes();
             let hash = Keyspace::default().locate(&key);
             match entries.get(hash, &key) {
-                Some(entry) => hits += (entry.on_hit(0), 1).1,
+                Some(entry) => hits += (entry.on_hit(0, 256), 1).1,
                 None => entries.put(KeyRead { hash, key: &key, stamp, known: KeyKnowledge::Absent }, 0, 100_000),
             }
         }
@@ -372,8 +373,8 @@ mod tests {
         let mut entries = CachedEntries::default();
         entries.put(KeyRead { hash: KeyHash(1), key: b"k", stamp: stamp(), known: KeyKnowledge::Absent }, 0, 10_000);
         let entry = entries.get(KeyHash(1), b"k").unwrap();
-        let reports: Vec<u16> = (0..600).filter_map(|_| entry.on_hit(0)).collect();
+        let reports: Vec<u16> = (0..600).filter_map(|_| entry.on_hit(0, 256)).collect();
         assert_eq!(reports, [1, 4, 16, 64, 256, 256]);
-        assert_eq!((entry.on_hit(1), entry.on_hit(1)), (Some(4), None));
+        assert_eq!([256, 256, 2].map(|most| entry.on_hit(1, most)), [Some(4), None, Some(2)]);
     }
 }

@@ -31,8 +31,8 @@ use crate::handle::hop::{GroupPart, OwnedKey, batch_for};
 use crate::handle::{check_key, inner, spec_of, waiting};
 use crate::{Error, GridKv};
 use entries::{CachedEntry, KeyKnowledge, KeyRead};
-use thread::ReadNeed;
 pub(super) use thread::{CacheLookup, forget_stopped};
+use thread::{ReadNeed, holds};
 
 #[inline(always)]
 fn value_of(entry: &CachedEntry) -> Option<Bytes> {
@@ -132,7 +132,7 @@ impl GridKv {
     }
 
     /// Reads many keys. Those of one core are read at one moment, whichever of them were cached: if a cached one has
-    /// changed while the others were read, all are read again.
+    /// changed or expired while the others were read, all are read again.
     pub(super) async fn read_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         let names: Vec<_> = keys.iter().map(|key| inner(key.as_ref())).collect();
         let keys = names.iter().map(|key| check_key(key).map(|()| self.locate(key)));
@@ -150,7 +150,7 @@ impl GridKv {
         let mut part_of = vec![None; self.cores()];
         for (index, &key) in keys.iter().enumerate() {
             let (core, hash, bytes) = key;
-            let take = |entry: &CachedEntry| (value_of(entry), entry.stamp.change);
+            let take = |entry: &CachedEntry| (value_of(entry), entry.stamp);
             match if is_cached { self.look(key.2, ReadNeed::Value, take) } else { CacheLookup::Miss { keep: false } } {
                 CacheLookup::Hit((value, stamp)) => {
                     value.into_iter().for_each(|value| values.place_whole(index, value));
@@ -181,7 +181,8 @@ impl GridKv {
             self.keep(keys[index], stamps[part].get(watch).copied(), knowledge(values.get(index)));
         }
         let cache = self.topology().read_cache.as_ref();
-        let is_current = |&(core, hash, stamp)| cache.is_some_and(|cache| cache.table(core).current(hash) == stamp);
+        let is_current =
+            |&(core, hash, stamp)| cache.is_some_and(|cache| holds(stamp, cache.table(core).current(hash)));
         Ok(hits.iter().all(is_current).then_some(values))
     }
 }

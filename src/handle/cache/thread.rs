@@ -8,12 +8,13 @@ use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use gridkv_engine::changes::ChangeTable;
+use gridkv_engine::changes::{ChangeStamp, ChangeTable};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
+use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead};
 use gridkv_net::mesh::CoreId;
 
-use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, weight_of};
+use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, MOST_UNREPORTED, weight_of};
 use crate::clock::unix_ms;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
@@ -28,6 +29,8 @@ const LARGEST_PART: usize = 64;
 const EAGER_PART: usize = 16;
 /// A thread's grant changes in steps of this size, so that few reads write to the shared budget.
 const GRANT_STEP: usize = 16 << 10;
+/// A thread with few hits reports each. One with many reports more at once, to stay near this rate if it can.
+const REPORTS_PER_SECOND: f64 = 2000.0;
 /// Reports leave when they have so many bytes, or this long after the last ones. Each wakes its core.
 const REPORT_BYTES: usize = 12 << 10;
 const REPORT_PAUSE: Duration = Duration::from_millis(10);
@@ -77,6 +80,12 @@ pub(crate) fn forget_stopped() {
     let _ = OTHERS.try_with(|others| others.try_borrow_mut().map(|mut others| others.retain(ThreadCache::is_running)));
 }
 
+/// Whether what was read with this stamp is still true.
+#[inline(always)]
+pub(super) fn holds(stamp: KeyStamp, current: ChangeStamp) -> bool {
+    current == stamp.change && (stamp.expires_at == 0 || unix_ms() < stamp.expires_at)
+}
+
 /// What a thread has for one core.
 #[derive(Debug)]
 struct CachedCore {
@@ -120,7 +129,10 @@ pub(super) struct ThreadCache {
     shared: Arc<ReadCache>,
     topology: Weak<Topology>,
     report_bytes: usize,
-    reported: Option<Instant>,
+    /// When the last reports were sent, and the thread's hits until then.
+    reported: Option<(Instant, u64)>,
+    /// An entry reports at the latest when it has so many hits.
+    report_at: u16,
 }
 
 impl ThreadCache {
@@ -139,6 +151,7 @@ impl ThreadCache {
             topology: Arc::downgrade(&node.topology),
             report_bytes: 0,
             reported: None,
+            report_at: 1,
         }
     }
 
@@ -168,16 +181,14 @@ impl ThreadCache {
         let Some(entry) = self.entries.get(hash, key) else {
             return CacheLookup::Miss { keep: self.on_miss(node, core, Some((hash, key.len()))) };
         };
-        let is_current =
-            current == entry.stamp.change && (entry.stamp.expires_at == 0 || unix_ms() < entry.stamp.expires_at);
-        if !is_current || need == ReadNeed::Value && entry.known() == KeyKnowledge::Present {
+        if !holds(entry.stamp, current) || need == ReadNeed::Value && entry.known() == KeyKnowledge::Present {
             return CacheLookup::Miss { keep: self.on_miss(node, core, None) };
         }
         let (tally, exists) = (&self.tally[core.index()], entry.known() != KeyKnowledge::Absent);
         (if exists { &tally.found } else { &tally.absent }).add_one();
         (if need == ReadNeed::Value { &tally.gets } else { &tally.exists }).add_one();
         let round = table.eviction_round() as u8;
-        if let Some(hits) = entry.on_hit(round).filter(|_| exists) {
+        if let Some(hits) = entry.on_hit(round, self.report_at) {
             let taken = take(entry);
             self.report(core, round, FrameHead { hash: hash.0, index: hits.into(), ..FrameHead::default() }, key);
             return CacheLookup::Hit(taken);
@@ -229,7 +240,7 @@ impl ThreadCache {
         let is_evicting = std::mem::replace(last_round, round) != round;
         if is_evicting
             || self.report_bytes >= REPORT_BYTES
-            || self.reported.is_none_or(|at| at.elapsed() >= REPORT_PAUSE)
+            || self.reported.is_none_or(|(at, _)| at.elapsed() >= REPORT_PAUSE)
         {
             self.send_reports();
         }
@@ -237,7 +248,12 @@ impl ThreadCache {
 
     /// Never waits: a core whose inbox is crowded gets none.
     pub(super) fn send_reports(&mut self) {
-        (self.report_bytes, self.reported) = (0, Some(Instant::now()));
+        let (now, hits) = (Instant::now(), self.tally.iter().map(ReadTally::hits).sum());
+        if let Some((then, before)) = self.reported.replace((now, hits)).filter(|(_, before)| hits > *before) {
+            let (hits, reports) = ((hits - before) as f64, now.duration_since(then).as_secs_f64() * REPORTS_PER_SECOND);
+            self.report_at = (hits / reports.max(1.0)).clamp(1.0, MOST_UNREPORTED.into()) as u16;
+        }
+        self.report_bytes = 0;
         let Some(topology) = self.topology.upgrade() else { return };
         for (core, inbox) in self.cores.iter_mut().zip(&topology.inboxes) {
             if !core.reports.is_empty() {

@@ -1,0 +1,201 @@
+//! [`Blocking`]: the calls of [`GridKv`] for threads without a runtime.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::{Stream, StreamExt};
+use parking::Parker;
+
+use crate::{CoreHandle, Error, GridKv, LoadOptions, SetOptions, SetOutcome, Stats, Values};
+
+/// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
+#[derive(Clone, Debug)]
+pub struct Blocking {
+    pub(super) db: GridKv,
+}
+
+macro_rules! blocking {
+    ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
+        $($(#[$doc])*
+        pub fn $name(&self, $($arg: $type),*) -> $out {
+            block_on(self.db.$name($($arg),*))
+        })*
+    };
+}
+
+impl Blocking {
+    blocking! {
+        /// See [`GridKv::get`].
+        ///
+        /// # Errors
+        /// The same.
+        get(key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error>;
+        /// See [`GridKv::set`].
+        ///
+        /// # Errors
+        /// The same.
+        set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error>;
+        /// See [`GridKv::set_with`].
+        ///
+        /// # Errors
+        /// The same.
+        set_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: SetOptions) -> Result<SetOutcome, Error>;
+        /// See [`GridKv::delete`].
+        ///
+        /// # Errors
+        /// The same.
+        delete(key: impl AsRef<[u8]>) -> Result<bool, Error>;
+        /// See [`GridKv::exists`].
+        ///
+        /// # Errors
+        /// The same.
+        exists(key: impl AsRef<[u8]>) -> Result<bool, Error>;
+        /// See [`GridKv::expire`].
+        ///
+        /// # Errors
+        /// The same.
+        expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
+        /// See [`GridKv::touch`].
+        ///
+        /// # Errors
+        /// The same.
+        touch(key: impl AsRef<[u8]>) -> Result<bool, Error>;
+        /// See [`GridKv::incr_with_ttl`].
+        ///
+        /// # Errors
+        /// The same.
+        incr_with_ttl(key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error>;
+        /// See [`GridKv::ready`].
+        ///
+        /// # Errors
+        /// The same.
+        ready() -> Result<(), Error>;
+        /// See [`GridKv::incr`].
+        ///
+        /// # Errors
+        /// The same.
+        incr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
+        /// See [`GridKv::decr`].
+        ///
+        /// # Errors
+        /// The same.
+        decr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
+        /// See [`GridKv::stats`].
+        ///
+        /// # Errors
+        /// The same.
+        stats() -> Result<Stats, Error>;
+        /// See [`GridKv::clear`].
+        ///
+        /// # Errors
+        /// The same.
+        clear() -> Result<(), Error>;
+        /// See [`GridKv::close`].
+        ///
+        /// # Errors
+        /// The same.
+        close() -> Result<(), Error>;
+    }
+
+    /// See [`GridKv::get_or_load`]. `load` may block as well.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn get_or_load<V: Into<Bytes>, E: From<Error> + std::fmt::Display>(
+        &self,
+        key: impl AsRef<[u8]>,
+        options: impl Into<LoadOptions>,
+        load: impl FnOnce() -> Result<V, E>,
+    ) -> Result<Bytes, E> {
+        block_on(self.db.get_or_load(key, options, || async { load() }))
+    }
+
+    /// See [`GridKv::get_many`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
+        block_on(self.db.get_many(keys))
+    }
+
+    /// See [`GridKv::set_many`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn set_many<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(K, V)]) -> Result<Vec<Result<(), Error>>, Error> {
+        block_on(self.db.set_many(pairs))
+    }
+
+    /// See [`GridKv::delete_many`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn delete_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
+        block_on(self.db.delete_many(keys))
+    }
+
+    /// All pairs whose key starts with `prefix`, page by page; see [`GridKv::scan`].
+    pub fn scan(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
+        items(self.db.scan(prefix))
+    }
+
+    /// All keys that start with `prefix`; see [`GridKv::scan_keys`].
+    pub fn scan_keys(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<Bytes, Error>> {
+        items(self.db.scan_keys(prefix))
+    }
+
+    /// See [`GridKv::on_core`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn on_core<F, Fut, T>(&self, core: usize, work: F) -> Result<T, Error>
+    where
+        F: FnOnce(CoreHandle) -> Fut + Send + 'static,
+        Fut: Future<Output = T> + 'static,
+        T: Send + 'static,
+    {
+        block_on(self.db.on_core(core, work))
+    }
+
+    /// See [`GridKv::on_each_core`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn on_each_core<F, Fut, T>(&self, work: F) -> Result<Vec<T>, Error>
+    where
+        F: FnOnce(CoreHandle) -> Fut + Clone + Send + 'static,
+        Fut: Future<Output = T> + 'static,
+        T: Send + 'static,
+    {
+        block_on(self.db.on_each_core(work))
+    }
+}
+
+/// Runs a future on this thread. Unlike the usual ones it also works while the thread ends: an application may write
+/// its last values from the destructor of a thread-local.
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    fn parker() -> (Parker, Waker) {
+        let (parker, unparker) = parking::pair();
+        (parker, unparker.into())
+    }
+    thread_local! {
+        static PARKER: RefCell<(Parker, Waker)> = RefCell::new(parker());
+    }
+    let mut future = pin!(future);
+    let mut run = |(parker, waker): &(Parker, Waker)| loop {
+        match future.as_mut().poll(&mut Context::from_waker(waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => parker.park(),
+        }
+    };
+    // A call inside another one, as from a loader, must not take that one's wake-up.
+    let output = PARKER.try_with(|own| own.try_borrow_mut().ok().map(|own| run(&own)));
+    output.ok().flatten().unwrap_or_else(|| run(&parker()))
+}
+
+fn items<S: Stream + Unpin>(mut stream: S) -> impl Iterator<Item = S::Item> {
+    std::iter::from_fn(move || block_on(stream.next()))
+}
