@@ -132,12 +132,13 @@ impl Core {
 }
 
 thread_local! {
-    pub(crate) static ON_CORE: Cell<bool> = const { Cell::new(false) };
+    /// The signal of the core that this thread is; it is only compared.
+    pub(crate) static ON_CORE: Cell<Option<*const Signal>> = const { Cell::new(None) };
 }
 
 /// Whether the calling thread is a core of any node. Such a thread must not wait for cores.
 pub(crate) fn on_core() -> bool {
-    ON_CORE.get()
+    ON_CORE.get().is_some()
 }
 
 /// Counts as a task of its core until it is dropped.

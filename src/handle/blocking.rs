@@ -1,7 +1,8 @@
 //! [`Blocking`]: the calls of [`GridKv`] for threads without a runtime.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use bytes::Bytes;
 use futures_lite::{Stream, StreamExt};
 use parking::Parker;
 
+use crate::cores::inbox::CoreInbox;
+use crate::cores::{ON_CORE, on_core};
 use crate::{CoreHandle, Error, GridKv, LoadOptions, SetOptions, SetOutcome, Stats, Values};
 
 /// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
@@ -174,6 +177,32 @@ impl Blocking {
     }
 }
 
+thread_local! {
+    /// Whether this thread is a core, and inside a blocking call.
+    static BLOCKS_CORE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Restores `BLOCKS_CORE`, also after a panic.
+struct BlockedCore(bool);
+
+impl Drop for BlockedCore {
+    fn drop(&mut self) {
+        BLOCKS_CORE.set(self.0);
+    }
+}
+
+/// Call this before a message is sent whose answer the caller waits for.
+///
+/// # Panics
+/// If a core would wait for itself. That ends its task, and not the core.
+#[inline]
+pub(super) fn refuse_deadlock(inbox: &CoreInbox) {
+    assert!(
+        !BLOCKS_CORE.get() || ON_CORE.get() != Some(Arc::as_ptr(&inbox.signal)),
+        "a blocking call on a core would wait for that core: await the call, or use the CoreHandle"
+    );
+}
+
 /// Runs a future on this thread. Unlike the usual ones it also works while the thread ends: an application may write
 /// its last values from the destructor of a thread-local.
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -184,6 +213,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     thread_local! {
         static PARKER: RefCell<(Parker, Waker)> = RefCell::new(parker());
     }
+    let _blocks = on_core().then(|| BlockedCore(BLOCKS_CORE.replace(true)));
     let mut future = pin!(future);
     let mut run = |(parker, waker): &(Parker, Waker)| loop {
         match future.as_mut().poll(&mut Context::from_waker(waker)) {

@@ -27,6 +27,7 @@ use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::data::exchange::{Boarding, CallExchange, ReplyTicket};
 use crate::data::replies::OwnedReply;
 use crate::data::{LOCAL, buffers};
+use crate::handle::blocking::refuse_deadlock;
 use crate::handle::check_key;
 use crate::handle::waiting::{self, CallerWait};
 use crate::node::RunningNode;
@@ -205,6 +206,7 @@ impl GridKv {
         watch: bool,
     ) -> Hop<'_> {
         let (inbox, node) = (&self.topology().inboxes[core.index()], Arc::as_ptr(&self.running));
+        refuse_deadlock(inbox);
         let spin = self.running.spin.min(waiting::SPIN);
         if let Err(error) = check_key(key) {
             return Hop { ticket: None, inbox, spin, step: HopStep::Fail(error) };
@@ -255,6 +257,7 @@ impl GridKv {
     /// Sends each part to its core and waits for the last reply, so the caller wakes up only once. Returns the replies
     /// and the stamps of each part.
     pub(super) async fn hop_all(&self, parts: Vec<GroupPart<'_>>) -> Result<Vec<(Batch, Vec<KeyStamp>)>, Error> {
+        parts.iter().for_each(|part| refuse_deadlock(&self.topology().inboxes[part.core.index()]));
         let (all, ended) = oneshot::channel();
         let (all, mut tickets) = (Arc::new(all), Vec::with_capacity(parts.len()));
         let mut may_spin = with_exchanges(|exchanges| self.how_to_wait(exchanges)) == CallerWait::Spin;
@@ -287,6 +290,7 @@ impl GridKv {
 
     /// Sends a message that is no request.
     pub(super) async fn tell(&self, core: usize, message: CoreMessage) -> Result<(), Error> {
+        refuse_deadlock(&self.topology().inboxes[core]);
         with_exchanges(|exchanges| *exchanges.open(CoreId(core as u16)) = None);
         self.topology().inboxes[core].send(message).await.then_some(()).ok_or(Error::Closed)
     }

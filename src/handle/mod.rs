@@ -192,7 +192,7 @@ impl GridKv {
 
     /// The same operations for threads that may block.
     ///
-    /// Never call them on a core (inside [`GridKv::on_core`]): the core would wait for itself.
+    /// Never call them on a core (inside [`GridKv::on_core`]): a call that would wait for that core panics.
     pub fn blocking(&self) -> Blocking {
         Blocking { db: self.clone() }
     }

@@ -88,7 +88,7 @@ pub(crate) fn start_core(
 ) -> JoinHandle<()> {
     let pulse = thread.pulse.clone();
     thread.run(move |executor, ring| {
-        crate::cores::ON_CORE.set(true);
+        crate::cores::ON_CORE.set(Some(Arc::as_ptr(&start.signal)));
         // The executor ends first, with the tasks that are left.
         let (_alive, executor) = (alive, executor);
         executor.run(async move {

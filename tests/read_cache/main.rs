@@ -440,3 +440,14 @@ fn a_key_that_begins_with_any_byte_is_found_by_every_call() {
     }
     assert_eq!(cache(&db).hits, 7);
 }
+
+#[test]
+fn a_blocking_call_on_its_own_core_fails_and_does_not_hang() {
+    let (db, other) = (GridKv::builder().cores("1").unwrap().start().unwrap().blocking(), start(GridKv::builder()));
+    let calls: [fn(&Blocking); 3] = [|db| _ = db.get("k"), |db| _ = db.get_many(&["k"]), |db| _ = db.stats()];
+    for call in calls {
+        let (own, other) = (db.clone(), other.clone());
+        assert!(matches!(db.on_core(0, move |_| async move { call(&own) }), Err(Error::Panicked)));
+        db.on_core(0, move |_| async move { call(&other) }).unwrap();
+    }
+}
