@@ -257,3 +257,24 @@ fn an_isolated_node_names_no_leader_and_its_advice_logs_in_as_the_status_did() {
     let command = format!("`gridkv-node admin --node {} --password-file '{quoted}' takeover`", first.resp);
     assert_eq!((&isolated["leader"], table.contains(&command)), (&Value::Null, true), "{table}");
 }
+
+#[test]
+fn the_slips_of_a_first_backup_get_a_hint_that_helps() {
+    let says = |arguments: &[&str], hint: &str| {
+        let output = support::refused(arguments).output;
+        assert!(output.contains(hint), "{arguments:?}: {output}");
+    };
+    let dir = format!("{}/slips-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let node = Node::start(&["--cores", "1", "--backend", "file", "--dir", &dir]);
+    says(&["backup", "monday"], "`gridkv-node admin backup`");
+    says(&["admin", "--node", "127.0.0.1", "backup", "monday"], "add the port");
+    admin(&node, &["backup", "monday"]);
+    let backup = format!("{dir}/data/backups/monday");
+    let alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--backend", "file"];
+    says(&[&alone[..], &["--dir", &backup]].concat(), "`gridkv-node restore BACKUP NEW`");
+    let used = format!("{dir}/used");
+    std::fs::create_dir_all(format!("{used}/data/something")).unwrap();
+    says(&["restore", &backup, &used], "choose a new or empty directory");
+    drop(node);
+    std::fs::remove_dir_all(dir).unwrap();
+}

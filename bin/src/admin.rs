@@ -122,6 +122,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         let refusal = client::refused(&text);
         let hint = match () {
             () if text.starts_with("NOAUTH") => GIVE_PASSWORD,
+            () if text.contains("TLS only") => client::GIVE_AUTHORITY,
             () if text.starts_with("NOPERM") => {
                 "give a user with the right `+cluster|gridkv`; for `status`, `members` and `shards`, `+cluster|info` is \
                  enough"
@@ -479,7 +480,7 @@ fn hot_keys(value: &Value) -> String {
         rows.push(row);
     }
     if rows.len() == 1 {
-        return "no hot keys among those that this user may read\n".to_owned();
+        return "no hot keys now (a user with key patterns sees only those keys)\n".to_owned();
     }
     table(&rows)
 }

@@ -30,6 +30,9 @@ const MAX_PEM: u64 = 16 << 20;
 /// What to do when a node wants a password.
 pub(crate) const GIVE_PASSWORD: &str = "give the password with --password-file, --password or GRIDKV_PASSWORD";
 
+/// What to do when it wants TLS.
+pub(crate) const GIVE_AUTHORITY: &str = "add --tls ca.crt";
+
 /// How a tool reaches a node and logs in there.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeAccess {
@@ -138,7 +141,7 @@ impl NodeAccess {
                 answer = log_in(&String::from_utf8_lossy(meant))?;
             }
             if let FeedReply::Error(text) = answer {
-                let hint = if text.contains("TLS only") { "add --tls ca.crt" } else { "check --user and the password" };
+                let hint = if text.contains("TLS only") { GIVE_AUTHORITY } else { "check --user and the password" };
                 return Err(refused(&text).with_hint(hint));
             }
         }
@@ -154,6 +157,9 @@ impl NodeAccess {
                 }
                 text if text.contains("CaUsedAsEndEntity") => {
                     "the node's certificate is marked as an authority: issue it with basicConstraints=CA:FALSE"
+                }
+                text if text.contains("HandshakeFailure") => {
+                    "give the node's port for Redis clients, not the one for other nodes; its log says more"
                 }
                 _ => {
                     "the file of --tls must be the authority of this cluster, and the address a name in the node's \
@@ -181,9 +187,12 @@ impl NodeAccess {
 
     /// The refusal after an error of the connection.
     pub(crate) fn unreachable(&self, error: io::Error) -> Refusal {
-        let hint = match error.to_string().contains("fatal alert") {
-            true => "the node refuses this TLS client: give a certificate of its present secret; its log says more",
-            false => "is the node running? Give its address for Redis clients, with the port",
+        let hint = match () {
+            () if error.to_string().contains("fatal alert") => {
+                "the node refuses this TLS client: give a certificate of its present secret; its log says more"
+            }
+            () if !self.node.contains([':', '/']) => "add the port for Redis clients, such as :7379",
+            () => "is the node running? Give its address for Redis clients, with the port",
         };
         Refusal::new(format!("no answer from {}: {}", self.node, OneLine(error))).with_hint(hint)
     }

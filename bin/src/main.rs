@@ -38,7 +38,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use gridkv::config::{Config, format_size, is_on_disk};
+use gridkv::config::{Config, TlsMode, format_size, is_on_disk};
 use gridkv::{Builder, Error, GridKv};
 use refusal::Refusal;
 use reload::Hangups;
@@ -105,6 +105,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     };
     let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
     let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
+    let tls = if config.tls_mode() == TlsMode::Required { " --tls --cacert ca.crt" } else { "" };
     let has_aclfile = config.aclfile.is_some();
     // A node may wait a minute for its cluster. A signal ends the wait; nothing is lost, because the node has no
     // clients yet.
@@ -121,7 +122,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
         }
         End::Stopped => unreachable!("nobody watches for it yet"),
     };
-    announce(&db, &backend, shards, limit, core_ports, unixsocket.as_deref());
+    announce(&db, &backend, shards, limit, core_ports, unixsocket.as_deref(), tls);
     systemd::tell_when_ready(&db);
     hangups.follow(&db, has_aclfile);
 
@@ -182,8 +183,16 @@ fn name_of(signal: i32) -> &'static str {
     if signal == SIGINT { "SIGINT" } else { "SIGTERM" }
 }
 
-/// Logs the node's resources, its addresses, and a command to try.
-fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16, unixsocket: Option<&Path>) {
+/// Logs the node's resources, its addresses, and a command to try, which ends with `tls`.
+fn announce(
+    db: &GridKv,
+    backend: &str,
+    shards: u16,
+    limit: u64,
+    core_ports: u16,
+    unixsocket: Option<&Path>,
+    tls: &str,
+) {
     let cores = db.cores();
     let cpus = std::thread::available_parallelism().map_or(cores, |cpus| cpus.get());
     let place = match cores.cmp(&cpus) {
@@ -204,9 +213,9 @@ fn announce(db: &GridKv, backend: &str, shards: u16, limit: u64, core_ports: u16
     let ready = match db.resp_addr() {
         // `redis-cli` connects to 127.0.0.1 by itself.
         Some(addr) if addr.ip() == Ipv4Addr::LOCALHOST || addr.ip().is_unspecified() => {
-            format!("ready: redis-cli -p {}", addr.port())
+            format!("ready: redis-cli -p {}{tls}", addr.port())
         }
-        Some(addr) => format!("ready: redis-cli -h {} -p {}", addr.ip(), addr.port()),
+        Some(addr) => format!("ready: redis-cli -h {} -p {}{tls}", addr.ip(), addr.port()),
         None => match unixsocket {
             Some(path) => format!("ready: redis-cli -s {path:?}"),
             None => "ready, without a port for Redis clients".to_owned(),

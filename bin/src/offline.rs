@@ -193,6 +193,9 @@ pub(crate) fn refused(error: DiskError) -> Refusal {
     match error {
         DiskError::TooNew { since } => refusal
             .with_hint(format!("use an older backup; this one can restore each moment from {} on", written(since))),
+        DiskError::Layout { why, .. } if why == "it is not empty" => {
+            refusal.with_hint("choose a new or empty directory")
+        }
         // Its advice is for the start of a node.
         DiskError::Layout { .. } => {
             refusal.with_hint("choose another directory; the help of this command explains them")

@@ -139,6 +139,9 @@ fn misunderstood(error: &clap::Error) -> ! {
             let switch = SETTINGS.iter().find(|it| it.is_switch() && before == format!("--{}", it.flag()).as_str());
             match switch {
                 Some(switch) => eprintln!("hint: write `--{0}` alone, or `--{0}={word}`", switch.flag()),
+                None if admin::command().find_subcommand(word).is_some() => {
+                    eprintln!("hint: it is a command for a running node: `gridkv-node admin {word}`");
+                }
                 None if word.ends_with(".conf") => {
                     eprintln!("hint: a redis.conf is not read; `--config {word}` says what to write instead");
                 }

@@ -60,9 +60,14 @@ impl NodeFiles {
     }
 }
 
-/// Refuses to begin a data directory one level from an existing one: `--dir DIR` keeps its data in `DIR/data`.
+/// Refuses a backup, and to begin a data directory one level from an existing one: `--dir DIR` keeps its data in
+/// `DIR/data`.
 fn check_level(data: &Path) -> Result<(), Error> {
     let (above, below) = (data.parent().filter(|_| data.ends_with("data")), data.join("data"));
+    if let Some(backup) = above.into_iter().chain([data]).find(|near| DataDirectory::is_backup(near)) {
+        let hint = "`gridkv-node restore BACKUP NEW` makes a directory for a node of it; then start with `--dir NEW`";
+        return Err(refusal(backup, "is a backup", hint));
+    }
     match above.into_iter().chain([&*below]).find(|near| DataDirectory::exists(near)) {
         Some(near) if !DataDirectory::exists(data) => Err(refusal(
             data,

@@ -71,7 +71,8 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "nodes do not connect to Redis; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
         "migrate", "restore-asking",
     ] },
-    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["monitor", "commandlog", "hotkeys"] },
+    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["monitor", "commandlog"] },
+    Absence { why: "`gridkv-node admin hotkeys` and CLUSTER GRIDKV HOTKEYS list the hot keys", names: &["hotkeys"] },
     Absence { why: "nodes replicate data by themselves; start them with a seed, and see `gridkv-node admin`", names: &[
         "failover", "psync", "replconf", "sync",
     ] },

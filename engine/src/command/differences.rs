@@ -103,7 +103,7 @@ Libraries that need scripts do not work, such as redis-py's `lock()`, redlock an
 | take a lock | `SET lock me NX PX 30000` |
 | extend it | `SET lock me IFEQ me PX 30000` |
 | release it | `DELIFEQ lock me` |
-| count up to 100 requests a minute | `INCREX visits:me UBOUND 100 EX 60 ENX` |
+| count up to 100 requests a minute (at the limit, its second number is 0) | `INCREX visits:me UBOUND 100 EX 60 ENX` |
 
 ## Unsupported commands
 

@@ -299,6 +299,11 @@ impl DataDirectory {
         dir.join("layout").exists()
     }
 
+    /// Whether `dir` is a backup, in which no node may run.
+    pub fn is_backup(dir: &Path) -> bool {
+        DataDirectory::exists(dir) && dir.join(backup::LIST).is_file()
+    }
+
     /// Whether anything was ever written to the store that is kept here.
     ///
     /// # Errors

@@ -140,7 +140,7 @@ impl fmt::Display for ProtocolError {
             ProtocolError::StrangerMultibulk => "unauthenticated multibulk length",
             ProtocolError::BulkLength => "invalid bulk length",
             ProtocolError::LongBulk { len, most } => {
-                return write!(f, "invalid bulk length: {len} bytes, where proto-max-bulk-len is {most}; send less, or raise max_value");
+                return write!(f, "invalid bulk length: {len} bytes, where proto-max-bulk-len is {most}; send less, or raise max_value (above 64mb only on a standalone node)");
             }
             ProtocolError::StrangerBulk => "unauthenticated bulk length",
             ProtocolError::NoDollar(got) => return write!(f, "expected '$', got '{}'", char::from(*got)),

@@ -323,7 +323,8 @@ fn bounds_have_their_own_errors() {
     let mut session = Session::new(1, false);
     let mut out = Vec::new();
     session.feed(b"*2\r\n$3\r\nGET\r\n$100000\r\n", &mut cores, &mut out);
-    let limit = "invalid bulk length: 100000 bytes, where proto-max-bulk-len is 65536; send less, or raise max_value";
+    let limit = "invalid bulk length: 100000 bytes, where proto-max-bulk-len is 65536; send less, or raise max_value \
+                 (above 64mb only on a standalone node)";
     assert_eq!(out, format!("-ERR Protocol error: {limit}\r\n").as_bytes());
     assert!(session.is_finished() && session.is_refusing());
     // The rest of the refused request is not parsed.
