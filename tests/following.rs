@@ -559,7 +559,8 @@ fn a_node_gives_up_following_a_gridkv_node_at_once_and_keeps_its_keys() {
 
 #[test]
 fn changes_and_new_copies_of_a_primary_reach_the_read_cache_of_an_embedded_node() {
-    let (primary, node) = (PlayedPrimary::new(), gridkv::GridKv::builder().cores("1").unwrap().start().unwrap());
+    let builder = gridkv::GridKv::builder().cores("1").unwrap().listen(free_address());
+    let (primary, node) = (PlayedPrimary::new(), builder.start().unwrap());
     let db = node.blocking();
     let until_cached = |key: &str, value: Option<&[u8]>| {
         until(&format!("{key} is {value:?}, from the cache"), || {
