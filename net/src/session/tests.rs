@@ -330,7 +330,7 @@ fn bounds_have_their_own_errors() {
     // The rest of the refused request is not parsed.
     session.feed(b"PING\r\n", &mut cores, &mut out);
     session.feed(&[b'x'; 99_996], &mut cores, &mut out);
-    assert!(out.ends_with(b"max_value\r\n") && !session.is_refusing());
+    assert!(out.ends_with(b"node)\r\n") && !session.is_refusing());
 }
 
 #[test]
