@@ -109,9 +109,9 @@ impl TaskSlices {
             self.stride = HITS_PER_LOOK.min(self.stride * 2);
             return false;
         }
-        // A thread that has mostly slept has been in its runtime.
+        // A thread that has mostly slept has been in its runtime. But it may also have waited for a CPU.
         let cpu = cpu_time();
-        let is_busy = cpu.saturating_sub(*cpu_before) >= elapsed / 8;
+        let is_busy = cpu.saturating_sub(*cpu_before) >= (elapsed / 8).min(SLICE * *hits as u32);
         let per_slice = (*hits as f64 * SLICE.div_duration_f64(elapsed)) as usize;
         self.stride = if is_busy { per_slice.clamp(1, HITS_PER_LOOK) } else { HITS_PER_LOOK };
         self.began = Some((now, cpu, 0));
@@ -217,7 +217,7 @@ mod tests {
     fn a_task_yields_once_per_slice_of_work_and_seldom_if_its_thread_sleeps() {
         assert!((10..=13).contains(&yields(Duration::from_nanos(100), 1.0)));
         assert!((400..=1300).contains(&yields(Duration::from_micros(10), 1.0)));
-        assert!(yields(Duration::from_millis(1), 0.5) > 6200);
+        assert!(yields(Duration::from_millis(1), 0.5) > 6200 && yields(Duration::from_millis(20), 0.01) > 6200);
         assert_eq!(yields(Duration::from_millis(1), 0.02), 99);
     }
 
