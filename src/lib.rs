@@ -1,6 +1,6 @@
 //! A distributed in-memory key-value store that runs inside your service. On two CPUs, 100 tokio tasks read 10,000 keys
-//! 23 million times a second: from a [read cache](Builder::read_cache) in their threads that is never out of date.
-//! Other reads, and writes, take a short hop to the core that owns the key (1.9 million a second). Several services
+//! 18 million times a second: from a [read cache](Builder::read_cache) in their threads that is never out of date.
+//! Other reads, and writes, take a short hop to the core that owns the key (2 million a second). Several services
 //! can form a cluster that keeps copies of the data.
 //!
 //! ```
