@@ -142,34 +142,55 @@ fn folders_of_src_import_only_from_those_below() {
     assert!(read(&root().join("docs/ARCHITECTURE.md")).contains(&drawing), "the layers are now:\n{drawing}");
 }
 
-/// Of each crate the files and folders that import from each other in a circle, as far as the plan allows it: one
-/// replicated log per shard is to replace how data travels between replicas. This list may only shrink.
-const CIRCLE: [&str; 8] = ["coordinator", "fill", "hints", "purge", "repair", "replica", "shards", "sync"];
+/// The folder of the leaderless mode. The exceptions [`CIRCLE`] and [`AMBIGUOUS`] hold only there.
+const LEADERLESS: &str = "cluster/src/leaderless";
+
+/// The parts of [`LEADERLESS`] that import from each other in a circle: a replica obeys the fences of a purge, a purge
+/// runs sync sessions, and a session stores entries as a replica does. This list may only shrink.
+const CIRCLE: [&str; 3] = ["purge", "replica", "sync"];
+
+/// For each file or folder directly in `folder`, the names that its code imports from `module`. Tests do not count.
+fn imports_of_parts(folder: &str, module: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for path in files(&root().join(folder)).iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
+        let within = path.strip_prefix(folder).expect("it is below");
+        let part = within.components().next().expect("a file has a name").as_os_str().to_string_lossy();
+        let part = part.trim_end_matches(".rs").to_owned();
+        let is_test = within.components().any(|name| name.as_os_str().to_string_lossy().starts_with("test"));
+        if is_test || part == "lib" || part == "main" {
+            continue;
+        }
+        let text = read(&root().join(path));
+        let code = text.split("#[cfg(test)]\nmod tests {").next().expect("a split has a first part");
+        let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        // In a file directly in the folder, `super` is that module too.
+        let code = if within.components().count() == 1 { code.replace("super::", module) } else { code };
+        let found = imports.entry(part.clone()).or_default();
+        for rest in code.split(module).skip(1) {
+            let names = rest.strip_prefix('{').map_or(rest, |list| list.split('}').next().unwrap_or(list));
+            let most = if rest.starts_with('{') { usize::MAX } else { 1 };
+            let names = names.split(|c: char| !c.is_alphanumeric() && c != '_').take(most);
+            found.extend(names.filter(|name| !name.is_empty() && *name != part).map(str::to_owned));
+        }
+    }
+    imports
+}
+
+/// So no shared module depends on a replication mode, and no mode on another one.
+#[test]
+fn only_the_seam_imports_from_a_replication_mode() {
+    let mut imports = imports_of_parts("cluster/src", "crate::");
+    imports.retain(|_, names| names.contains("leaderless"));
+    assert_eq!(Vec::from_iter(imports.keys()), ["replication"], "move what is shared out of {LEADERLESS}");
+}
 
 #[test]
 fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
     let mut circles = Vec::new();
-    for crate_ in ["src", "engine/src", "net/src", "cluster/src", "simulator/src", "bench/src", "bin/src"] {
-        let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for path in files(&root().join(crate_)).iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
-            let within = path.strip_prefix(crate_).expect("it is below");
-            let part = within.components().next().expect("a file has a name").as_os_str().to_string_lossy();
-            let part = part.trim_end_matches(".rs").to_owned();
-            let is_test = within.components().any(|name| name.as_os_str().to_string_lossy().starts_with("test"));
-            if is_test || part == "lib" || part == "main" {
-                continue;
-            }
-            let text = read(&root().join(path));
-            let code = text.split("#[cfg(test)]\nmod").next().expect("a split has a first part");
-            let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-            let found = imports.entry(part.clone()).or_default();
-            for rest in code.split("crate::").skip(1) {
-                let names = rest.strip_prefix('{').map_or(rest, |list| list.split('}').next().unwrap_or(list));
-                let most = if rest.starts_with('{') { usize::MAX } else { 1 };
-                let names = names.split(|c: char| !c.is_alphanumeric() && c != '_').take(most);
-                found.extend(names.filter(|name| !name.is_empty() && *name != part).map(str::to_owned));
-            }
-        }
+    let crates = ["src", "engine/src", "net/src", "cluster/src", "simulator/src", "bench/src", "bin/src"];
+    let folders = crates.map(|folder| (folder, "crate::")).into_iter().chain([(LEADERLESS, "crate::leaderless::")]);
+    for (folder, module) in folders {
+        let imports = imports_of_parts(folder, module);
         let reached = |from: &str| {
             let (mut seen, mut next) = (BTreeSet::new(), vec![from.to_owned()]);
             while let Some(names) = next.pop().and_then(|name| imports.get(&name)) {
@@ -179,9 +200,9 @@ fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
             }
             seen
         };
-        let is_allowed = |part: &str| crate_ == "cluster/src" && CIRCLE.contains(&part);
+        let is_allowed = |part: &str| folder == LEADERLESS && CIRCLE.contains(&part);
         let own = imports.keys().filter(|part| !is_allowed(part) && reached(part).contains(*part));
-        circles.extend(own.map(|part| format!("{crate_}/{part}")));
+        circles.extend(own.map(|part| format!("{folder}/{part}")));
     }
     complain("these parts import from others that import from them", &circles);
 }
@@ -270,8 +291,8 @@ fn no_line_is_wider_than_rustfmt_makes_them() {
     complain(&format!("break these lines, comments too: they have more than {width} characters"), &wide);
 }
 
-/// Names that still stand for several types of the product. They belong to the data transfer between replicas,
-/// which one replicated log per shard will replace. This list may only shrink.
+/// Names that types in [`LEADERLESS`] share with other types. Outside that folder each stands for one type at most.
+/// This list may only shrink.
 const AMBIGUOUS: [&str; 3] = ["Limits", "Phase", "Session"];
 
 /// A reader must know which type is meant without looking at the imports.
@@ -303,7 +324,10 @@ fn a_name_stands_for_one_type() {
     places.retain(|_, places| places.len() > 1);
     let unique: Vec<&str> = AMBIGUOUS.into_iter().filter(|name| !places.contains_key(*name)).collect();
     assert!(unique.is_empty(), "take the names off the list that stand for one type now: {unique:?}");
-    places.retain(|name, _| !AMBIGUOUS.contains(&name.as_str()));
+    for name in AMBIGUOUS {
+        places.entry(name.to_owned()).or_default().retain(|path| !path.starts_with(LEADERLESS));
+    }
+    places.retain(|_, places| places.len() > 1);
     let shared: Vec<String> = places.iter().map(|(name, places)| format!("{name}: {}", places.join(", "))).collect();
     complain("one name stands for several types; say in each name what it is", &shared);
 }

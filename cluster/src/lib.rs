@@ -12,12 +12,9 @@
 //! | [`map`] | which lives hold each shard, and how one map follows from another |
 //! | [`register`] | which map holds: CASPaxos among a few voters |
 //! | [`planner`] | what should change: placement by weighted rendezvous, few moves, voters, the dead |
-//! | [`shards`] | the machines of a core: which machine gets which input |
+//! | [`replication`] | the machines of a core: which replication mode gets their inputs |
+//! | [`leaderless`] | that mode: coordinators, replicas, hints, filling, repair, purging |
 //! | [`quorum`] | when enough replicas have answered, for every level; hints and filling replicas never count |
-//! | [`coordinator`] | one client operation from its first message to its answer, with its deadline |
-//! | [`replica`] | how a replica answers requests |
-//! | [`fill`], [`repair`], [`purge`] | how a replica is filled; how replicas become equal; when tombstones are purged |
-//! | [`hints`] | writes kept for a replica that is down: limited, replayed, and recorded if dropped |
 //!
 //! # Purity
 //!
@@ -40,24 +37,37 @@
 
 #![forbid(unsafe_code)]
 
-pub mod cold;
 pub mod control;
-pub mod coordinator;
-pub mod fill;
 pub mod founding;
-pub mod hints;
 pub mod ids;
+pub mod leaderless;
 pub mod map;
 pub mod membership;
 pub mod outbox;
 pub mod planner;
 pub mod planted;
-pub mod purge;
 pub mod quorum;
 pub mod register;
-pub mod repair;
-pub mod replica;
-pub mod shards;
-mod succession;
-pub mod sync;
-pub mod wire;
+pub mod replication;
+pub mod view;
+
+/// Keeps the paths under which a release has shown counters, through `gridkv::cluster::ClusterView`.
+macro_rules! released_paths {
+    ($($module:ident::$name:ident),*) => {$(
+        #[doc(hidden)]
+        pub mod $module {
+            pub use crate::leaderless::$module::$name;
+        }
+    )*};
+}
+
+released_paths!(
+    coordinator::CoordinatorStats,
+    fill::FillStats,
+    hints::HintStats,
+    purge::PurgeStats,
+    repair::RepairStats,
+    replica::ReplicaStats,
+    shards::ShardStats,
+    sync::SyncStats
+);

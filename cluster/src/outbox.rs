@@ -8,7 +8,18 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
 use crate::ids::NodeNo;
-use crate::wire::{Ask, MESSAGE_ALIGN, Message, Packing};
+
+/// A message must start at a multiple of this address to be read.
+pub const MESSAGE_ALIGN: usize = 8;
+
+/// A message of a replication mode. The outbox knows no more of it than this.
+pub(crate) trait PeerMessage {
+    /// The shard that it is about, and the operation that it belongs to.
+    fn subject(&self) -> (ShardId, u64);
+
+    /// Appends the bytes that travel.
+    fn append_to(&self, bytes: &mut Vec<u8>);
+}
 
 /// How much a message matters when a link is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,15 +61,15 @@ pub enum Outcome {
     Deleted(bool),
     /// What a read found.
     Found(Option<Value>),
-    /// What a quorum holds under the keys of [`crate::shards::Operation::Prepare`], in their order.
+    /// What a quorum holds under the keys of an `Operation::Prepare`, in their order.
     Ready(Vec<Found>),
-    /// Everything of [`crate::shards::Operation::Commit`] is on a quorum.
+    /// Everything of an `Operation::Commit` is on a quorum.
     Committed,
     /// What the orderer answered to a forwarded request.
     Ordered(Vec<u8>),
     /// It was not done, and it never will be.
     Failed(Failure),
-    /// Some keys of [`crate::shards::Operation::Commit`] are on a quorum, and none of the others was or will be
+    /// Some keys of an `Operation::Commit` are on a quorum, and none of the others was or will be
     /// written: why one of these was refused.
     Part(Failure),
     /// It may have been done, or may still be: too few replicas have answered in time.
@@ -205,34 +216,31 @@ impl Outbox {
     }
 
     /// Writes one message for several peers.
-    pub(crate) fn send(&mut self, to: &[NodeNo], class: Class, message: &Message<'_>) {
-        if to.is_empty() {
-            return;
+    pub(crate) fn send(&mut self, to: &[NodeNo], class: Class, message: &impl PeerMessage) {
+        if !to.is_empty() {
+            self.send_in_place(to, class, message.subject(), |bytes| message.append_to(bytes));
         }
-        let start = self.bytes.len().next_multiple_of(MESSAGE_ALIGN);
-        self.bytes.resize(start, 0);
-        message.write(&mut self.bytes);
-        let (end, ask) = (self.bytes.len(), message.ask());
-        self.sends.extend(to.iter().map(|&to| Send { to, shard: ask.shard, class, op: ask.op, start, end }));
     }
 
-    /// Writes an answer of many entries for a peer. `pack` adds them where they will be sent from, and returns where
-    /// the next answer goes on. Returns how many bytes of entries there are.
-    pub(crate) fn send_entries(
+    /// Lets `append` write a message where it will be sent from, and returns its result.
+    pub(crate) fn send_in_place<T>(
         &mut self,
-        to: NodeNo,
-        ask: Ask,
-        busy: bool,
-        pack: impl FnOnce(&mut Packing<'_>) -> Option<KeyHash>,
-    ) -> u64 {
+        to: &[NodeNo],
+        class: Class,
+        (shard, op): (ShardId, u64),
+        append: impl FnOnce(&mut Vec<u8>) -> T,
+    ) -> T {
         let start = self.bytes.len().next_multiple_of(MESSAGE_ALIGN);
         self.bytes.resize(start, 0);
-        let mut packing = Packing::new(&mut self.bytes);
-        let next = pack(&mut packing);
-        let packed = packing.finish(ask, next, busy);
+        let result = append(&mut self.bytes);
         let end = self.bytes.len();
-        self.sends.push(Send { to, shard: ask.shard, class: Class::Bulk, op: ask.op, start, end });
-        packed as u64
+        self.sends.extend(to.iter().map(|&to| Send { to, shard, class, op, start, end }));
+        result
+    }
+
+    /// Ends an operation before it began.
+    pub fn fail(&mut self, token: u64, failure: Failure) {
+        self.done(token, Outcome::Failed(failure));
     }
 
     /// Ends the operation of that token.

@@ -13,18 +13,19 @@ use crate::history::EPOCH_MS;
 use crate::options::Options;
 use crate::plane::{Disk, Plane};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
+use gridkv_cluster::leaderless::context::Pages;
+use gridkv_cluster::leaderless::shards::Limits;
+use gridkv_cluster::leaderless::wire::Ask;
 use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT};
 use gridkv_cluster::outbox::Outbox;
 use gridkv_cluster::planted::{Bug, Planted};
-use gridkv_cluster::replica::Pages;
-use gridkv_cluster::shards::{Limits, Shards};
-use gridkv_cluster::wire::Ask;
+use gridkv_cluster::replication::Replication;
 
 /// One core.
 #[derive(Debug)]
 pub struct Core {
     /// Its machines.
-    pub shards: Shards,
+    pub shards: Replication,
     /// Its data.
     pub store: Store,
     /// The output of the machines.
@@ -202,7 +203,7 @@ impl Node {
                 limits.purge.slice = 3;
                 (limits.purge.min_age_ms, limits.purge.rest_ms) = options.purge_ms;
                 Core {
-                    shards: Shards::new(owned, map.clone(), limits, planted),
+                    shards: Replication::new(owned, map.clone(), limits, planted),
                     store: limited(Store::new(config, backend), options.memory),
                     out: Outbox::new(),
                     armed: u64::MAX,

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::wire::{Ask, Message};
+use gridkv_cluster::leaderless::wire::{Ask, Message};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 

@@ -6,7 +6,7 @@
 //! ```text
 //!   core 0                                      every core
 //!   ┌──────────────────────────┐  ControlNews   ┌─────────────────────────────────────────────────────┐
-//!   │ ControlDriver: Control,  │───────────────▶│ ClusterPart: Shards, requests, the way to the peers │
+//!   │ ControlDriver: Control,  │───────────────▶│ ClusterPart: Replication, requests, routes to peers │
 //!   │ gossip, disk             │◀───────────────│                                                     │
 //!   └──────────────────────────┘  ControlInput  └─────────────────────────────────────────────────────┘
 //! ```

@@ -9,13 +9,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::coordinator;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
+use gridkv_cluster::leaderless::coordinator;
+use gridkv_cluster::leaderless::repair::SweepStats;
+use gridkv_cluster::leaderless::shards::Limits;
+use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
 use gridkv_cluster::map::{Replica, Stage};
 use gridkv_cluster::outbox::{Class, Failure, Outbox, Send};
-use gridkv_cluster::repair::SweepStats;
-use gridkv_cluster::shards::{Limits, Shards};
-use gridkv_cluster::wire::{Ask, Message, Why};
+use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::evict::EvictionPolicy;
@@ -57,11 +58,11 @@ struct BegunBatch {
 
 /// A core's part in the cluster.
 pub(crate) struct ClusterPart {
-    shards: Shards,
+    shards: Replication,
     out: Outbox,
     unlogged: Unlogged,
     waiting_map: Option<WaitingMap>,
-    /// [`Shards::times_full`] at the last look, and when to look again.
+    /// [`Replication::times_full`] at the last look, and when to look again.
     times_full: u64,
     look_for_room_at: Millis,
     /// Whether sessions must wait, because the disk is behind.
@@ -129,7 +130,7 @@ impl ClusterPart {
             limits.pages.pushed_bytes = link_queue(memory) / 4;
         }
         Ok(ClusterPart {
-            shards: Shards::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
+            shards: Replication::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
             out: Outbox::new(),
             unlogged: Unlogged::new(config.memory_for_peers.map(link_queue)),
             waiting_map: None,
@@ -595,7 +596,7 @@ impl ClusterPart {
     }
 
     /// Metrics of the state machines.
-    pub(crate) fn stats(&self) -> gridkv_cluster::shards::ShardStats {
+    pub(crate) fn stats(&self) -> gridkv_cluster::leaderless::shards::ShardStats {
         self.shards.stats()
     }
 }

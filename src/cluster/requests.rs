@@ -23,12 +23,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use gridkv_cluster::coordinator;
 use gridkv_cluster::ids::{NodeNo, Now};
+use gridkv_cluster::leaderless::coordinator;
+use gridkv_cluster::leaderless::shards::Operation;
+use gridkv_cluster::leaderless::wire::{Ask, Why};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outbox, Outcome};
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::shards::{Operation, Shards};
-use gridkv_cluster::wire::{Ask, Why};
+use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::KeyHash;
@@ -165,7 +166,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) metrics: &'a mut CoreMetrics,
     pub(crate) settings: &'a Settings,
-    pub(crate) shards: &'a mut Shards,
+    pub(crate) shards: &'a mut Replication,
     pub(crate) out: &'a mut Outbox,
     pub(crate) room: ReplyRoom<'a>,
 }
@@ -247,7 +248,7 @@ fn need_of_values(
 }
 
 /// Most keys of one command.
-const MAX_KEYS: usize = gridkv_cluster::coordinator::MAX_JOINED;
+const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
 /// Pause before a command is tried again if its shard had no orderer.
 const AGAIN_MS: Millis = 50;
 /// Most pending requests of one core; beyond it sessions wait.

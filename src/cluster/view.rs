@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::map::{Map, Placement, Stage};
 use gridkv_cluster::quorum::{self, Level, Quorums, Tally};
-use gridkv_cluster::shards::ShardStats;
 use gridkv_net::trust::SecretStage;
 
 /// The cluster as one node sees it.

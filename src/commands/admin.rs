@@ -24,9 +24,9 @@
 
 use gridkv_cluster::control::watch::at_risk;
 use gridkv_cluster::ids::{NodeId, NodeNo};
+use gridkv_cluster::leaderless::repair::SweepStats;
+use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::map::{Map, MapChange, Member, Placement, ShardStep, Stage, Standing, Transition};
-use gridkv_cluster::repair::SweepStats;
-use gridkv_cluster::shards::ShardStats;
 use gridkv_engine::reply::Reply;
 use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@
 //! is well.
 
 use gridkv_cluster::control::watch::at_risk;
-use gridkv_cluster::shards::ShardStats;
+use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_net::peer::{LinkCounters, Priority};
 
 use crate::cluster::ClusterView;

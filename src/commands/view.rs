@@ -3,8 +3,8 @@
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::map::MapChange;
-use gridkv_cluster::repair::SweepStats;
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;

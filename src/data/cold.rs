@@ -21,7 +21,7 @@
 
 use std::collections::VecDeque;
 
-use gridkv_cluster::cold::CLUSTER_TICKET;
+use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::backend::BackendError;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};

@@ -21,7 +21,7 @@
 //!   tell, it stays wrong. For each peer, the node stores the difference between the peer's wall clock and its own
 //!   monotonic clock. So a corrected wall clock is noticed at once.
 //!
-//! Not here: the effect of quarantine on operations ([`crate::shards`]) and on the map ([`crate::planner`]).
+//! Not here: the effect of quarantine on operations ([`crate::replication`]) and on the map ([`crate::planner`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 

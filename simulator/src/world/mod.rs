@@ -37,13 +37,13 @@ use crate::plane;
 use crate::random::Random;
 use crate::trace::Trace;
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::leaderless::shards::Operation;
+use gridkv_cluster::leaderless::wire::{Message, Why};
 use gridkv_cluster::map::{Map, MapChange, Stage, Standing};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outcome};
 use gridkv_cluster::planner::PlannerSettings;
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::shards::Operation;
-use gridkv_cluster::wire::{Message, Why};
 
 /// The observer that is not a node: it decides on the map.
 const AUTHORITY: usize = usize::MAX;

@@ -6,8 +6,8 @@
 //!
 //! What a replica keeps of a round is its [`Fence`]. It knows how many entries at or below a floor the shard had taken
 //! ([`Store::below_floor`]) when the digest of the present comparison was begun. Any that comes after that was not
-//! compared: nothing is forgotten any more, and a walk that forgets ends where it is. See [`crate::purge`] for why that
-//! is enough.
+//! compared: nothing is forgotten any more, and a walk that forgets ends where it is. See [`crate::leaderless::purge`]
+//! for why that is enough.
 //!
 //! An orderer whose clock is ahead would raise the fence above what is written now: a fence has to lie in the past by
 //! the clock of the replica, too. Walks end with the map epoch of their shard. Bounds: one walk and one fence per
@@ -24,11 +24,11 @@ use gridkv_engine::store::Digested;
 use gridkv_engine::store::Store;
 
 use crate::ids::NodeNo;
+use crate::leaderless::context::Context;
+use crate::leaderless::sync::SEQUENCE_BITS;
+use crate::leaderless::wire::{Ask, Message, Why};
 use crate::outbox::Class;
 use crate::planted::Bug;
-use crate::shards::Context;
-use crate::sync::SEQUENCE_BITS;
-use crate::wire::{Ask, Message, Why};
 
 /// A round as a replica knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

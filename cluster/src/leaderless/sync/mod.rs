@@ -20,7 +20,8 @@
 //!
 //! How fast it may move data, and that filling gives way to other work: `bucket`.
 //!
-//! Not here: with whom and when ([`crate::fill`], [`crate::repair`], [`crate::purge`]).
+//! Not here: with whom and when ([`crate::leaderless::fill`], [`crate::leaderless::repair`],
+//! [`crate::leaderless::purge`]).
 
 mod bucket;
 
@@ -34,11 +35,11 @@ use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Merged, StoreError};
 
 use crate::ids::NodeNo;
+use crate::leaderless::context::Context;
+use crate::leaderless::replica::{self, leaf_of};
+use crate::leaderless::wire::{Ask, Item, Message, Packed, Stored, Why};
 use crate::outbox::Class;
 use crate::planted::Bug;
-use crate::replica::{self, leaf_of};
-use crate::shards::Context;
-use crate::wire::{Ask, Item, Message, Packed, Stored, Why};
 pub(crate) use bucket::Bucket;
 
 /// When a question is asked again.

@@ -1,11 +1,11 @@
 //! What a replica does with a question about one of its shards.
 //!
 //! It answers from its store or refuses, at once and alone: it waits for nobody and remembers nothing of the question,
-//! but for the fence of a purge. A question that needs the disk is asked again later ([`crate::cold`]).
+//! but for the fence of a purge. A question that needs the disk is asked again later ([`crate::leaderless::cold`]).
 //!
 //! Contract: a question is served only in the shard epoch that this node has adopted, so all answers of a quorum belong
 //! to one epoch. A replica that is being filled stores what it is sent and answers no read: what it lacks would be read
-//! as absence. Answers are bounded ([`Pages`]), whatever was asked for.
+//! as absence. Answers are bounded ([`Pages`](super::context::Pages)), whatever was asked for.
 
 use gridkv_engine::Millis;
 use gridkv_engine::backend::WantedEntries;
@@ -15,47 +15,17 @@ use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Merged, StoreError};
 
-use crate::cold::DiskWaiter;
 use crate::ids::NodeNo;
+use crate::leaderless::cold::DiskWaiter;
+use crate::leaderless::context::{ANSWER_ENTRIES, Context, MACHINES};
+use crate::leaderless::purge::{self, Fences, PURGE};
+use crate::leaderless::wire::{Ask, Item, Message, Stored, Why, pack, pack_item, send_entries};
 use crate::outbox::Class;
 use crate::planted::Bug;
-use crate::purge::{self, Fences, PURGE};
-use crate::shards::{Context, MACHINES};
-use crate::wire::{Ask, Item, Message, Stored, Why, pack, pack_item};
 
-/// Bytes of entries in one answer, about; the entry that crosses it is still in. It is copied in one turn of this core,
-/// and stored in one turn of the other: clients' operations wait meanwhile, on both.
-pub const ANSWER_BYTES: usize = 64 << 10;
 /// So many times as much is in an answer while clients work with neither core: each answer has its price, and nobody
 /// waits.
 const IDLE_ANSWER: usize = 4;
-/// Entries that one answer looks at, at most.
-const ANSWER_ENTRIES: usize = 2048;
-
-/// How much is done and sent at a time of what may be much. A simulated shard holds few entries, and still has to take
-/// several pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pages {
-    /// Bytes of entries in one answer, about; see [`ANSWER_BYTES`].
-    pub bytes: usize,
-    /// Entries that one answer looks at, at most.
-    pub entries: usize,
-    /// Hashes in one [`Message::Fetch`].
-    pub fetched: usize,
-    /// Entries of this core that are compared at once.
-    pub compared: usize,
-    /// Writes under way to the peer of a conversation, at most.
-    pub window: usize,
-    /// Bytes of such writes from which on a comparison pauses.
-    pub pushed_bytes: usize,
-}
-
-impl Default for Pages {
-    fn default() -> Pages {
-        let entries = ANSWER_ENTRIES;
-        Pages { bytes: ANSWER_BYTES, entries, fetched: 512, compared: 512, window: 64, pushed_bytes: usize::MAX }
-    }
-}
 
 /// Questions answered and refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -312,7 +282,7 @@ fn stream(cx: &mut Context<'_>, stats: &mut ReplicaStats, from: NodeNo, ask: Ask
     let most = stream_bytes(cx, busy);
     let Context { store, pages, out, .. } = cx;
     let mut looked = 0;
-    stats.sent_bytes += out.send_entries(from, ask, cx.busy, |packing| {
+    stats.sent_bytes += send_entries(out, from, ask, cx.busy, |packing| {
         // The entry that crosses the bound is still in, whatever its size, and no more: the answer fits into a frame.
         store.stream(ask.shard, at, &mut |hash, entry| {
             looked += 1;

@@ -12,14 +12,14 @@ use gridkv_engine::store::{Store, StoreConfig};
 use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
+use crate::leaderless::context::Pages;
+use crate::leaderless::shards::{Limits, Operation, Shards};
+use crate::leaderless::wire::Message;
 use crate::map::testing::{candidate, step_all, three};
 use crate::map::{Map, MapChange, Transition};
 use crate::outbox::{Outbox, Outcome};
 use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
-use crate::replica::Pages;
-use crate::shards::{Limits, Operation, Shards};
-use crate::wire::Message;
 
 struct Node {
     shards: Shards,
@@ -800,15 +800,15 @@ fn tombstones_go_and_what_they_hid_never_returns() {
         assert_eq!(tombstones(&world), 0, "{:?}", world.nodes[&NodeNo(1)].shards.stats().purge);
         assert!(world.equal(1, 2) && world.equal(2, 3));
         // Late: a hint with the old value, and the round's own exchange once more.
-        let rounds = (1..400).map(|round| (crate::purge::PURGE | round << 24 | 5, 1));
-        for (op, from) in rounds.chain([(crate::hints::HINT | 1, 2)]) {
+        let rounds = (1..400).map(|round| (crate::leaderless::purge::PURGE | round << 24 | 5, 1));
+        for (op, from) in rounds.chain([(crate::leaderless::hints::HINT | 1, 2)]) {
             let key = "k4";
             let hash = world.keyspace().locate(key.as_bytes());
             let shard = world.keyspace().shard(hash);
-            let ask = crate::wire::Ask { op, shard, epoch: world.map.placement(shard).epoch, left_ms: 0 };
+            let ask = crate::leaderless::wire::Ask { op, shard, epoch: world.map.placement(shard).epoch, left_ms: 0 };
             let version = Version { hlc: Hlc::new(WALL - 200_000, 4), node: 1 };
             let entry = Entry { key: key.as_bytes(), value: b"old", version, expires_at: 0, tombstone: false };
-            let message = Message::Write(ask, crate::wire::Stored { hash, entry });
+            let message = Message::Write(ask, crate::leaderless::wire::Stored { hash, entry });
             world.input(NodeNo(3), |node, now, out| {
                 node.shards.on_message(now, &mut node.store, NodeNo(from), &message, out);
             });

@@ -47,12 +47,12 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
 
 use crate::ids::NodeNo;
+use crate::leaderless::context::Context;
+use crate::leaderless::sync::{Bucket, Kind, Progress, SEQUENCE_BITS, Session, Shared, SyncStats, differing};
+use crate::leaderless::wire::{Ask, Message, Why};
 use crate::map::{Placement, Stage};
 use crate::outbox::Class;
 use crate::planted::Bug;
-use crate::shards::Context;
-use crate::sync::{Bucket, Kind, Progress, SEQUENCE_BITS, Session, Shared, SyncStats, differing};
-use crate::wire::{Ask, Message, Why};
 pub(crate) use walks::Fences;
 use walks::Own;
 

@@ -10,11 +10,12 @@ use gridkv_engine::store::{Store, StoreConfig};
 use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
+use crate::leaderless::context::ANSWER_BYTES;
+use crate::leaderless::shards::{Limits, Shards};
+use crate::leaderless::wire::{Ask, Message, Stored, Why};
 use crate::map::testing::three;
 use crate::outbox::Outbox;
 use crate::planted::Planted;
-use crate::shards::{Limits, Shards};
-use crate::wire::{Ask, Message, Stored, Why};
 
 const NOW: Now = Now { mono: 1, wall: 1_000_000_000 };
 const PEER: NodeNo = NodeNo(2);
@@ -140,7 +141,7 @@ fn a_page_of_large_entries_has_one_beyond_the_bound() {
     let mut core = Core::new();
     let (hash, key) = core.key_in(0..16);
     let shard = core.shards.view().shard(hash);
-    let value = vec![7; 3 * super::ANSWER_BYTES];
+    let value = vec![7; 3 * ANSWER_BYTES];
     let mut stored = 0;
     for n in 0..4000u32 {
         let name = format!("{{{}}}{n}", String::from_utf8_lossy(&key));

@@ -11,12 +11,12 @@ use gridkv_engine::store::{Merged, Store, StoreConfig};
 use rkyv::util::AlignedVec;
 
 use super::*;
-use crate::hints::{self, Hints};
 use crate::ids::Now;
+use crate::leaderless::hints::{self, Hints};
 use crate::map::testing::three;
 use crate::outbox::Outbox;
 use crate::planted::Planted;
-use crate::shards::View;
+use crate::view::View;
 
 const WALL: Millis = 1_000_000_000;
 const SLICE: usize = 2048;

@@ -15,9 +15,8 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
 
 use crate::ids::{NodeNo, Now};
+use crate::leaderless::wire::{Ask, Message, Stored};
 use crate::outbox::Class;
-use crate::shards::Context;
-use crate::wire::{Ask, Message, Stored};
 
 /// Bounds of the hints of one core.
 #[derive(Clone, Copy, Debug)]
@@ -238,17 +237,9 @@ const TICK_MS: Millis = 100;
 /// And for those that are away.
 const AWAY_MS: Millis = 1000;
 
-/// What delivering needs: a [`Context`] without the hints themselves.
+/// What delivering needs: a [`Context`](super::context::Context) without the hints themselves.
 pub(crate) struct Deliver<'a, 'b> {
     pub(crate) now: Now,
-    pub(crate) view: &'a crate::shards::View,
+    pub(crate) view: &'a crate::view::View,
     pub(crate) out: &'b mut crate::outbox::Outbox,
-}
-
-impl<'a> Context<'a> {
-    /// Delivers the hints of this context.
-    pub(crate) fn deliver_hints(&mut self) {
-        let mut cx = Deliver { now: self.now, view: self.view, out: self.out };
-        self.hints.deliver(&mut cx);
-    }
 }

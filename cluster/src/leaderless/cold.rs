@@ -20,7 +20,7 @@ use gridkv_engine::store::Store;
 use rkyv::util::AlignedVec;
 
 use crate::ids::NodeNo;
-use crate::wire::Message;
+use crate::leaderless::wire::Message;
 
 /// Marks the tickets under which the machines of a core have values read. The driver's own are lower.
 pub const CLUSTER_TICKET: u64 = 1 << 63;

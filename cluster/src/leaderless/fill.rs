@@ -32,11 +32,11 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
 use crate::ids::NodeNo;
+use crate::leaderless::context::Context;
+use crate::leaderless::sync::{Bucket, Kind, Progress, Session, Shared, SyncStats};
+use crate::leaderless::wire::Message;
 use crate::map::Stage;
 use crate::planted::Bug;
-use crate::shards::Context;
-use crate::sync::{Bucket, Kind, Progress, Session, Shared, SyncStats};
-use crate::wire::Message;
 
 /// Marks the operation numbers of filling.
 pub(crate) const FILL: u64 = 1 << 62;

@@ -17,82 +17,29 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::Store;
 use rkyv::util::AlignedVec;
 
-use crate::cold::{ColdQuestions, DiskWaiter};
-use crate::coordinator::{self, Coordinator, CoordinatorStats};
-use crate::fill::{self, FILL, Fill, FillStats};
-use crate::hints::{self, HINT, HintStats, Hints};
 use crate::ids::{NodeNo, Now};
-use crate::map::{Map, Placement};
-use crate::outbox::{Changed, Class, Failure, Found, Outbox, Outcome, Value};
+use crate::leaderless::cold::{ColdQuestions, DiskWaiter};
+use crate::leaderless::context::{Context, MACHINES, Pages};
+use crate::leaderless::coordinator::{self, Coordinator, CoordinatorStats};
+use crate::leaderless::fill::{self, FILL, Fill, FillStats};
+use crate::leaderless::hints::{self, HINT, HintStats, Hints};
+use crate::leaderless::purge::{self, PURGE, Purge, PurgeStats};
+use crate::leaderless::repair::{self, REPAIR, Repair, RepairStats, SweepStats};
+use crate::leaderless::replica::{self, ReplicaStats};
+use crate::leaderless::succession::Successions;
+use crate::leaderless::wire::{Ask, Message, Why};
+use crate::map::Map;
+#[cfg(doc)]
+use crate::outbox::Outcome;
+use crate::outbox::{Changed, Class, Failure, Found, Outbox, Value};
 use crate::planted::{Bug, Planted};
-use crate::purge::{self, PURGE, Purge, PurgeStats};
 use crate::quorum::Level;
-use crate::repair::{self, REPAIR, Repair, RepairStats, SweepStats};
-use crate::replica::{self, Pages, ReplicaStats};
-use crate::succession::Successions;
-use crate::wire::{Ask, Message, Why};
-
-/// What a core knows of its cluster.
-#[derive(Clone, Debug)]
-pub struct View {
-    /// This life of this node; 0 before it is admitted.
-    pub me: NodeNo,
-    /// The map that this core has adopted.
-    pub map: Arc<Map>,
-    /// Who can be reached, this node included.
-    pub alive: BTreeSet<NodeNo>,
-    /// The shards of this core.
-    pub owned: Range<u16>,
-    /// This node has to think that it is cut off: it answers no read alone, and begins no write that one copy is enough
-    /// for.
-    pub isolated: bool,
-    /// This node's clock is wrong: it makes no versions.
-    pub quarantined: bool,
-    /// When this node will end although others need its copies, if it is stopping.
-    pub ends_at: Option<Millis>,
-}
-
-impl View {
-    /// How keys map to shards.
-    pub fn keyspace(&self) -> Keyspace {
-        let shards = ShardCount::new(self.map.placements.len() as u32).expect("a checked map has a valid number");
-        Keyspace { seed: self.map.seed, shards, by_slots: true }
-    }
-
-    /// The shard of a hash.
-    pub fn shard(&self, hash: KeyHash) -> ShardId {
-        ShardId((hash.0 >> (64 - self.map.placements.len().trailing_zeros())) as u16)
-    }
-
-    /// Who holds the shard of a hash.
-    pub fn placement_of(&self, hash: KeyHash) -> &Placement {
-        self.map.placement(self.shard(hash))
-    }
-
-    /// Whether a node can be reached.
-    pub fn is_alive(&self, node: NodeNo) -> bool {
-        self.alive.contains(&node)
-    }
-}
-
-/// What a machine is lent for one input.
-pub(crate) struct Context<'a> {
-    pub(crate) now: Now,
-    pub(crate) store: &'a mut Store,
-    pub(crate) view: &'a View,
-    pub(crate) hints: &'a mut Hints,
-    pub(crate) cold: &'a mut ColdQuestions,
-    pub(crate) planted: Planted,
-    pub(crate) pages: Pages,
-    /// Clients work with the shards of this core.
-    pub(crate) busy: bool,
-    pub(crate) out: &'a mut Outbox,
-}
+use crate::view::View;
 
 /// A request that a peer wants this core to run as the orderer of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -255,9 +202,6 @@ macro_rules! lend {
         }
     };
 }
-
-/// The bits of an operation number that say whose it is; none of them are the coordinator's.
-pub(crate) const MACHINES: u64 = 0xf << 60;
 
 /// How far versions of a node whose clock is right may be ahead of it. What is less passes before anybody looks again;
 /// going back has its price, for writes made from then on are older than what was written ahead of time.
@@ -536,7 +480,7 @@ impl Shards {
     }
 
     /// The disk has made progress. `arrived` are the tickets of [`Store::arrived`] that have the mark
-    /// [`CLUSTER_TICKET`](crate::cold::CLUSTER_TICKET).
+    /// [`CLUSTER_TICKET`](crate::leaderless::cold::CLUSTER_TICKET).
     pub fn on_disk(&mut self, now: Now, store: &mut Store, arrived: &[u64], out: &mut Outbox) {
         for &ticket in arrived {
             if let Some(waiter) = self.cold.on_value(ticket) {
@@ -683,12 +627,5 @@ impl Shards {
         self.purge.invariants();
         assert!(self.orders.len() <= MAX_ORDERS, "orders are bounded");
         assert!(self.early.len() <= MAX_EARLY, "messages that wait for a map are bounded");
-    }
-}
-
-impl Outbox {
-    /// Ends an operation before it began.
-    pub fn fail(&mut self, token: u64, failure: Failure) {
-        self.done(token, Outcome::Failed(failure));
     }
 }

@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
-use crate::replica::ANSWER_BYTES;
+use crate::leaderless::context::ANSWER_BYTES;
 
 /// How much longer than the shortest an answer may take: about what a client's operation takes under load, so that what
 /// it waits behind a page at most doubles it. Less would be lost in the milliseconds in which time is counted.

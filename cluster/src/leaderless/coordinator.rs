@@ -15,7 +15,7 @@
 //! Contract: every operation ends, at its deadline at the latest. An operation counts answers of one shard epoch only;
 //! when the map changes the shard under way, it starts again with the same version.
 //!
-//! Not here: what a replica does with a message ([`crate::replica`]), and which answers make a quorum
+//! Not here: what a replica does with a message ([`crate::leaderless::replica`]), and which answers make a quorum
 //! ([`crate::quorum`]).
 
 use std::collections::BTreeMap;
@@ -26,15 +26,15 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Merged, StoreError};
 
-use crate::cold::DiskWaiter;
 use crate::ids::NodeNo;
+use crate::leaderless::cold::DiskWaiter;
+use crate::leaderless::context::Context;
+use crate::leaderless::replica;
+use crate::leaderless::wire::{Ask, Message, Stored, Why};
 use crate::map::{Placement, Stage};
 use crate::outbox::{Changed, Class, Failure, Found, Outcome, Value};
 use crate::planted::Bug;
 use crate::quorum::{Level, QuorumStanding, Tally};
-use crate::replica;
-use crate::shards::Context;
-use crate::wire::{Ask, Message, Stored, Why};
 
 /// Bounds of a coordinator.
 #[derive(Clone, Copy, Debug)]

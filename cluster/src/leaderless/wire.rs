@@ -44,6 +44,9 @@ use rkyv::Archive;
 use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 
+use crate::ids::NodeNo;
+use crate::outbox::{Class, MESSAGE_ALIGN, Outbox, PeerMessage};
+
 /// The first head of a message; see the drawing above.
 #[derive(Archive, Clone, Copy, Debug, Default)]
 struct AskHead {
@@ -71,8 +74,7 @@ struct PayloadHead {
 const ASK_LEN: usize = size_of::<ArchivedAskHead>();
 const HEADS_LEN: usize = ASK_LEN + size_of::<ArchivedPayloadHead>();
 const _: () = assert!(ASK_LEN == 24 && HEADS_LEN == 56);
-/// A message must start at a multiple of this address to be read.
-pub const MESSAGE_ALIGN: usize = align_of::<ArchivedAskHead>();
+const _: () = assert!(align_of::<ArchivedAskHead>() == MESSAGE_ALIGN);
 
 /// Bytes of one item of a [`Message::Listed`].
 const ITEM: usize = 24;
@@ -613,6 +615,33 @@ impl PayloadHead {
             key_len: head.key_len.to_native(),
         })
     }
+}
+
+impl PeerMessage for Message<'_> {
+    fn subject(&self) -> (ShardId, u64) {
+        let ask = self.ask();
+        (ask.shard, ask.op)
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        self.write(bytes);
+    }
+}
+
+/// Writes an answer of many entries for a peer. `pack` adds them where they will be sent from, and returns where the
+/// next answer goes on. Returns how many bytes of entries there are.
+pub(crate) fn send_entries(
+    out: &mut Outbox,
+    to: NodeNo,
+    ask: Ask,
+    busy: bool,
+    pack: impl FnOnce(&mut Packing<'_>) -> Option<KeyHash>,
+) -> u64 {
+    out.send_in_place(&[to], Class::Bulk, (ask.shard, ask.op), |bytes| {
+        let mut packing = Packing::new(bytes);
+        let next = pack(&mut packing);
+        packing.finish(ask, next, busy) as u64
+    })
 }
 
 #[cfg(test)]

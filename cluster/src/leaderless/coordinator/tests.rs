@@ -9,11 +9,11 @@ use rkyv::util::AlignedVec;
 
 use super::*;
 use crate::ids::Now;
+use crate::leaderless::shards::{Limits, Operation, Shards};
 use crate::map::testing::{candidate, step_all, three};
 use crate::map::{Map, MapChange, Transition};
 use crate::outbox::Outbox;
 use crate::planted::Planted;
-use crate::shards::{Limits, Operation, Shards};
 
 const TOKEN: u64 = 7;
 

@@ -4,20 +4,20 @@
 //! or, where it is not one of the two, the one with the lower number. Pairs of which something is known to be missing
 //! come first: a hint was dropped, a replica was away, the last look found a difference. A digest that differs is
 //! looked at again two seconds later, for writes may be on their way; if it still differs, both sides exchange what is
-//! newer ([`crate::sync`]), and look again until they are equal.
+//! newer ([`crate::leaderless::sync`]), and look again until they are equal.
 //!
 //! What it promises: two serving replicas that can reach each other hold the same a cycle and a few seconds after the
 //! last write. It merges, within the floor, and clears nothing.
 //!
 //! A round of purging that raised the floor and broke off may leave something below it on some copies that the others
-//! lack, and refuse. The orderer, which compares its copy with each of the others, says so to [`crate::purge`]: the
-//! next round brings it to all.
+//! lack, and refuse. The orderer, which compares its copy with each of the others, says so to
+//! [`crate::leaderless::purge`]: the next round brings it to all.
 //!
-//! **On demand** ([`crate::shards::Shards::repair_now`]) it compares every pair of this node's shards, or of one of
-//! them, with every other serving copy, whichever number is lower, and again until both are equal or a few tries were
-//! in vain; a shard that differed has a second turn, since what came from one copy the others may lack. Each pair ends:
-//! a copy that is away, is being filled, or does not answer is counted as not compared. One such sweep at a time; it
-//! shares the bounds below with what goes on anyway.
+//! **On demand** ([`crate::leaderless::shards::Shards::repair_now`]) it compares every pair of this node's shards, or
+//! of one of them, with every other serving copy, whichever number is lower, and again until both are equal or a few
+//! tries were in vain; a shard that differed has a second turn, since what came from one copy the others may lack. Each
+//! pair ends: a copy that is away, is being filled, or does not answer is counted as not compared. One such sweep at a
+//! time; it shares the bounds below with what goes on anyway.
 //!
 //! Bounds: conversations at once, bytes per second, a page of hashes and a window of writes each. When nothing differs,
 //! a pair costs 264 bytes per cycle.
@@ -28,11 +28,11 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use crate::ids::NodeNo;
+use crate::leaderless::context::Context;
+use crate::leaderless::purge::is_orderer;
+use crate::leaderless::sync::{Bucket, Kind, Progress, Session, Shared, SyncStats};
+use crate::leaderless::wire::Message;
 use crate::map::Placement;
-use crate::purge::is_orderer;
-use crate::shards::Context;
-use crate::sync::{Bucket, Kind, Progress, Session, Shared, SyncStats};
-use crate::wire::Message;
 
 /// Marks the operation numbers of repair.
 pub(crate) const REPAIR: u64 = 1 << 61;
