@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 
+use super::joining::JOIN_ALONE;
 use super::*;
 use crate::map::Stage;
 use crate::map::testing::candidate;
+use crate::quorum::Quorums;
+use crate::register::{self, RegisterMessage};
+use crate::{membership, planner};
 
 enum What {
     Datagram(SocketAddr, Vec<u8>),
@@ -431,7 +435,7 @@ fn a_machine_that_was_replaced_has_no_vote() {
     let seat = asks.map().unwrap().life_of(NodeId(2)).unwrap().seat;
     let ballot = register::Ballot { counter: 99, node: NodeNo(1), life: 1 };
     let body = Body::Register { to: seat, from: NodeNo(1), message: RegisterMessage::Prepare { ballot } };
-    let bytes = asks.envelope(body);
+    let bytes = asks.life.envelope(body);
     let (now, mut out) = (world.clock(), ControlOutput::default());
     newcomer.on_message(now, &bytes, &mut out);
     assert!(out.disk.is_empty(), "it promises nothing");
@@ -485,7 +489,7 @@ fn a_copy_of_a_nodes_directory_does_not_end_its_life() {
     world.cut = members.iter().map(|&at| (at, there)).collect();
     world.start_as(Candidate { peer: there, ..candidate(2, 7) }, seeds());
     assert!(!world.run_until(6_000, |_| false));
-    assert!(world.nodes[&there].asked > JOIN_ALONE, "it has tried");
+    assert!(world.nodes[&there].joining.rounds() > JOIN_ALONE, "it has tried");
     world.cut.clear();
     let refused = |world: &World| {
         let told = |(id, event): &(NodeId, ClusterEvent)| *id == NodeId(2) && matches!(event, ClusterEvent::Refused(_));
@@ -503,9 +507,9 @@ fn a_copy_of_a_nodes_directory_does_not_end_its_life() {
 fn a_node_comes_to_the_cluster_of_its_seeds_and_to_no_other() {
     let mut world = World::default();
     world.three();
-    let theirs = world.nodes[&candidate(1, 0).peer].envelope(Body::MapWanted);
+    let theirs = world.nodes[&candidate(1, 0).peer].life.envelope(Body::MapWanted);
     let map = world.nodes[&candidate(1, 0).peer].map().unwrap().clone();
-    let told = world.nodes[&candidate(1, 0).peer].envelope(Body::Map(map.encode()));
+    let told = world.nodes[&candidate(1, 0).peer].life.envelope(Body::Map(map.encode()));
     let settings = settings(Start::Join(vec![candidate(8, 0).peer]), candidate(4, 1));
     let mut newcomer = Control::new(settings, Remembered::default(), 5);
     let (now, mut out) = (world.clock(), ControlOutput::default());
@@ -514,7 +518,7 @@ fn a_node_comes_to_the_cluster_of_its_seeds_and_to_no_other() {
     for bytes in [&theirs, &told] {
         newcomer.on_message(now, bytes, &mut out);
     }
-    assert!(newcomer.map().is_none() && out.messages.is_empty() && newcomer.cluster == 0, "{out:?}");
+    assert!(newcomer.map().is_none() && out.messages.is_empty() && newcomer.life.cluster() == 0, "{out:?}");
 }
 
 /// Many nodes start at once after a power cut, and propose before they know their seats.
@@ -526,8 +530,7 @@ fn no_two_lives_make_the_same_ballot() {
         let settings = settings(seeds(), about);
         let remembered = Remembered { map: Some(map), ..Remembered::default() };
         let mut control = Control::new(settings, remembered, 1);
-        let (mut wants, now) = (Vec::new(), Now { mono: 0, wall: 0 });
-        control.proposer.read(now, 1000, &mut wants).unwrap();
+        let wants = control.proposals.read(Now { mono: 0, wall: 0 });
         wants.into_iter().find_map(|want| match want {
             register::ProposerOutput::Send { message: RegisterMessage::Prepare { ballot }, .. } => Some(ballot),
             _ => None,
@@ -565,7 +568,7 @@ fn who_stood_still_is_isolated_until_it_knows_the_newest_map() {
     world.run_until(60_000, |_| false);
     world.cut = others.iter().flat_map(|&other| [(at, other), (other, at)]).collect();
     world.nodes.insert(at, frozen);
-    assert!(world.run_until(10, |world| world.nodes[&at].isolated));
+    assert!(world.run_until(10, |world| world.nodes[&at].contact.cores_are_isolated()));
 }
 
 /// An instance was admitted, was cut off before it heard of that, and was given up. It asked for ever under a life that
@@ -577,7 +580,7 @@ fn an_instance_that_was_given_up_before_it_heard_of_its_admission_joins_as_anoth
     let Start::Found(new) = founder() else { unreachable!() };
     world.start(4, 1, Start::Agree { seeds: vec![candidate(1, 0).peer], expect: 3, new });
     let at = candidate(4, 0).peer;
-    assert!(world.run_until(10_000, |world| world.nodes[&at].invited.is_some()));
+    assert!(world.run_until(10_000, |world| world.nodes[&at].joining.is_invited()));
     let map = world.nodes[&candidate(1, 0).peer].map().unwrap().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
     let (now, over) = (world.clock(), map.apply(&MapChange::Leave { life: NodeNo(4), returns: true }).unwrap());
     let instance = world.nodes.get_mut(&at).unwrap();
@@ -613,7 +616,7 @@ fn a_node_that_waits_for_the_only_voter_says_so_once() {
     [1, 2].into_iter().for_each(|node| world.kill(node));
     world.start(2, 2, seeds());
     // As after any map that it hears of.
-    world.nodes.values_mut().for_each(|node| node.plan_at = 0);
+    world.nodes.values_mut().for_each(|node| node.leading.plan_at_time_zero());
     world.run_until(60_000, |_| false);
     assert_eq!(world.events.iter().filter(|(_, event)| matches!(event, ClusterEvent::Orphaned(_))).count(), 1);
 }
@@ -627,7 +630,7 @@ fn no_two_processes_come_to_the_same_life() {
         let mut control = Control::new(settings, Remembered::default(), seed);
         let (now, mut out) = (Now { mono: 0, wall: 0 }, ControlOutput::default());
         match named {
-            0 => control.reborn(now, &mut out),
+            0 => control.rejoin(now, &mut out),
             named => {
                 let first = Map::create(77, 5, 32, QUORUMS, candidate(1, 1));
                 control.learn(now, first.apply(&MapChange::Admit(candidate(4, named))).unwrap(), &mut out);
@@ -650,8 +653,10 @@ fn who_was_taken_long_ago_is_not_refused_for_good() {
     let refused = |times: &[Millis]| {
         let mut control = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
         let mut out = ControlOutput::default();
-        times.iter().for_each(|&mono| control.on_taken(Now { mono, wall: mono }, at, &mut out));
-        control.refused
+        times
+            .iter()
+            .for_each(|&mono| control.joining.on_taken(Now { mono, wall: mono }, &control.life, 1, at, &mut out));
+        control.joining.is_refused()
     };
     assert!(!refused(&[0, 10_500]));
     assert!(!refused(&[0, 500, 10_500, 13_000]));
@@ -741,7 +746,7 @@ fn what_a_voter_only_voted_for_is_no_map() {
     world.cut = others.iter().flat_map(|&at| [(at, alone), (alone, at)]).collect();
     world.start(3, 2, founder());
     assert!(!world.run_until(10_000, |world| world.nodes[&alone].map().is_some()), "nobody has told it a map");
-    assert_eq!(world.nodes[&alone].proposer.chosen(), None);
+    assert_eq!(world.nodes[&alone].proposals.chosen(), None);
     world.cut.clear();
     assert!(world.run_until(60_000, |world| world.at_rest(3, 3)), "{:?}", world.nodes);
     let map = world.nodes[&alone].map().unwrap();
@@ -764,8 +769,8 @@ fn a_request_to_be_admitted_does_not_outlive_its_time() {
         world.act(alone, out);
     }
     world.start(4, 1, Start::Join(vec![alone]));
-    let joins = |waiting: &PendingChange| matches!(waiting.waits, Waits::Joiner(..));
-    assert!(world.run_until(10_000, |world| world.nodes[&alone].waiting.iter().any(joins)));
+    let joins = |waiter: &ProposalWaiter| matches!(waiter, ProposalWaiter::Joiner(..));
+    assert!(world.run_until(10_000, |world| world.nodes[&alone].proposals.waiters().any(joins)));
     world.kill(4);
     assert!(!world.run_until(5_100, |_| false));
     let elsewhere = Candidate { peer: candidate(4, 0).peer, ..candidate(5, 1) };
@@ -773,7 +778,7 @@ fn a_request_to_be_admitted_does_not_outlive_its_time() {
     let at = candidate(4, 0).peer;
     assert!(world.run_until(30_000, |world| world.nodes[&at].me() != NodeNo(0)), "the others admit its successor");
     world.cut.clear();
-    let idle = |world: &World| world.nodes[&alone].waiting.is_empty() && world.nodes[&alone].proposing.is_none();
+    let idle = |world: &World| world.nodes[&alone].proposals.is_idle();
     assert!(world.run_until(60_000, |world| idle(world) && world.at_rest(4, 3)), "{:?}", world.nodes);
     let admitted =
         world.events.iter().filter(|(id, event)| *id == NodeId(5) && matches!(event, ClusterEvent::Admitted(_)));

@@ -6,7 +6,7 @@
 //! is not at risk: the cluster simply has too few nodes. Before it is at risk a shard is degraded, which the node
 //! counts separately.
 //!
-//! Pure functions of maps and of the set of live nodes. They decide nothing; [`super::Control`] turns the results
+//! Pure functions of maps and of the set of live nodes. They decide nothing; `events` turns the results
 //! into events.
 
 use std::collections::BTreeSet;

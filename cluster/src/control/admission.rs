@@ -1,0 +1,147 @@
+//! How a member answers nodes that want to join.
+//!
+//! It first sends a [`Ticket`], so that no node is admitted that has gone meanwhile. It admits no second process with
+//! the id of a live one. Not here: how a node asks (`joining`), and the vote on its admission (`proposals`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use gridkv_engine::Millis;
+
+use super::life::OwnLife;
+use super::message::{Body, Sender, Ticket};
+use super::proposals::{MapOutcome, result_of};
+use crate::ids::{NodeId, NodeNo, Now};
+use crate::map::{Candidate, Map, MapRefusal};
+use crate::register::ProposalOutcome;
+
+/// How long a ticket is valid.
+const TICKET_MS: Millis = 2000;
+
+/// What a member does for a node that wants to join.
+#[derive(Debug)]
+pub(super) enum JoinAnswer {
+    /// Nothing. The node will ask again.
+    Wait,
+    /// It sends the map.
+    Map,
+    /// It sends this message.
+    Reply(Body),
+    /// It sends a new ticket.
+    Ticket,
+    /// It proposes to admit the node.
+    Propose(Candidate),
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    /// The boot and address of former members that ask to be admitted again. If all nodes start at new addresses, this
+    /// is the only way to their votes.
+    returning: BTreeMap<NodeId, (u64, SocketAddr)>,
+    /// Why this node admits no new member, if it does not.
+    closed: Option<&'static str>,
+}
+
+/// Whether the map knows a former life of this node, and not yet this one.
+fn is_returning(map: &Map, id: NodeId, boot: u64) -> bool {
+    map.last_life_of(id).is_some_and(|last| last.about.boot < boot)
+}
+
+impl Admission {
+    pub(super) fn set_closed(&mut self, why: Option<&'static str>) {
+        self.closed = why;
+    }
+
+    /// The address from which a former member asks to be admitted again.
+    pub(super) fn returning_at(&self, id: NodeId) -> Option<SocketAddr> {
+        self.returning.get(&id).map(|(_, peer)| *peer)
+    }
+
+    /// Forgets the nodes that have returned.
+    pub(super) fn on_map(&mut self, map: &Map) {
+        self.returning.retain(|id, (boot, _)| is_returning(map, *id, *boot));
+    }
+
+    /// Decides on a request to be admitted.
+    pub(super) fn on_join(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        alive: &BTreeSet<NodeNo>,
+        candidate: Candidate,
+        ticket: Option<Ticket>,
+    ) -> JoinAnswer {
+        if life.map().is_some_and(|map| is_returning(map, candidate.id, candidate.boot)) {
+            self.returning.insert(candidate.id, (candidate.boot, candidate.peer));
+        }
+        let Some(map) = life.map_as_member() else { return JoinAnswer::Wait };
+        let admitted =
+            map.life_of(candidate.id).is_some_and(|m| m.about.boot == candidate.boot && m.about == candidate);
+        if admitted {
+            return JoinAnswer::Map;
+        }
+        // If the former life is still alive at another address, two processes use one id. If it has the same
+        // address it must be gone, or the new process could not listen there.
+        if let Some(at) = duplicate_address(life, alive, candidate.id, candidate.peer) {
+            return JoinAnswer::Reply(Body::Taken { boot: candidate.boot, at });
+        }
+        let is_fresh = |at| now.mono.checked_sub(at).is_some_and(|age| age <= TICKET_MS);
+        if !ticket.is_some_and(|ticket| ticket.boot == life.about().boot && is_fresh(ticket.at)) {
+            return JoinAnswer::Ticket;
+        }
+        if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
+            return JoinAnswer::Reply(Body::Refused { boot: candidate.boot, why: why.to_owned() });
+        }
+        JoinAnswer::Propose(candidate)
+    }
+}
+
+/// The answer to the life `boot` of the node `id` at `peer`, when the proposal to admit it has ended.
+pub(super) fn after_proposal(
+    life: &OwnLife,
+    peer: SocketAddr,
+    id: NodeId,
+    boot: u64,
+    outcome: &MapOutcome,
+) -> JoinAnswer {
+    let refuse = |why| JoinAnswer::Reply(Body::Refused { boot, why });
+    match outcome {
+        ProposalOutcome::Unavailable | ProposalOutcome::Unknown => JoinAnswer::Wait,
+        // The node is already in the map, or its former life is.
+        ProposalOutcome::Refused(MapRefusal::Duplicate { boot: known_boot, .. }) => {
+            match life.map().and_then(|map| map.last_life_of(id)).is_some_and(|m| m.about.peer == peer) {
+                true => JoinAnswer::Map,
+                false => refuse(MapRefusal::Duplicate { id, boot: *known_boot }.to_string()),
+            }
+        }
+        _ => result_of(outcome).map_or_else(refuse, |()| JoinAnswer::Map),
+    }
+}
+
+/// The address of the live node with that id, if it is not `at`.
+pub(super) fn duplicate_address(
+    life: &OwnLife,
+    alive: &BTreeSet<NodeNo>,
+    id: NodeId,
+    at: SocketAddr,
+) -> Option<SocketAddr> {
+    let other = life.map()?.life_of(id).filter(|m| alive.contains(&m.no) && m.about.peer != at);
+    other.map(|other| other.about.peer)
+}
+
+/// Whether this node invites an instance that knows no cluster. A node on disk may have data of a cluster that cannot
+/// admit it yet. No empty one may take its place.
+pub(super) fn invites(life: &OwnLife) -> bool {
+    life.is_member() || life.map().is_some() && life.about().storage.lasts()
+}
+
+/// Whether a sender that does not fit this cluster asks to join it, and so gets the reason.
+pub(super) fn asks_to_join(life: &OwnLife, sender: &Sender, body: &Body) -> bool {
+    match body {
+        Body::Join { .. } => true,
+        // It has no cluster yet, even if it names one.
+        Body::Hello(_) => life.is_member() && sender.shards != life.shards(),
+        _ => false,
+    }
+}

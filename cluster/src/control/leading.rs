@@ -1,0 +1,294 @@
+//! Who leads, and what the leader does: it collects the members' reports, and asks the planner for the next change.
+//!
+//! The lowest live voter leads. This convention saves work, but correctness does not depend on it: two leaders only
+//! make each other's proposals stale. Voters ask the nodes that shards move to for a sign of life (`joiners`). A silent
+//! one does not lead, and the planner takes it for down.
+//!
+//! Not here: which change comes next ([`crate::planner`]), and how it is proposed (`proposals`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridkv_engine::Millis;
+
+use super::contact::{Contact, ContactChanges};
+use super::events::ControlOutput;
+use super::joiners::JoinerWatch;
+use super::life::OwnLife;
+use super::message::Body;
+use super::proposals::{MapOutcome, ProposalWaiter};
+use super::status::MemberStatus;
+use crate::ids::{NodeNo, Now};
+use crate::map::{Map, MapChange};
+use crate::planner::{Planner, PlannerSettings, PlannerView};
+use crate::planted::{Bug, Planted};
+
+/// How often the leader plans if nothing has changed.
+const PLAN_MS: Millis = 500;
+/// If a deadline is missed by this much, the process must have been paused.
+pub const STILL_MS: Millis = 3000;
+/// The delay before planning after a change.
+const PLAN_SOON_MS: Millis = 10;
+/// The shortest interval between two reads of the register, so that reading does not delay planning.
+const READ_MS: Millis = 5000;
+/// How long the voters stay as they are after new voters did not answer.
+const VOTERS_MS: Millis = 10_000;
+
+/// What a round of planning wants from the register.
+#[derive(Debug)]
+pub(super) enum PlannedProposal {
+    /// To look for a chosen map that nobody has heard of.
+    Read,
+    /// A change, and who waits for it.
+    Change(MapChange, ProposalWaiter),
+}
+
+/// See the file's head.
+pub(super) struct Leading {
+    planner: Planner,
+    /// The latest report of each member, and when it came.
+    statuses: BTreeMap<NodeNo, (MemberStatus, Millis)>,
+    joiners: JoinerWatch,
+    /// When to plan next; `Millis::MAX` for never.
+    plan_at: Millis,
+    /// Whether this node was the leader at the last check.
+    led: bool,
+    /// Whether a map may have been chosen that nobody knows.
+    must_read: bool,
+    /// The earliest time for that read.
+    read_at: Millis,
+    /// The earliest time for a change of voters.
+    voters_at: Millis,
+    planted: Planted,
+}
+
+impl Leading {
+    pub(super) fn new(settings: PlannerSettings) -> Leading {
+        Leading {
+            planner: Planner::new(settings),
+            statuses: BTreeMap::new(),
+            joiners: JoinerWatch::default(),
+            plan_at: Millis::MAX,
+            led: false,
+            must_read: false,
+            read_at: 0,
+            voters_at: 0,
+            planted: Planted::default(),
+        }
+    }
+
+    pub(super) fn plant(&mut self, planted: Planted) {
+        self.planted = planted;
+    }
+
+    /// The node that plans, as far as this node can see.
+    pub(super) fn leader(&self, life: &OwnLife, alive: &BTreeSet<NodeNo>) -> Option<NodeNo> {
+        let map = life.map()?;
+        let seats: BTreeSet<NodeNo> = map.voters.iter().copied().collect();
+        seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no).find(|no| self.answers(alive, *no))
+    }
+
+    /// Whether a life is reachable, and has not fallen silent while shards moved to it.
+    fn answers(&self, alive: &BTreeSet<NodeNo>, no: NodeNo) -> bool {
+        alive.contains(&no) && !self.joiners.is_silent(no)
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = (NodeNo, &MemberStatus)> {
+        self.statuses.iter().map(|(&no, (status, _))| (no, status))
+    }
+
+    /// The members whose latest report says that they have no room.
+    pub(super) fn full_members(&self) -> impl Iterator<Item = NodeNo> {
+        self.statuses().filter(|(_, status)| status.is_full).map(|(no, _)| no)
+    }
+
+    /// Begins the planning of a life.
+    pub(super) fn on_admitted(&mut self, now: Now) {
+        self.plan_at = now.mono;
+    }
+
+    pub(super) fn plan_soon(&mut self, now: Now) {
+        self.plan_at = self.plan_at.min(now.mono + PLAN_SOON_MS);
+    }
+
+    /// A member has sent a message.
+    pub(super) fn on_heard(&mut self, now: Now, from: NodeNo) {
+        self.joiners.on_heard(now.mono, from);
+    }
+
+    pub(super) fn on_status(&mut self, now: Now, life: &OwnLife, from: NodeNo, status: MemberStatus) {
+        if life.map().is_some_and(|map| map.member(from).is_some()) {
+            self.statuses.insert(from, (status, now.mono));
+            self.plan_soon(now);
+        }
+    }
+
+    /// Brings this node's own report to the leader.
+    pub(super) fn report(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        alive: &BTreeSet<NodeNo>,
+        status: MemberStatus,
+        out: &mut ControlOutput,
+    ) {
+        let Some(leader) = self.leader(life, alive).filter(|_| life.is_member()) else { return };
+        if leader == life.me() {
+            self.on_status(now, life, leader, status);
+        } else if let Some(peer) = life.address_of(leader) {
+            life.send(peer, status.into_body(), out);
+        }
+    }
+
+    /// Forgets the reports of lives that are gone.
+    pub(super) fn on_map(&mut self, map: &Map) {
+        self.statuses.retain(|no, _| map.member(*no).is_some());
+    }
+
+    pub(super) fn on_contact(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>, changes: ContactChanges) {
+        if changes.missed || changes.told_cores {
+            self.plan_soon(now);
+        }
+        if changes.alive {
+            // A node that is gone may have left a change unfinished.
+            self.must_read |= self.led;
+            self.watch_joiners(now, life, alive);
+        }
+    }
+
+    /// A proposal of this node has ended, whoever wanted it.
+    pub(super) fn on_outcome(&mut self, now: Now, waiter: &ProposalWaiter, outcome: &MapOutcome) {
+        let failed_to_read = *waiter == ProposalWaiter::Reading && *outcome == MapOutcome::Unavailable;
+        self.must_read |= *outcome == MapOutcome::Unknown || failed_to_read;
+        if *waiter == ProposalWaiter::Voters && matches!(outcome, MapOutcome::Unavailable | MapOutcome::Unknown) {
+            // A node that should vote is alive but does not answer, perhaps because its disk has failed.
+            // Everything else continues.
+            self.voters_at = now.mono + VOTERS_MS;
+        }
+    }
+
+    /// A voter watches the nodes that shards move to, and meanwhile the voters that would lead before it: it may have
+    /// to turn the moves back in their place.
+    pub(super) fn watch_joiners(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>) {
+        let Some(map) = life.map() else { return };
+        let mut watched = BTreeSet::new();
+        if let Some(me) = map.member(life.me()).filter(|me| map.voters.contains(&me.seat)) {
+            watched.extend(map.placements.iter().filter_map(|placement| placement.joining));
+            if !watched.is_empty() {
+                let before = map.voters.iter().filter(|seat| **seat < me.seat);
+                watched.extend(before.filter_map(|&seat| map.seated(seat)).map(|voter| voter.no));
+            }
+        }
+        watched.retain(|no| *no != life.me() && alive.contains(no));
+        self.joiners.watch(now.mono, watched, alive);
+    }
+
+    /// Asks the nodes that shards move to for a sign of life, if that is due: their clocks.
+    pub(super) fn ask_joiners(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) {
+        if self.joiners.next_deadline().is_none_or(|at| at > now.mono) {
+            return;
+        }
+        for no in self.joiners.on_deadline(now.mono) {
+            if let Some(peer) = life.address_of(no) {
+                life.send(peer, Body::ClockAsked { sent: now.mono }, out);
+            }
+            if self.joiners.is_silent(no) {
+                self.plan_at = self.plan_at.min(now.mono);
+            }
+        }
+    }
+
+    /// Plans no more: this life is over.
+    pub(super) fn on_over(&mut self) {
+        self.plan_at = Millis::MAX;
+    }
+
+    /// The next life has heard nobody.
+    pub(super) fn rejoin(&mut self) {
+        self.statuses.clear();
+        self.joiners = JoinerWatch::default();
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        [Some(self.plan_at), self.joiners.next_deadline()].into_iter().flatten().min()
+    }
+
+    /// Whether it is time to call [`Leading::plan`].
+    pub(super) fn is_due(&self, now: Now) -> bool {
+        self.plan_at <= now.mono
+    }
+
+    /// Whether planning is so late that the process must have been paused.
+    pub(super) fn stood_still(&self, now: Now) -> bool {
+        now.mono.saturating_sub(self.plan_at) >= STILL_MS
+    }
+
+    /// Plans the next change, if this node is the leader and its proposer is not busy.
+    pub(super) fn plan(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        contact: &Contact,
+        is_busy: bool,
+    ) -> Option<PlannedProposal> {
+        self.plan_at = now.mono + PLAN_MS;
+        let map = life.map()?;
+        let leads = life.is_member() && self.leader(life, contact.alive()) == Some(life.me());
+        self.must_read |= leads && !self.led;
+        self.led = leads;
+        if self.must_read && life.is_member() && !is_busy && self.read_at <= now.mono {
+            (self.must_read, self.read_at) = (false, now.mono + READ_MS);
+            return Some(PlannedProposal::Read);
+        }
+        if !leads || is_busy {
+            return None;
+        }
+        let view = self.view(now, life, map, contact);
+        let change = self.planner.plan(now.mono, map, &view);
+        if let Some(at) = self.planner.next_deadline() {
+            self.plan_at = self.plan_at.min(at.max(now.mono + PLAN_SOON_MS));
+        }
+        let change = change?;
+        let waiter = match &change {
+            MapChange::Voters(_) | MapChange::VotersDone => ProposalWaiter::Voters,
+            MapChange::Leave { life: leaver, .. } => {
+                life.address_of(*leaver).map_or(ProposalWaiter::Nobody, ProposalWaiter::Leaver)
+            }
+            _ => ProposalWaiter::Nobody,
+        };
+        Some(PlannedProposal::Change(change, waiter))
+    }
+
+    /// The cluster as the planner gets to see it.
+    fn view(&self, now: Now, life: &OwnLife, map: &Map, contact: &Contact) -> PlannerView {
+        let alive = contact.alive();
+        let filled = self
+            .statuses()
+            .flat_map(|(no, status)| status.filled.iter().map(move |&(shard, epoch)| (shard, epoch, no)));
+        let adopted = match self.planted.has(Bug::HastyMove) {
+            true => map.members.iter().map(|m| (m.no, u64::MAX)).collect(),
+            false => self.statuses().map(|(no, status)| (no, status.adopted)).collect(),
+        };
+        // Whoever leads since a moment ago has no report of the others yet: it has never heard them.
+        let heard_at = |no| self.statuses.get(&no).map_or(0, |(_, at)| *at);
+        PlannerView {
+            alive: alive.iter().copied().filter(|no| self.answers(alive, *no)).collect(),
+            adopted,
+            filled: filled.collect(),
+            heard: alive.iter().filter(|&&no| no != life.me()).map(|&no| (no, heard_at(no))).collect(),
+            down_since: contact.away_since().clone(),
+            fresh: contact.fresh(now).collect(),
+            leaving: self.statuses().filter_map(|(no, status)| Some((no, status.leaving?))).collect(),
+            quarantined: self.statuses().filter(|(_, status)| status.quarantined).map(|(no, _)| no).collect(),
+            full: self.full_members().collect(),
+            isolated: contact.is_isolated(life),
+            voters_silent: self.voters_at > now.mono,
+        }
+    }
+}
+
+#[cfg(test)]
+impl Leading {
+    pub(super) fn plan_at_time_zero(&mut self) {
+        self.plan_at = 0;
+    }
+}

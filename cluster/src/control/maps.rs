@@ -1,0 +1,73 @@
+//! How chosen maps spread between nodes.
+//!
+//! The node that had a map chosen sends it to all others. A node that missed it sees the epoch in the next message of
+//! any peer, and asks. Not here: how a map is chosen (`proposals`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use gridkv_engine::Millis;
+
+use super::events::ControlOutput;
+use super::life::OwnLife;
+use super::message::{Body, Sender};
+use crate::ids::{NodeNo, Now};
+
+/// The shortest interval between two maps sent to one peer.
+const SEND_MAP_MS: Millis = 200;
+/// Number of peers that are asked for a newer map.
+const ASKED_FOR_MAP: usize = 4;
+
+/// Sends the map to single peers, at a limited rate.
+#[derive(Debug, Default)]
+pub(super) struct MapSender {
+    /// When a map was last sent to each address.
+    sent: BTreeMap<SocketAddr, Millis>,
+}
+
+impl MapSender {
+    /// Sends the map, unless that address got one a moment ago.
+    pub(super) fn send(&mut self, now: Now, life: &OwnLife, to: SocketAddr, out: &mut ControlOutput) {
+        let Some(map) = life.map() else { return };
+        let lately = self.sent.get(&to).is_some_and(|&at| at + SEND_MAP_MS > now.mono);
+        if !lately {
+            self.sent.retain(|_, at| *at + SEND_MAP_MS > now.mono);
+            self.sent.insert(to, now.mono);
+            life.send(to, Body::Map(map.encode()), out);
+        }
+    }
+
+    /// Compares epochs with the sender of a message. The side with the older map gets the newer one.
+    pub(super) fn on_heard(&mut self, now: Now, life: &OwnLife, sender: &Sender, out: &mut ControlOutput) {
+        if sender.epoch > life.epoch() {
+            life.send(sender.peer, Body::MapWanted, out);
+        } else if sender.epoch < life.epoch() && sender.no != NodeNo(0) && sender.id != life.about().id {
+            self.send(now, life, sender.peer, out);
+        }
+    }
+}
+
+/// Sends the map to every member.
+pub(super) fn spread(life: &OwnLife, out: &mut ControlOutput) {
+    let Some(map) = life.map() else { return };
+    let bytes = life.envelope(Body::Map(map.encode()));
+    for member in map.present().filter(|m| m.about.id != life.about().id) {
+        out.messages.push((member.about.peer, bytes.clone()));
+    }
+}
+
+/// Asks some live members for their map, if this node's is older than `epoch`.
+pub(super) fn ask_members(life: &OwnLife, alive: &BTreeSet<NodeNo>, epoch: u64, out: &mut ControlOutput) {
+    let Some(map) = life.map().filter(|map| epoch > map.epoch) else { return };
+    for member in map.present().filter(|m| m.no != life.me() && alive.contains(&m.no)).take(ASKED_FOR_MAP) {
+        life.send(member.about.peer, Body::MapWanted, out);
+    }
+}
+
+/// Asks some seeds that are not members for their map, if this node is a member.
+pub(super) fn ask_strangers(life: &OwnLife, seeds: &[SocketAddr], out: &mut ControlOutput) {
+    let Some(map) = life.map_as_member() else { return };
+    for &seed in seeds.iter().filter(|seed| !map.members.iter().any(|m| m.about.peer == **seed)).take(ASKED_FOR_MAP) {
+        life.send(seed, Body::MapWanted, out);
+    }
+}

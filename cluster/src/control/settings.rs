@@ -1,0 +1,129 @@
+//! What a control plane starts with: its settings, and the data of former lives.
+
+use std::net::SocketAddr;
+
+use crate::ids::NodeId;
+use crate::map::{Candidate, Map};
+use crate::quorum::Quorums;
+use crate::{membership, planner, register};
+
+/// The settings of a new cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct NewCluster {
+    /// Its number: random, not 0.
+    pub cluster: u64,
+    /// Seed of the key hash.
+    pub seed: u64,
+    /// Number of shards.
+    pub shards: u16,
+    /// Number of copies, and quorums.
+    pub quorums: Quorums,
+}
+
+/// How a node gets into its cluster.
+#[derive(Clone, Debug)]
+pub enum Start {
+    /// It founds a cluster.
+    Found(NewCluster),
+    /// It joins through one of these peer addresses.
+    Join(Vec<SocketAddr>),
+    /// It joins in the same way. If nobody knows a cluster, one of `expect` instances founds it
+    /// ([`crate::founding`]).
+    Agree {
+        /// Peer addresses of some instances.
+        seeds: Vec<SocketAddr>,
+        /// Expected number of instances.
+        expect: usize,
+        /// The settings of the cluster, if this node founds it.
+        new: NewCluster,
+    },
+}
+
+impl Start {
+    pub(super) fn seeds(&self) -> &[SocketAddr] {
+        match self {
+            Start::Found(_) => &[],
+            Start::Join(seeds) | Start::Agree { seeds, .. } => seeds,
+        }
+    }
+}
+
+/// The data of former lives in a node's directory.
+#[derive(Clone, Debug, Default)]
+pub struct Remembered {
+    /// The last map that it adopted.
+    pub map: Option<Map>,
+    /// Its state as a voter.
+    pub voter: register::AcceptorState,
+}
+
+impl Remembered {
+    /// A map of the node's cluster: the last one that it adopted, or else one that it has only voted for. The
+    /// latter shows which cluster it is and which nodes to ask. But it may not be chosen, so nobody may act on it.
+    pub fn known(&self) -> Option<Map> {
+        self.map.clone().or_else(|| self.accepted())
+    }
+
+    /// The last map that it voted for.
+    fn accepted(&self) -> Option<Map> {
+        self.voter.accepted.as_ref().and_then(|(_, value)| Map::decode(value).ok())
+    }
+
+    /// Returns the data for a node that is one of `expect`. Returns nothing if its cluster never had more than
+    /// half of them: that cluster has served nobody, and the others may have founded another one since. The data
+    /// is kept if the node may not forget its vote, because others voted too.
+    pub fn if_founded(self, expect: usize, id: NodeId) -> Remembered {
+        // The value that it accepted as a voter may be newer than the map.
+        let accepted = self.accepted();
+        let Some(newest) = accepted.iter().chain(&self.map).max_by_key(|map| map.epoch) else { return self };
+        let may_forget = newest.votes_alone(id) || self.voter.promised == register::Ballot::default();
+        match may_forget && 2 * usize::from(newest.next_no - 1) <= expect {
+            true => Remembered::default(),
+            false => self,
+        }
+    }
+}
+
+/// The settings of a control plane.
+#[derive(Clone, Debug)]
+pub struct ControlSettings {
+    /// How this node gets into its cluster.
+    pub start: Start,
+    /// This node's number of shards. It and a cluster with another number refuse each other.
+    pub shards: u16,
+    /// This node's entry for the map.
+    pub about: Candidate,
+    /// Times for the membership.
+    pub membership: membership::MembershipSettings,
+    /// Limits for the planner.
+    pub planner: planner::PlannerSettings,
+}
+
+impl ControlSettings {
+    /// Corrects these settings and the remembered map by what former lives have left. Returns [`Remembered::known`].
+    pub(super) fn resume(&mut self, remembered: &mut Remembered) -> Option<Map> {
+        if let Some(accepted) = remembered.accepted().filter(|map| map.votes_alone(self.about.id))
+            && remembered.map.as_ref().is_none_or(|map| map.epoch < accepted.epoch)
+        {
+            // A value accepted by the only voter is chosen, or will be. The previous voter set has this voter as a
+            // group of its own, so no other value can be chosen. The voters of an older map may be gone.
+            remembered.map = Some(accepted);
+        }
+        let known = remembered.known();
+        if let (None, Some(voted)) = (&remembered.map, &known)
+            && voted.epoch > 1
+        {
+            // The node stopped before its first map was on disk. The members in the map that it voted for know
+            // which one was chosen.
+            let seeds = self.start.seeds();
+            let others = voted.present().map(|m| m.about.peer).filter(|peer| !seeds.contains(peer));
+            self.start = Start::Join(seeds.iter().copied().chain(others).collect());
+        }
+        if let Some(last) = known.as_ref().and_then(|map| map.last_life_of(self.about.id)) {
+            // The clock may have been ahead when the last life began. A node with a directory already has such a
+            // number there.
+            self.about.boot = self.about.boot.max(last.about.boot + 1);
+        }
+        known
+    }
+}
