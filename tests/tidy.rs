@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
-const SOURCE: [&str; 9] = ["src", "engine", "net", "cluster", "simulator", "bin", "bench", "examples", "tests"];
+const SOURCE: [&str; 10] =
+    ["src", "engine", "net", "cluster", "judge", "simulator", "bin", "bench", "examples", "tests"];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
