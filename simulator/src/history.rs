@@ -150,6 +150,10 @@ pub enum Rule {
     Liveness,
     /// The same seed gives the same run.
     Determinism,
+    /// The history of each key is linearizable. The leaderless mode does not promise that.
+    Linearizable,
+    /// The linearizability checker comes to a result.
+    Undecided,
 }
 
 impl Rule {

@@ -14,6 +14,7 @@
 //! | [`plane`] | the control plane of a node and its disk, if the nodes decide together |
 //! | [`founding`] | instances that start together, and agree on one cluster |
 //! | [`history`] | the results that clients got, and the check of the promises |
+//! | [`linearizable`] | the same results, for the linearizability checker |
 //! | [`forged`] | wrong histories, to test the checkers |
 //! | [`trace`] | the events of a run, as a hash and as a drawing |
 //!
@@ -23,6 +24,7 @@ pub mod authority;
 pub mod forged;
 pub mod founding;
 pub mod history;
+pub mod linearizable;
 pub mod network;
 pub mod node;
 pub mod options;

@@ -47,6 +47,9 @@ struct Args {
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
+    /// Also demand that the history of each key is linearizable. The leaderless mode fails that.
+    #[arg(long, conflicts_with_all = ["founding", "planted"])]
+    linearizable: bool,
     /// Break this rule on purpose.
     #[arg(long)]
     bug: Option<String>,
@@ -138,6 +141,10 @@ fn founding(args: &Args) -> ExitCode {
 }
 
 fn draw(seed: u64, args: &Args) -> Options {
+    Options { linearizable: args.linearizable, ..draw_world(seed, args) }
+}
+
+fn draw_world(seed: u64, args: &Args) -> Options {
     if args.week {
         return Options::week(seed, args.seconds);
     }

@@ -270,6 +270,8 @@ pub struct Options {
     pub is_week: bool,
     /// Whether the entries of a node outlast its process.
     pub is_on_disk: bool,
+    /// Whether the history of each key must be linearizable. The clients then never ask for level `one`.
+    pub linearizable: bool,
     /// The faults, by time.
     pub faults: Vec<Fault>,
 }
@@ -358,6 +360,7 @@ impl Options {
             gossip: Gossip { probe_ms: 500, suspect_ms: 2000, exchange_ms: 5000, disk_us: 1000 },
             is_week: false,
             is_on_disk: false,
+            linearizable: false,
             faults: Vec::new(),
         };
         if quorums.w == 1 {

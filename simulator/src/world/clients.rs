@@ -32,7 +32,7 @@ impl World {
             _ => Asked::Erase,
         };
         let level = if is_counter && asked == Asked::Count { 0 } else { r.below(10) };
-        let quorum = level < 8;
+        let quorum = level < 8 || self.options.linearizable;
         self.start_op(client, node, (key, is_counter), asked, quorum);
     }
 

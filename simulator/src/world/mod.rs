@@ -384,7 +384,8 @@ impl World {
         let broken = self.history.check().err();
         // An increment with a version from the future stays above all others until that time has come.
         let poisoned = |violation: &Violation| violation.rule == Rule::Counters && self.options.clocks_are_apart();
-        broken.filter(|violation| !poisoned(violation)).or(self.violation.take())
+        let broken = broken.filter(|violation| !poisoned(violation)).or(self.violation.take());
+        broken.or_else(|| self.options.linearizable.then(|| crate::linearizable::violation(&self.history))?)
     }
 
     fn push(&mut self, after: u64, what: What) {
