@@ -10,7 +10,10 @@
 //! While all keys must be served ([`ChaosClients::insist`]), a refused client repeats the same request, at any
 //! node, until it is served. So it measures how long the key was not served.
 //!
-//! Each client also increments a counter of its own: the only conditional command here ([`super::counter`]).
+//! Each client also increments a counter of its own: the only conditional command on its keys ([`super::counter`]).
+//!
+//! With `--linearizable`, the clients also race on shared keys ([`super::contention`]), and record every command
+//! ([`super::histories`]).
 //!
 //! While nodes are paused ([`ChaosClients::set_aside`]), every second client avoids them, so that the load
 //! continues. The others keep asking them and wait, however long it takes: after the pause the node answers with
@@ -19,6 +22,7 @@
 //!
 //! At the end, `check` reads every key from every node.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,8 +32,10 @@ use std::time::{Duration, Instant};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
+use super::contention::{Contender, SharedRequest};
 use super::counter::CounterLedger;
 use super::habits::{KeyHabit, KeyOperation};
+use super::histories::KeyHistories;
 use super::ledger::{Contradiction, KeyLedger, WriteEnding};
 use super::observations::Observations;
 use crate::figures::units;
@@ -66,6 +72,10 @@ pub(super) struct ClientArgs {
     /// Seed of the random choices
     #[arg(long, default_value = "1", value_name = "NUMBER", help_heading = "Load")]
     pub(super) seed: u64,
+    /// Let the clients also race on shared keys, and demand that the history of each key is linearizable. Leaderless
+    /// replication does not promise that
+    #[arg(long, help_heading = "Load")]
+    linearizable: bool,
 }
 
 impl ClientArgs {
@@ -169,18 +179,20 @@ impl Drop for ChaosClients {
 
 impl RestedClients {
     /// Reads every key from each of `nodes`, in parallel. Errors are retried for a while. A key that still cannot
-    /// be read counts as lost.
-    pub(super) fn check(self, nodes: &[usize]) -> Observations {
+    /// be read counts as lost. Also returns the histories of the whole run, if they were recorded.
+    pub(super) fn check(self, nodes: &[usize]) -> (Observations, Option<KeyHistories>) {
         let check = |mut client: ChaosClient| {
             std::thread::spawn({
                 let nodes = nodes.to_vec();
-                move || client.check(&nodes)
+                move || (client.check(&nodes), client.histories)
             })
         };
         let threads: Vec<_> = self.clients.into_iter().map(check).collect();
         let mut all = Observations::new(self.nodes);
-        threads.into_iter().for_each(|thread| all.add(&thread.join().expect("no client panics")));
-        all
+        let ended = threads.into_iter().map(|thread| thread.join().expect("no client panics"));
+        let histories = ended.inspect(|(seen, _)| all.add(seen)).filter_map(|(_, histories)| histories);
+        let histories = histories.reduce(KeyHistories::join);
+        (all, histories)
     }
 }
 
@@ -191,6 +203,9 @@ struct ChaosClient {
     random: SmallRng,
     keys: Vec<KeyLedger>,
     counter: CounterLedger,
+    contender: Contender,
+    /// `None` without `--linearizable`; the client then uses no shared key.
+    histories: Option<KeyHistories>,
     /// The refused operation that is being repeated, and when it began.
     refused: Option<(ClientOperation, Instant)>,
     links: Vec<Option<ServerLink>>,
@@ -207,6 +222,7 @@ enum ClientOperation {
     Counter {
         increments: bool,
     },
+    Shared(SharedRequest),
 }
 
 enum Reached {
@@ -225,6 +241,8 @@ impl ChaosClient {
             random: seeded(args.seed, number as u64),
             keys: vec![KeyLedger::new(); args.keys],
             counter: CounterLedger::default(),
+            contender: Contender::new(number, args.clients),
+            histories: args.linearizable.then(|| KeyHistories::new(args.clients)),
             refused: None,
             links: (0..nodes).map(|_| None).collect(),
             away_until: vec![shared.start; nodes],
@@ -256,6 +274,7 @@ impl ChaosClient {
             let ending = match op {
                 ClientOperation::Key(key, op) => self.operate(node, key, op),
                 ClientOperation::Counter { increments } => self.count(node, increments),
+                ClientOperation::Shared(request) => self.contend(node, request),
             };
             self.insist(op, [start, Instant::now()], ending);
         }
@@ -267,7 +286,8 @@ impl ChaosClient {
         if !self.shared.insist.load(Ordering::Relaxed) {
             return;
         }
-        let depends = matches!(op, ClientOperation::Counter { increments: true });
+        let depends = matches!(op, ClientOperation::Counter { increments: true })
+            || matches!(op, ClientOperation::Shared(request) if request.is_conditional());
         self.seen().attempted(end - since, depends);
         if ending != WriteEnding::Acknowledged {
             self.refused = Some((op, since));
@@ -313,6 +333,11 @@ impl ChaosClient {
 
     /// Chooses an operation. There always is one, because the first key is a busy one.
     fn draw(&mut self) -> ClientOperation {
+        if self.histories.is_some()
+            && let Some(request) = SharedRequest::draw(&mut self.random)
+        {
+            return ClientOperation::Shared(request);
+        }
         if self.random.random_range(..COUNTS) == 0 {
             return ClientOperation::Counter { increments: self.random.random_range(..COUNT_READS) > 0 };
         }
@@ -340,20 +365,48 @@ impl ChaosClient {
         Reached::No
     }
 
-    fn operate(&mut self, node: usize, key: usize, op: KeyOperation) -> WriteEnding {
-        let (name, aside) = (self.key(key), self.aside(node));
-        let link = self.links[node].as_mut().expect("it was reached a moment ago");
-        let number = if matches!(op, KeyOperation::Read) { 0 } else { self.keys[key].next() };
-        let start = Instant::now();
-        let answer = match op {
-            KeyOperation::Read => link.call(&[b"GET", &name]),
-            KeyOperation::Write => link.call(&[b"SET", &name, &value(number, self.value_size)]),
-            KeyOperation::Delete => link.call(&[b"DEL", &name]),
-        };
-        let (took, held) = (start.elapsed(), self.was_aside(node, aside));
+    /// Sends a command to a node that was reached, and records it. A connection that fails is dropped.
+    fn call(&mut self, node: usize, words: &[&[u8]]) -> io::Result<ServerAnswer> {
+        let start = self.shared.start.elapsed();
+        let answer = self.links[node].as_mut().expect("it was reached a moment ago").call(words);
+        if let Some(histories) = &mut self.histories {
+            histories.record(self.number, words, [start, self.shared.start.elapsed()], &answer);
+        }
         if answer.is_err() {
             self.links[node] = None;
         }
+        answer
+    }
+
+    /// Sends a request on a shared key.
+    fn contend(&mut self, node: usize, request: SharedRequest) -> WriteEnding {
+        let (command, aside, start) = (self.contender.command(request), self.aside(node), Instant::now());
+        let answer = self.call(node, &command.iter().map(String::as_bytes).collect::<Vec<_>>());
+        let (took, held) = (start.elapsed(), self.was_aside(node, aside));
+        let ending = self.seen().ended(node, took, held, &answer);
+        if ending == WriteEnding::Acknowledged {
+            self.contender.answered(request, answer.ok().and_then(found).flatten());
+            let counts = &mut self.seen().counts[node];
+            *match request {
+                SharedRequest::Get(_) | SharedRequest::ReadCounter => &mut counts.reads,
+                SharedRequest::Set(_) | SharedRequest::Swap(_) => &mut counts.writes,
+                SharedRequest::Delete(_) => &mut counts.deletes,
+                SharedRequest::Increment => &mut counts.increments,
+            } += 1;
+        }
+        ending
+    }
+
+    fn operate(&mut self, node: usize, key: usize, op: KeyOperation) -> WriteEnding {
+        let (name, aside) = (self.key(key), self.aside(node));
+        let number = if matches!(op, KeyOperation::Read) { 0 } else { self.keys[key].next() };
+        let start = Instant::now();
+        let answer = match op {
+            KeyOperation::Read => self.call(node, &[b"GET", &name]),
+            KeyOperation::Write => self.call(node, &[b"SET", &name, &value(number, self.value_size)]),
+            KeyOperation::Delete => self.call(node, &[b"DEL", &name]),
+        };
+        let (took, held) = (start.elapsed(), self.was_aside(node, aside));
         let mut seen = self.shared.seen[self.number].lock().expect("nobody panics with it");
         let ledger = &mut self.keys[key];
         let time = (start - self.shared.start, start + took - self.shared.start);
@@ -406,13 +459,9 @@ impl ChaosClient {
     /// Increments the counter, or reads it.
     fn count(&mut self, node: usize, increments: bool) -> WriteEnding {
         let (name, aside) = (self.counter_key(), self.aside(node));
-        let link = self.links[node].as_mut().expect("it was reached a moment ago");
         let start = Instant::now();
-        let answer = link.call(&[if increments { b"INCR" } else { b"GET" }, &name]);
+        let answer = self.call(node, &[if increments { b"INCR" } else { b"GET" }, &name]);
         let (took, held) = (start.elapsed(), self.was_aside(node, aside));
-        if answer.is_err() {
-            self.links[node] = None;
-        }
         let mut seen = self.shared.seen[self.number].lock().expect("nobody panics with it");
         let (ending, expected) = (seen.ended(node, took, held, &answer), self.counter.expected());
         let says = answer.ok().as_ref().and_then(counted);
@@ -447,13 +496,10 @@ impl ChaosClient {
         let deadline = Instant::now() + CHECK_PATIENCE;
         loop {
             seen.counts[node].unreached += u64::from(matches!(self.reach(node), Reached::No));
-            match self.links[node].as_mut().map(|link| link.call(&[b"GET", name])) {
+            match self.links[node].is_some().then(|| self.call(node, &[b"GET", name])) {
                 Some(Ok(ServerAnswer::Error(text))) => seen.error(&text),
                 Some(Ok(answer)) => return Some(answer),
-                Some(Err(_)) => {
-                    self.links[node] = None;
-                    seen.error("(disconnected)");
-                }
+                Some(Err(_)) => seen.error("(disconnected)"),
                 None => {}
             }
             if Instant::now() > deadline {
@@ -488,6 +534,9 @@ impl ChaosClient {
                     }
                     None => seen.contradicted(Contradiction::Lost, || told(&name, node, None, ledger)),
                 }
+            }
+            if self.histories.is_some() {
+                SharedRequest::reads().for_each(|read| _ = self.read_at_last(node, read.key().as_bytes(), &mut seen));
             }
             let name = self.counter_key();
             let says = self.read_at_last(node, &name, &mut seen).as_ref().and_then(counted);
@@ -577,7 +626,7 @@ mod tests {
             start: Instant::now(),
             seen: [(); 2].map(|()| Mutex::new(Observations::new(2))).into(),
         };
-        let args = ClientArgs { clients: 2, keys: 4, rate: 0, value_size: 10, seed: 1 };
+        let args = ClientArgs { clients: 2, keys: 4, rate: 0, value_size: 10, seed: 1, linearizable: false };
         (args, ChaosClients { shared: Arc::new(shared), threads: Vec::new() })
     }
 

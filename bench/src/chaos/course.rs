@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::clients::ChaosClients;
 use super::fault::{ChaosFault, Damage, Scene};
 use super::fills::{FillRole, SecondKill};
+use super::histories::KeyHistories;
 use super::network::SplitNetwork;
 use super::observations::{Observations, OperationCounts};
 use super::schedule::PlannedFault;
@@ -182,6 +183,8 @@ pub(super) struct ChaosRecord {
     /// Observations of the whole run, and of the final read of every key.
     pub(super) all: Observations,
     pub(super) last: Observations,
+    /// Every operation of the clients, with `--linearizable`.
+    pub(super) histories: Option<KeyHistories>,
 }
 
 /// Founds a cluster, puts load on it and causes all planned faults, until a contradiction is found or somebody
@@ -200,7 +203,8 @@ pub(super) fn run(
     std::thread::sleep(REST);
     let all = clients.take();
     eprintln!("before: {}", all.in_words());
-    let mut record = ChaosRecord { incidents: Vec::new(), calm: all.clone(), all, last: Observations::default() };
+    let mut record =
+        ChaosRecord { incidents: Vec::new(), calm: all.clone(), all, last: Observations::default(), histories: None };
     let mut course = Course { args, scene: Scene { nodes, network, clients, random }, drained: BTreeSet::new() };
     for (at, fault) in planned.iter().enumerate() {
         if interrupt::requested() {
@@ -225,7 +229,7 @@ pub(super) fn run(
     let (rested, rest) = clients.stop();
     record.all.add(&rest);
     nodes.wait_until_whole(WHOLE)?;
-    record.last = rested.check(&nodes.live());
+    (record.last, record.histories) = rested.check(&nodes.live());
     Ok(record)
 }
 

@@ -10,11 +10,13 @@
 //! | [`verdict`] | the promises, and whether they were kept |
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
+//! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
 //! | [`copies`], [`fills`], [`network`] | what nodes tell about copies; a network that can be cut |
 //!
 //! The exit code is 1 if a promise was broken; the logs are then kept.
 
 mod clients;
+mod contention;
 mod copies;
 mod counter;
 mod course;
@@ -23,6 +25,7 @@ mod entries;
 mod fault;
 mod fills;
 mod habits;
+mod histories;
 mod ledger;
 mod network;
 mod observations;
@@ -110,6 +113,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
         let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate };
         verdict.judge(&record, planned.len(), load);
         args.entries.check(&nodes, &mut verdict)?;
+        record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
         tell(&args, &record, &verdict);
         if verdict.is_good() { Ok(()) } else { Err(RunFailure::Broken) }
     });
@@ -143,6 +147,7 @@ fn tell(args: &ChaosArgs, record: &ChaosRecord, verdict: &Verdict) {
             "errors": record.all.errors,
             "examples": record.all.examples,
             "bars": verdict.json(),
+            "contradictions": verdict.told,
         });
         figures.iter().for_each(|(key, _, figures)| report[key] = figures.json());
         println!("{report:#}");

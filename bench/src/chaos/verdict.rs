@@ -3,6 +3,7 @@
 //! | promise | for which faults |
 //! |---|---|
 //! | nothing that was acknowledged is lost, undone, or done twice; nothing that was refused is found | all |
+//! | the history of each key is linearizable ([`super::histories`]) | all, with `--linearizable` |
 //! | a cluster that calls itself whole serves every key, and has all copies of the entries | all |
 //! | no operation takes longer than its deadline and a second, unless a node is paused | all |
 //! | all keys are served again within 2 s, value-dependent commands within 5 s | those that leave a majority of complete copies |
