@@ -28,11 +28,14 @@
 // rkyv's derive copies the fields of enum variants without their docs.
 #![allow(missing_docs)]
 
+mod bytes;
+mod primaries;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use gridkv_engine::hash::ShardId;
-use rkyv::rancor::Error as Failure;
+use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
@@ -162,6 +165,13 @@ pub struct Placement {
     pub leaving: Option<NodeNo>,
     /// How often data of this shard was accepted as lost.
     pub losses: u32,
+    /// Under [`ReplicationMode::Log`], the replica that runs the shard's commands; 0 otherwise. It may be a life that
+    /// has ended, if no other has a complete copy.
+    #[rkyv(with = Skip)]
+    pub primary: NodeNo,
+    /// The shard epoch in which it was named: the *term* of its records.
+    #[rkyv(with = Skip)]
+    pub primary_epoch: u64,
 }
 
 impl Member {
@@ -222,6 +232,9 @@ impl Placement {
 
     /// The node that orders conditional commands, if it has all data.
     pub fn orderer(&self) -> Option<NodeNo> {
+        if self.primary != NodeNo(0) {
+            return self.replicas.iter().find(|r| r.node == self.primary && !r.filling).map(|r| r.node);
+        }
         let first = match self.stage {
             Stage::ReadNew => self.new_set().first().copied(),
             _ => self.replicas.first().copied(),
@@ -277,6 +290,17 @@ impl std::fmt::Display for Quorums {
     }
 }
 
+/// How the copies of a cluster's shards are kept equal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReplicationMode {
+    /// Any node coordinates a write, and the newest version wins.
+    #[default]
+    Leaderless,
+    /// One replicated log per shard: its primary runs each command, and the other replicas apply what changed.
+    Log,
+}
+
 /// The whole map.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Map {
@@ -298,6 +322,9 @@ pub struct Map {
     pub next_no: u16,
     /// By shard.
     pub placements: Vec<Placement>,
+    /// How copies are kept equal.
+    #[rkyv(with = Skip)]
+    pub replication: ReplicationMode,
 }
 
 /// A change of one shard's placement.
@@ -435,6 +462,8 @@ impl Map {
             joining: None,
             leaving: None,
             losses: 0,
+            primary: NodeNo(0),
+            primary_epoch: 0,
         };
         Map {
             cluster,
@@ -446,6 +475,7 @@ impl Map {
             next_voters: Vec::new(),
             next_no: 2,
             placements: vec![placement; usize::from(shards)],
+            replication: ReplicationMode::Leaderless,
         }
     }
 
@@ -615,6 +645,7 @@ impl Map {
                 next.take_over(*life, reachable)?;
             }
         }
+        next.settle_primaries();
         next.forget_lost();
         debug_assert_eq!(next.check(), Ok(()));
         Ok(next)
@@ -765,6 +796,7 @@ impl Map {
         gone.collect::<Vec<_>>().into_iter().for_each(|no| self.lose(no));
         // The former voters may have chosen maps that this one does not know. No request of those may be served.
         self.placements.iter_mut().for_each(|placement| placement.epoch = self.epoch);
+        (0..self.placements.len()).for_each(|shard| self.begin_term(shard));
         Ok(())
     }
 
@@ -819,6 +851,20 @@ impl Map {
             }
             _ => {}
         }
+        if self.replication == ReplicationMode::Log {
+            match transition {
+                Transition::First { node } => return Ok(self.name_primary(shard, node)),
+                // Every commit of a move needs the old set, also where the set gets smaller.
+                Transition::Abort if placement.stage != Stage::Normal => {
+                    self.placements[shard].normal(epoch);
+                    return Ok(true);
+                }
+                // Now, while the map still tells complete replicas from filling ones.
+                Transition::AcceptLoss => self.begin_term(shard),
+                _ => {}
+            }
+        }
+        let placement = &self.placements[shard];
         let is_lost = |no: &NodeNo| !is_present(self, *no);
         let lost: Vec<NodeNo> = placement.written().filter(is_lost).collect();
         let placement = &mut self.placements[shard];
@@ -916,25 +962,13 @@ impl Map {
             if placement.leaving.is_some_and(|no| !placement.replicas.iter().any(|r| r.node == no)) {
                 return wrong("who leaves is not in the set");
             }
+            if (placement.primary != NodeNo(0)) != (self.replication == ReplicationMode::Log)
+                || placement.primary_epoch > placement.epoch
+            {
+                return wrong("its primary does not fit the replication mode");
+            }
         }
         Ok(())
-    }
-
-    /// Serialises the map for the register, for disk and for peers.
-    pub fn encode(&self) -> Vec<u8> {
-        rkyv::to_bytes::<Failure>(self).expect("a map is plain data").to_vec()
-    }
-
-    /// Reads a map from untrusted bytes.
-    ///
-    /// # Errors
-    /// If they are not a map, or one that violates its invariants ([`Map::check`]).
-    pub fn decode(bytes: &[u8]) -> Result<Map, String> {
-        let mut aligned = rkyv::util::AlignedVec::<16>::with_capacity(bytes.len());
-        aligned.extend_from_slice(bytes);
-        let map = rkyv::from_bytes::<Map, Failure>(&aligned).map_err(|error| format!("not a map: {error}"))?;
-        map.check()?;
-        Ok(map)
     }
 }
 

@@ -7,7 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
-use crate::ids::NodeNo;
+use crate::ids::{LogPosition, NodeNo};
 
 /// A message must start at a multiple of this address to be read.
 pub const MESSAGE_ALIGN: usize = 8;
@@ -199,6 +199,32 @@ pub enum Failure {
     NotAdmitted,
 }
 
+/// A replica's doubt about the primary of its shard, for the control plane. It is repeated while it lasts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PrimaryDoubt {
+    /// The shard.
+    pub shard: ShardId,
+    /// The epoch in which the primary was named.
+    pub term: u64,
+    /// What is wrong.
+    pub reason: DoubtReason,
+}
+
+/// Why a shard needs another primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DoubtReason {
+    /// This replica does not hear it.
+    Silent {
+        /// The end of this replica's log; `None` during a full sync, when it cannot become the primary.
+        last: Option<LogPosition>,
+    },
+    /// This node is the primary, and too far behind to catch up.
+    Behind {
+        /// The most up-to-date replica.
+        best: NodeNo,
+    },
+}
+
 /// What the machines want done, in order.
 #[derive(Debug, Default)]
 pub struct Outbox {
@@ -207,6 +233,7 @@ pub struct Outbox {
     done: Vec<(u64, Outcome)>,
     filled: Vec<(ShardId, u64)>,
     wanted_epoch: u64,
+    doubts: Vec<PrimaryDoubt>,
 }
 
 impl Outbox {
@@ -253,6 +280,16 @@ impl Outbox {
         self.filled.push((shard, epoch));
     }
 
+    /// A shard needs another primary.
+    pub(crate) fn doubt(&mut self, doubt: PrimaryDoubt) {
+        self.doubts.push(doubt);
+    }
+
+    /// Takes the doubts about primaries.
+    pub fn take_doubts(&mut self) -> Vec<PrimaryDoubt> {
+        std::mem::take(&mut self.doubts)
+    }
+
     /// A peer has a newer map.
     pub(crate) fn want_map(&mut self, epoch: u64) {
         self.wanted_epoch = self.wanted_epoch.max(epoch);
@@ -260,7 +297,11 @@ impl Outbox {
 
     /// Whether there is nothing to drain.
     pub fn is_empty(&self) -> bool {
-        self.sends.is_empty() && self.done.is_empty() && self.filled.is_empty() && self.wanted_epoch == 0
+        self.sends.is_empty()
+            && self.done.is_empty()
+            && self.filled.is_empty()
+            && self.wanted_epoch == 0
+            && self.doubts.is_empty()
     }
 
     /// Bytes of all messages.

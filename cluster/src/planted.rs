@@ -47,11 +47,49 @@ pub enum Bug {
     FillNeverExpires,
     /// A page begins one hash late.
     PageTooLate,
+    /// A new primary asks no other replica.
+    PromotionAsksNobody,
+    /// The longest log wins a promotion, whatever its term.
+    LongestLogWins,
+    /// A new primary serves before its first record is committed, from what it has applied.
+    ServesBeforeFirstCommit,
+    /// A replica cuts its tail as soon as it hears of a new primary.
+    CutsTailEarly,
+    /// A replica takes records of an older term.
+    TakesOlderTerm,
+    /// A primary answers reads without asking whether it still is one.
+    UnconfirmedRead,
+    /// A read is answered before what it saw is committed.
+    UncommittedRead,
+    /// A read at a replica does not wait until the replica has caught up.
+    HastyReplicaRead,
+    /// A read at a replica waits only for what the primary knows to be committed.
+    ReadIndexIsCommit,
+    /// A filling replica counts for commits and promotions.
+    FillingCounts,
+    /// A replica reports that it is filled before its last page.
+    FilledTooSoon,
+    /// A replica in a full sync confirms records, and offers its log in a promotion.
+    SyncingCounts,
+    /// A deposed primary forgets to undo its tail.
+    UndoForgotten,
+    /// A replica leaves out the changes of a record now and then.
+    ChangeLeftOut,
+    /// A replica answers a linearizable read of an expired key by its own clock.
+    ReplicaExpires,
+    /// A retried request runs again.
+    RetryRunsTwice,
+    /// A page is installed before the records that came before it.
+    PageOvertakes,
+    /// A page shows changes that are not committed.
+    PageShowsTail,
+    /// In the last stage of a move, commits need only the old set.
+    MoveCommitsOldOnly,
 }
 
 #[cfg(any(test, feature = "planted"))]
 impl Bug {
-    /// All of them.
+    /// Those of the control plane and of leaderless replication.
     pub const ALL: [Bug; 18] = [
         Bug::FillingVotes,
         Bug::AnyEpoch,
@@ -71,6 +109,29 @@ impl Bug {
         Bug::NoTombstones,
         Bug::FillNeverExpires,
         Bug::PageTooLate,
+    ];
+
+    /// Those of the replicated log.
+    pub const OF_LOG: [Bug; 19] = [
+        Bug::PromotionAsksNobody,
+        Bug::LongestLogWins,
+        Bug::ServesBeforeFirstCommit,
+        Bug::CutsTailEarly,
+        Bug::TakesOlderTerm,
+        Bug::UnconfirmedRead,
+        Bug::UncommittedRead,
+        Bug::HastyReplicaRead,
+        Bug::ReadIndexIsCommit,
+        Bug::FillingCounts,
+        Bug::FilledTooSoon,
+        Bug::SyncingCounts,
+        Bug::UndoForgotten,
+        Bug::ChangeLeftOut,
+        Bug::ReplicaExpires,
+        Bug::RetryRunsTwice,
+        Bug::PageOvertakes,
+        Bug::PageShowsTail,
+        Bug::MoveCommitsOldOnly,
     ];
 }
 
