@@ -1,0 +1,189 @@
+//! What the driver of a core gives to the replicated log, and what it gets back.
+//!
+//! The log knows no commands. A request is bytes, which the driver's [`RequestRunner`] runs on the store of whichever
+//! node the log chooses.
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
+
+use crate::outbox::Failure;
+use crate::quorum::Level;
+
+/// What a request may do to its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum RequestKind {
+    /// It changes nothing, and may run more than once. Reads are not ordered with other unfinished requests.
+    Read = 0,
+    /// A write whose reply tells nothing about the data. Below a majority it is answered before its commit.
+    Blind = 1,
+    /// Any other write.
+    Conditional = 2,
+    /// Empties the shard. It has no bytes, and an empty reply.
+    Clear = 3,
+    /// Compares the digests of the shard's replicas at one position. The log begins these itself.
+    Check = 4,
+}
+
+/// A request for one shard. The writes that one core begins on a shard run in that order, each at most once.
+#[derive(Clone, Copy, Debug)]
+pub struct LogRequest<'a> {
+    /// The driver's number for it, below 2^63.
+    pub token: u64,
+    /// The hash of its first key, or any other hash of its shard.
+    pub hash: KeyHash,
+    /// What it may do.
+    pub kind: RequestKind,
+    /// How many replicas it asks for.
+    pub level: Level,
+    /// Parts whose concatenation is passed to the [`RequestRunner`].
+    pub bytes: &'a [&'a [u8]],
+}
+
+/// Why a request has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestError {
+    /// It was not done, and never will be.
+    Failed(Failure),
+    /// A write that may have been done, or may still be: no answer came in time.
+    Unknown,
+    /// A write that was done. Its reply was too long to be kept in the log, and was lost with a primary or a link.
+    ReplyLost,
+}
+
+/// The recent records of a shard, as a request may see them. `WATCH` needs them for keys that are absent.
+pub trait ShardHistory {
+    /// The index of the last record that the store shows.
+    fn index(&self) -> u64;
+
+    /// Whether a later record than `index` has changed the key. Also true if those records are not kept any more.
+    fn has_changed(&self, key: &[u8], index: u64) -> bool;
+}
+
+/// One run of a request.
+pub struct RequestRun<'a> {
+    /// The store to run it on. A write must touch no other shard.
+    pub store: &'a mut Store,
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its kind, as its sender says.
+    pub kind: RequestKind,
+    /// Its bytes. Those of another node may be anything.
+    pub request: &'a [u8],
+    /// Unix milliseconds, for expiry.
+    pub wall: Millis,
+    /// Its token, if this core has begun it.
+    pub token: Option<u64>,
+    /// The recent records of the shard.
+    pub history: &'a dyn ShardHistory,
+}
+
+/// The driver's commands.
+pub trait RequestRunner {
+    /// Calls `each` with every key that the request may look at. Only asked for shards with keys that expire.
+    fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8]));
+
+    /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
+    fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
+
+    /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
+    fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
+
+    /// A request of this core has ended. Called once for each.
+    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>);
+}
+
+/// The longest reply that survives a failover.
+pub const KEPT_REPLY: usize = 1024;
+
+/// Bounds and times of a core's replicated logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogLimits {
+    /// How long a request may take, retries included.
+    pub timeout_ms: Millis,
+    /// Bytes of committed records that a core keeps. Twice as many while replicas still need them.
+    pub backlog_bytes: usize,
+    /// Bytes of a shard's uncommitted records and their undo, from which on its writes wait.
+    pub shard_tail_bytes: usize,
+    /// The same for all shards of a core. It also bounds the requests of peers that wait, and the replies that do.
+    pub core_tail_bytes: usize,
+    /// Bytes that are sent on a link before the peer confirms them.
+    pub window_bytes: usize,
+    /// Bytes of records in one append, and of entries in one page.
+    pub page_bytes: usize,
+    /// Entries that one page looks at.
+    pub page_entries: usize,
+    /// Shards of a core that ask for pages at the same time.
+    pub syncs_at_once: usize,
+    /// The longest request or reply that travels between nodes.
+    pub message_bytes: usize,
+    /// Most bytes of changes of one request.
+    pub record_bytes: usize,
+    /// The time between two comparisons of a changing shard's digests.
+    pub check_ms: Millis,
+}
+
+impl Default for LogLimits {
+    fn default() -> LogLimits {
+        LogLimits {
+            timeout_ms: 1500,
+            backlog_bytes: 16 << 20,
+            shard_tail_bytes: 1 << 20,
+            core_tail_bytes: 32 << 20,
+            window_bytes: 2 << 20,
+            page_bytes: 64 << 10,
+            page_entries: 2048,
+            syncs_at_once: 4,
+            message_bytes: (64 << 20) + (128 << 10),
+            record_bytes: 256 << 20,
+            check_ms: 10_000,
+        }
+    }
+}
+
+/// Counters and sizes of a core's replicated logs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogStats {
+    /// Records written as a primary.
+    pub records: u64,
+    /// Terms that this core has begun as a primary.
+    pub promotions: u64,
+    /// Requests sent to another node.
+    pub forwarded: u64,
+    /// Requests sent again, after a silence or to a new primary.
+    pub retried: u64,
+    /// Requests that ended as [`RequestError::Unknown`] or [`RequestError::ReplyLost`].
+    pub unknown: u64,
+    /// Requests that ended as [`RequestError::Failed`].
+    pub failed: u64,
+    /// Full syncs of a shard that have ended.
+    pub syncs: u64,
+    /// Entries that full syncs have received.
+    pub synced_entries: u64,
+    /// Their bytes.
+    pub synced_bytes: u64,
+    /// How often a replica differed from its primary at the same position, or could not apply a record.
+    pub mismatches: u64,
+    /// Shards whose primary is this node.
+    pub primaries: u64,
+    /// Shards in a full sync.
+    pub syncing: u64,
+    /// Bytes of uncommitted records and their undo, on primaries.
+    pub tail_bytes: u64,
+    /// Bytes of all records that are kept.
+    pub backlog_bytes: u64,
+}
+
+/// How far another node is behind this core, over the shards whose primary is here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ReplicaLag {
+    /// Records that it has not confirmed.
+    pub records: u64,
+    /// For how long it has lacked the oldest of them, about.
+    pub ms: Millis,
+    /// Its shards that are in a full sync.
+    pub syncing: u64,
+}
