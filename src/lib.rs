@@ -106,7 +106,7 @@ mod fault;
 
 pub use bytes::Bytes;
 pub use cluster::Level;
-pub use config::{Config, Io};
+pub use config::{Config, Io, ReplicationMode};
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};
 pub use handle::blocking::Blocking;

@@ -24,12 +24,13 @@ const STANDSTILL: Duration = Duration::from_secs(30);
 const BACKUP: &str = "backup";
 const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
+const UPGRADE: &str = "upgrade";
 /// Orders that may cost copies or data. The node is asked for that first.
 const COSTLY: [&str; 4] = ["drain", "remove", "accept-loss", TAKEOVER];
 const DRY_RUN: &str = "dry-run";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 12] = [
+const WORDS: [(&str, Option<&str>, &str); 13] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -48,6 +49,11 @@ const WORDS: [(&str, Option<&str>, &str); 12] = [
         None,
         "Go on without a majority of the voters, and declare all unreachable members dead. Only if they have ended: \
          in a partition both sides would serve",
+    ),
+    (
+        UPGRADE,
+        None,
+        "Raise the cluster version, once all nodes run this program. Older programs are then refused, for good",
     ),
     (
         LINKS,
@@ -191,6 +197,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
     }
     match answer {
+        FeedReply::Error(text) if request.word == UPGRADE && text.contains("unknown word") => {
+            Err(Refusal::new(format!("{} runs an older program, which cannot raise the cluster version", access.node))
+                .with_hint("restart each node with the new program first"))
+        }
         FeedReply::Error(text) => Err(refused(text)),
         FeedReply::Value(text) => {
             let text = text.unwrap_or_default();
@@ -215,6 +225,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             Ok(format!("done: the cluster goes on with the nodes in reach; {next}\n{warning}"))
         }
         FeedReply::Done => Ok(format!("done\n{warning}")),
+        FeedReply::Number(version) if request.word == UPGRADE => Ok(match request.json {
+            true => done(json!({ "ok": true, "version": version })),
+            false => format!("done: the cluster has version {version}, and admits no older program\n"),
+        }),
         FeedReply::Number(count) if request.json => {
             let counted = if request.word == LINKS { LINKS } else { "shards" };
             Ok(done(json!({ "ok": true, counted: count })))
@@ -338,12 +352,26 @@ fn secret(secret: &Value) -> String {
     }
 }
 
+/// The cluster version, and whether the node's program speaks a higher one.
+fn version(value: &Value) -> String {
+    match (value["version"].as_u64(), value["highest_version"].as_u64()) {
+        (Some(version), Some(highest)) if version < highest => {
+            format!("{version}; this node's program speaks {highest}")
+        }
+        (Some(version), _) => version.to_string(),
+        _ => "6; this node runs an older program".to_owned(),
+    }
+}
+
 fn status(value: &Value) -> String {
     let at = |path: &str| plain(value.pointer(path).unwrap_or(&Value::Null));
     let rows = [
         ("state", at("/state")),
         ("cluster", at("/cluster")),
         ("epoch", at("/epoch")),
+        ("version", version(value)),
+        // A node with an older program does not say, and has no other mode.
+        ("replication", value.get("replication").map_or("leaderless".to_owned(), plain)),
         ("this node", this_node(value)),
         ("leader", at("/leader")),
         ("voters", at("/voters")),

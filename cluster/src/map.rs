@@ -30,6 +30,8 @@
 
 mod bytes;
 mod primaries;
+mod proposal;
+mod version;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -39,6 +41,8 @@ use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
+pub use proposal::MapProposal;
+pub use version::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]
@@ -301,6 +305,15 @@ pub enum ReplicationMode {
     Log,
 }
 
+impl std::fmt::Display for ReplicationMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            ReplicationMode::Leaderless => "leaderless",
+            ReplicationMode::Log => "log",
+        })
+    }
+}
+
 /// The whole map.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Map {
@@ -325,6 +338,10 @@ pub struct Map {
     /// How copies are kept equal.
     #[rkyv(with = Skip)]
     pub replication: ReplicationMode,
+    /// The cluster version: 6, or 7 if the cluster was founded with the replicated log or was upgraded. The program of
+    /// every member speaks it.
+    #[rkyv(with = Skip)]
+    pub version: u16,
 }
 
 /// A change of one shard's placement.
@@ -476,6 +493,7 @@ impl Map {
             next_no: 2,
             placements: vec![placement; usize::from(shards)],
             replication: ReplicationMode::Leaderless,
+            version: LEADERLESS_VERSION,
         }
     }
 
@@ -714,6 +732,9 @@ impl Map {
             _ if !self.is_on_disk() && storage.lasts() => {
                 "the cluster keeps its data in memory, and this node on disk: start it with a backend in memory"
             }
+            NodeStorage::Scratch if self.replication == ReplicationMode::Log => {
+                "the cluster has --replication log, which keeps no values on disk: choose a backend in memory"
+            }
             NodeStorage::Scratch if self.quorums.n > 1 => {
                 "the cluster keeps several copies, and values on disk need --replicas 1: choose a backend in memory"
             }
@@ -939,6 +960,8 @@ impl Map {
         ensure(self.members.iter().all(|m| m.no.0 < self.next_no && m.no.0 > 0), "numbers were given")?;
         ensure(!self.voters.is_empty() && self.voters.len() <= 5 && self.next_voters.len() <= 5, "there are voters")?;
         ensure(self.placements.len().is_power_of_two() && self.placements.len() <= 16384, "shards are a power of two")?;
+        let least = if self.replication == ReplicationMode::Log { LOG_VERSION } else { LEADERLESS_VERSION };
+        ensure((least..=HIGHEST_VERSION).contains(&self.version), "the version fits the replication mode")?;
         let Quorums { n, w, r } = self.quorums;
         ensure(n >= 1 && usize::from(n) <= MAX_COPIES && (1..=n).contains(&w) && (1..=n).contains(&r), "quorums fit")?;
         for (shard, placement) in self.placements.iter().enumerate() {

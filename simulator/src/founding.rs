@@ -156,7 +156,13 @@ impl World {
             weight: NORMAL_WEIGHT,
             storage: Default::default(),
         };
-        let new = NewCluster { cluster, seed: 1, shards: 32, quorums: Quorums { n: 3, w: 2, r: 2 } };
+        let new = NewCluster {
+            cluster,
+            seed: 1,
+            shards: 32,
+            quorums: Quorums { n: 3, w: 2, r: 2 },
+            replication: Default::default(),
+        };
         let settings = ControlSettings {
             start: Start::Agree { seeds, expect: count, new },
             shards: 32,

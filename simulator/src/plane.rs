@@ -166,6 +166,7 @@ impl Plane {
                 seed: options.seed,
                 shards: options.shards,
                 quorums,
+                replication: Default::default(),
             }),
             false => Start::Join(seeds.iter().copied().map(address).collect()),
         };

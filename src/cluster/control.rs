@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
-use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, ControlSettings, Disk as Vote, Remembered, Start};
+use gridkv_cluster::control::{
+    ClusterEvent, Control, ControlOutput, ControlSettings, Disk as Vote, NewCluster, Remembered, Start,
+};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::{Candidate, Map, MapChange};
 use gridkv_cluster::quorum::Quorums;
@@ -32,6 +34,7 @@ use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
 use crate::cluster::holdings::Holdings;
+use crate::cluster::mode::ModeChoice;
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
@@ -55,8 +58,9 @@ pub(crate) const EVENTS: usize = 1024;
 /// What a node needs to start its control plane.
 pub(crate) struct Opening {
     pub(crate) settings: ControlSettings,
-    /// The copies and quorums of this node's settings.
-    pub(crate) quorums: Quorums,
+    /// The cluster that this node would found, and why it would have that mode.
+    pub(crate) new: NewCluster,
+    pub(crate) mode: ModeChoice,
     pub(crate) seeds: Seeds,
     pub(crate) remembered: Remembered,
     pub(crate) disk: DiskThread,
@@ -100,6 +104,8 @@ pub(crate) enum ControlInput {
     Propose(MapChange, oneshot::Sender<Result<(), String>>),
     /// An operator's order to go on without the voters. The sender gets the reason if it is refused.
     TakeOver(oneshot::Sender<Result<(), String>>),
+    /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.
+    Upgrade(oneshot::Sender<Result<(), String>>),
     /// The disk has what this message promises, so it may leave.
     Durable(SocketAddr, Vec<u8>),
     /// The node must stop.
@@ -142,8 +148,9 @@ pub(crate) struct Gossiped {
 pub(crate) struct ControlDriver {
     cores: usize,
     control: Control,
-    /// The copies and quorums of this node's settings. Only those of the founder count.
-    quorums: Quorums,
+    /// The cluster that this node would found, and why it would have that mode. Only the founder's settings count.
+    new: NewCluster,
+    mode: ModeChoice,
     seeds: Seeds,
     door: JoinDoor,
     history: MapHistory,
@@ -207,7 +214,8 @@ impl ControlDriver {
         ControlDriver {
             cores,
             control: Control::new(opening.settings, opening.remembered, opening.seed),
-            quorums: opening.quorums,
+            new: opening.new,
+            mode: opening.mode,
             seeds: opening.seeds,
             door: JoinDoor::default(),
             history: MapHistory::default(),
@@ -256,11 +264,11 @@ impl ControlDriver {
         self.gossip.replace_secret(secret);
     }
 
-    /// Handles a control message of a peer.
-    pub(crate) fn on_message(&mut self, bytes: &[u8]) {
+    /// Handles a control message of a peer whose program speaks cluster versions up to `highest`.
+    pub(crate) fn on_message(&mut self, highest: u16, bytes: &[u8]) {
         self.touched = true;
         let now = self.now();
-        self.control.on_message(now, bytes, &mut self.out);
+        self.control.on_peer_message(now, highest, bytes, &mut self.out);
     }
 
     /// Handles an event on a link of this core.
@@ -508,9 +516,12 @@ impl ControlDriver {
         tell(event, &self.control);
         match event {
             ClusterEvent::Admitted(_) => {
+                if let Some(map) = self.control.map().filter(|_| self.admitted.is_none()) {
+                    self.mode.tell(map, map.cluster == self.new.cluster);
+                }
                 self.admitted.get_or_insert_with(Instant::now);
-                if let Some(cluster) = self.control.map().map(|map| map.quorums).filter(|of| *of != self.quorums) {
-                    let own = self.quorums;
+                let own = self.new.quorums;
+                if let Some(cluster) = self.control.map().map(|map| map.quorums).filter(|of| *of != own) {
                     tracing::warn!("the cluster was founded with {cluster}; this node's setting, {own}, has no effect");
                 }
                 if let Some(verdict) = self.verdict.take() {
@@ -580,6 +591,10 @@ impl ControlDriver {
             ControlInput::TakeOver(end) => {
                 let token = self.token_for(end);
                 self.control.take_over(now, token, &mut self.out);
+            }
+            ControlInput::Upgrade(end) => {
+                let token = self.token_for(end);
+                self.control.upgrade(now, token, &mut self.out);
             }
             ControlInput::Durable(to, bytes) => self.say(to, bytes),
             ControlInput::Stop => self.stop(now, lifecycle),

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   <dir>/LOCK       held while the node runs; names the process
-//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>
+//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>; from cluster version 7 on,
+//!                    version = <the highest that the node has met in a map>
 //!   <dir>/voter.a    the voter's two slots, written in turn (gridkv_cluster::register::slots)
 //!   <dir>/voter.b
 //!   <dir>/map        the last adopted map, after a checksum
@@ -12,6 +13,8 @@
 //!   earlier ones, whatever the clock says, and higher than any number in the map. So two lives never share a number.
 //! - **A vote is never forgotten silently.** If promises may be lost (both slots are bad, or a slot or the
 //!   identity is missing), the node does not start. Only a person may decide to give the vote up.
+//! - **An older program does not start on newer files.** It would ignore a map that it cannot read, but refuses an
+//!   identity with an unknown line. So the version is in the identity before a vote or a map of that version is stored.
 //! - **The map is a cache.** If it is bad, the node only has to ask its peers.
 //! - **First the disk, then the answer.** A callback given to [`DiskThread::voter`] runs when its own state and
 //!   all earlier ones are on disk. After a failed write, no callback ever runs again, because nobody knows what
@@ -31,7 +34,7 @@ use std::time::Duration;
 
 use gridkv_cluster::control::Remembered;
 use gridkv_cluster::ids::NodeId;
-use gridkv_cluster::map::Map;
+use gridkv_cluster::map::{HIGHEST_VERSION, LEADERLESS_VERSION, Map};
 use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
@@ -45,7 +48,7 @@ use crate::error::{Error, StartError};
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const MAP: &str = "map";
-/// Largest size of an identity, which is two short lines.
+/// Largest size of an identity, which is a few short lines.
 const MAX_IDENTITY: usize = 4096;
 /// The header of a map: its type, and the checksum of the rest.
 const MAP_MAGIC: &[u8; 8] = b"GRIDMAP2";
@@ -75,12 +78,23 @@ pub(crate) struct Opened {
     pub(crate) disk: DiskThread,
 }
 
+/// The content of the file `identity`.
+#[derive(Clone, Copy, Debug)]
+struct StoredIdentity {
+    id: NodeId,
+    boot: u64,
+    /// The cluster version that a program must speak to use the directory.
+    version: u16,
+}
+
 /// The files of a node.
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
     /// Generation of the newest slot; 0 before the first write.
     generation: u64,
+    /// As it is on disk, once the life has begun.
+    identity: StoredIdentity,
 }
 
 impl Directory {
@@ -96,33 +110,41 @@ impl Directory {
         };
         make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
-        let mut directory = Directory { path: dir.to_owned(), generation: 0 };
+        let new = StoredIdentity { id: NodeId(random), boot: wall_ms, version: LEADERLESS_VERSION };
+        let mut directory = Directory { path: dir.to_owned(), generation: 0, identity: new };
 
         let known = directory.read_identity()?;
         let voter = directory.read_voter(known.is_some())?;
         let remembered = Remembered { map: directory.read_map(), voter };
-        let (id, boot) = match known {
-            Some((id, last)) => {
+        let mut identity = match known {
+            Some(StoredIdentity { id, boot: last, version }) => {
                 // The map may name a higher number: a life that was given up continues under a new number without
                 // a restart.
                 let named = remembered.known().and_then(|map| map.last_life_of(id).map(|life| life.about.boot));
                 let last = last.max(named.unwrap_or(0));
                 let next = last.checked_add(1).ok_or_else(|| directory.damaged_identity())?;
-                (id, next.max(wall_ms))
+                StoredIdentity { id, boot: next.max(wall_ms), version }
             }
-            None => (NodeId(random), wall_ms),
+            None => new,
         };
-        directory.write_identity(id, boot)?;
+        // An older program stores any value that it votes for, without reading it.
+        identity.version = identity.version.max(version_of_vote(&remembered.voter));
+        directory.write_identity(identity).map_err(|error| failed(&dir.join(IDENTITY), "cannot be written", &error))?;
 
         let disk =
             DiskThread::start(directory, lock).map_err(|error| Error::os("starting the disk's thread", error))?;
-        Ok(Opened { id, boot, remembered, disk })
+        Ok(Opened { id: identity.id, boot: identity.boot, remembered, disk })
     }
 
-    fn read_identity(&self) -> Result<Option<(NodeId, u64)>, Error> {
+    fn read_identity(&self) -> Result<Option<StoredIdentity>, Error> {
         let path = self.path.join(IDENTITY);
         match read_bounded(&path, MAX_IDENTITY) {
             Ok(bytes) => match str::from_utf8(&bytes).ok().and_then(parse_identity) {
+                Some(StoredIdentity { version, .. }) if version > HIGHEST_VERSION => Err(refusal(
+                    &path,
+                    &format!("is of cluster version {version}, and this program speaks only up to {HIGHEST_VERSION}"),
+                    "start the node with the newer program",
+                )),
                 Some(identity) => Ok(Some(identity)),
                 None => Err(self.damaged_identity()),
             },
@@ -139,10 +161,21 @@ impl Directory {
         )
     }
 
-    fn write_identity(&self, id: NodeId, boot: u64) -> Result<(), Error> {
-        let (path, text) = (self.path.join(IDENTITY), format!("id = {id}\nboot = {boot}\n"));
-        replace_file(&path, text.as_bytes(), FileRole::Private)
-            .map_err(|error| failed(&path, "cannot be written", &error))
+    fn write_identity(&mut self, identity: StoredIdentity) -> io::Result<()> {
+        let StoredIdentity { id, boot, version } = identity;
+        let version = if version > LEADERLESS_VERSION { format!("version = {version}\n") } else { String::new() };
+        let text = format!("id = {id}\nboot = {boot}\n{version}");
+        replace_file(&self.path.join(IDENTITY), text.as_bytes(), FileRole::Private)?;
+        self.identity = identity;
+        Ok(())
+    }
+
+    /// Raises the version in the identity, if it is lower.
+    fn note_version(&mut self, version: u16) -> io::Result<()> {
+        match version > self.identity.version {
+            true => self.write_identity(StoredIdentity { version, ..self.identity }),
+            false => Ok(()),
+        }
     }
 
     /// Reads the voter's state. Both slots are created before the identity, so one that is missing later was lost.
@@ -193,6 +226,7 @@ impl Directory {
     /// Writes a state durably to the older slot.
     fn write_voter(&mut self, state: &[u8]) -> io::Result<()> {
         let state = slots::decode_state(state).expect("the acceptor encodes its own state");
+        self.note_version(version_of_vote(&state))?;
         let generation = self.generation + 1;
         self.put_slot(Slot::of(generation), &slots::encode_slot(generation, &state))?;
         self.generation = generation;
@@ -217,7 +251,8 @@ impl Directory {
         map.inspect_err(warn).ok()
     }
 
-    fn write_map(&self, map: &[u8]) -> io::Result<()> {
+    fn write_map(&mut self, map: &[u8]) -> io::Result<()> {
+        self.note_version(Map::version_of(map))?;
         let mut bytes = Vec::with_capacity(MAP_HEADER + map.len());
         bytes.extend_from_slice(MAP_MAGIC);
         bytes.extend_from_slice(&xxh3_64(map).to_le_bytes());
@@ -398,17 +433,24 @@ fn lock(path: &Path) -> Result<File, Error> {
     Ok(file)
 }
 
-fn parse_identity(text: &str) -> Option<(NodeId, u64)> {
-    let (mut id, mut boot) = (None, None);
+fn parse_identity(text: &str) -> Option<StoredIdentity> {
+    let (mut id, mut boot, mut version) = (None, None, LEADERLESS_VERSION);
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         let (name, value) = line.split_once('=')?;
         match name.trim() {
             "id" => id = Some(value.trim().parse().ok()?),
             "boot" => boot = Some(value.trim().parse().ok()?),
+            "version" => version = value.trim().parse().ok()?,
             _ => return None,
         }
     }
-    Some((id?, boot?))
+    Some(StoredIdentity { id: id?, boot: boot?, version })
+}
+
+/// The cluster version of the map that a voter has accepted. A value that this program does not speak counts as its
+/// highest: it must still be able to start there.
+fn version_of_vote(voter: &AcceptorState) -> u16 {
+    voter.accepted.as_ref().map_or(LEADERLESS_VERSION, |(_, value)| Map::version_of(value).min(HIGHEST_VERSION))
 }
 
 fn decode_map(bytes: &[u8]) -> Result<Map, String> {
@@ -554,6 +596,39 @@ mod tests {
             let saved = fs::read_to_string(place.file(IDENTITY)).unwrap();
             assert_eq!(saved, format!("id = {:032x}\nboot = {boot}\n", 0xA1));
         }
+    }
+
+    #[test]
+    fn the_identity_has_the_cluster_version_before_a_vote_or_a_map_of_it_is_stored() {
+        fn vote(disk: &mut DiskThread, map: &Map) {
+            let ballot = Ballot { counter: 1, ..Ballot::default() };
+            let state = AcceptorState { promised: ballot, accepted: Some((ballot, map.encode())) };
+            disk.voter(Some(slots::encode_state(&state)), || ());
+        }
+        fn adopt(disk: &mut DiskThread, map: &Map) {
+            disk.map(map.encode(), None);
+        }
+        for store in [vote, adopt] {
+            let place = Place::new();
+            let after = |map: &Map| {
+                store(&mut place.open(1, 0xA1).unwrap().disk, map);
+                fs::read_to_string(place.file(IDENTITY)).unwrap()
+            };
+            assert_eq!(after(&map(5)), format!("id = {:032x}\nboot = 1\n", 0xA1));
+            assert_eq!(after(&map(5).with_log()), format!("id = {:032x}\nboot = 2\nversion = 7\n", 0xA1));
+            assert!(after(&map(5)).ends_with("boot = 3\nversion = 7\n"), "it never falls");
+        }
+    }
+
+    #[test]
+    fn a_directory_of_a_newer_cluster_version_is_refused_and_stays_as_it_is() {
+        let place = Place::new();
+        drop(place.open(1, 0xA1).unwrap());
+        let newer = format!("id = {:032x}\nboot = 1\nversion = 8\n", 0xA1);
+        fs::write(place.file(IDENTITY), &newer).unwrap();
+        let (problem, hint) = why(place.open(2, 0xA1));
+        assert!(problem.contains("cluster version 8") && hint.contains("the newer program"), "{problem}: {hint}");
+        assert_eq!(fs::read_to_string(place.file(IDENTITY)).unwrap(), newer);
     }
 
     /// A life that was given up continued under a new number, from a clock that was ahead; then the process ended.

@@ -21,6 +21,7 @@
 //! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `holdings` | which shards a data directory has |
+//! | `mode` | which replication mode a new cluster takes |
 //! | `seeds` | the addresses that a new node asks |
 //! | `sharing` | when a core with values on disk stops being solo |
 //! | `standstill` | whether the process has just stood still |
@@ -38,6 +39,7 @@ pub(crate) mod directory;
 pub(crate) mod door;
 mod history;
 pub(crate) mod holdings;
+pub(crate) mod mode;
 pub(crate) mod part;
 pub(crate) mod requests;
 mod routes;
@@ -50,7 +52,7 @@ pub(crate) mod view;
 pub use gridkv_cluster::control::ClusterEvent;
 pub use gridkv_cluster::control::watch::Moved;
 pub use gridkv_cluster::ids::{NodeId, NodeNo};
-pub use gridkv_cluster::map::{Map, Placement};
+pub use gridkv_cluster::map::{Map, Placement, ReplicationMode};
 pub use gridkv_cluster::quorum::Level;
 pub(crate) use part::{ClusterPart, begin_here};
 pub use view::{ClusterView, SecretView};

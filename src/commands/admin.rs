@@ -11,6 +11,7 @@
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
 //! | `COST order …` | JSON: what that order would cost in copies and data, or why it is refused; changes nothing |
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
+//! | `UPGRADE` | the cluster version, once it is this program's highest; older programs are then refused |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
 //!
@@ -26,7 +27,7 @@ use gridkv_cluster::control::watch::at_risk;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::map::{Map, MapChange, Member, Placement, ShardStep, Stage, Standing, Transition};
+use gridkv_cluster::map::{HIGHEST_VERSION, Map, MapChange, Member, Placement, ShardStep, Stage, Standing, Transition};
 use gridkv_engine::reply::Reply;
 use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};
@@ -45,7 +46,7 @@ const STEPS: usize = 1024;
 
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
-                     TAKEOVER | LINKS RESET | COST order | HOTKEYS [count]";
+                     TAKEOVER | UPGRADE | LINKS RESET | COST order | HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -124,6 +125,10 @@ async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Re
             }
             view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();
+        }
+        [what] if word(what, "upgrade") => {
+            view::upgrade(core).await.map_err(|why| format!("ERR {why}"))?;
+            out.integer(HIGHEST_VERSION.into());
         }
         // A node that starts at the address of a member has ended that member.
         [what, id] if word(what, "remove") && is_given_up(&view.map, id) => out.ok(),
@@ -322,6 +327,9 @@ fn status(view: &ClusterView) -> Value {
         "to_do": advice(view),
         "cluster": format!("{:016x}", map.cluster),
         "epoch": map.epoch,
+        "version": map.version,
+        "highest_version": HIGHEST_VERSION,
+        "replication": map.replication.to_string(),
         "me": number(view.me),
         "leader": view.leader.map(|leader| leader.0),
         "isolated": view.isolated,

@@ -60,6 +60,14 @@ pub(crate) async fn take_over(core: &CoreRc) -> Result<(), String> {
     order(core, ControlInput::TakeOver).await
 }
 
+/// Raises the cluster version.
+///
+/// # Errors
+/// The reason for a refusal.
+pub(crate) async fn upgrade(core: &CoreRc) -> Result<(), String> {
+    order(core, ControlInput::Upgrade).await
+}
+
 async fn order(
     core: &CoreRc,
     input: impl FnOnce(oneshot::Sender<Result<(), String>>) -> ControlInput,

@@ -21,6 +21,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 pub(crate) use budget::DISK_QUEUE;
+pub use gridkv_cluster::map::ReplicationMode;
 use gridkv_cluster::map::{MAX_COPIES, MAX_ZONE};
 use gridkv_engine::Millis;
 use gridkv_engine::backend::{Backend, DEFAULT_BACKEND, Registry, TIERED_NAMES};
@@ -252,6 +253,9 @@ pub struct ClusterConfig {
     pub write_quorum: u8,
     /// Replicas that answer a read. Default: 2.
     pub read_quorum: u8,
+    /// How the copies are kept equal; only the founder's value counts. [`ReplicationMode::Log`] needs a backend in
+    /// memory. Default: none, the founder chooses, and logs why.
+    pub replication: Option<ReplicationMode>,
     /// Where the node keeps its identity, its promises as a voter and the last map. Without a directory, every
     /// start is a new node, and the vote of a dead voter is lost. Default: none.
     pub dir: Option<PathBuf>,
@@ -278,6 +282,7 @@ impl Default for ClusterConfig {
             replicas: 3,
             write_quorum: 2,
             read_quorum: 2,
+            replication: None,
             dir: None,
             timeout: Duration::from_secs(1),
             replace_after: Duration::from_secs(30),
@@ -626,6 +631,12 @@ impl Config {
     }
 
     fn validate_data(&self) -> Result<(), ConfigError> {
+        let wants_log = self.cluster.as_ref().is_some_and(|cluster| cluster.replication == Some(ReplicationMode::Log));
+        if wants_log && (self.data.is_some() || is_on_disk(&self.backend)) {
+            let problem = format!("`log` needs a backend in memory, and `{}` keeps data on disk", self.backend);
+            return Err(ConfigError::new("replication", problem)
+                .with_hint("leave `replication` out to keep this backend, or choose the backend `memory-sharded`"));
+        }
         match &self.data {
             None if is_on_disk(&self.backend) => {
                 Err(ConfigError::new("dir", format!("the backend `{}` needs a directory", self.backend))

@@ -36,7 +36,7 @@ use crate::error::ConfigError;
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
     Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    Policy, Port, Replicating, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -316,6 +316,14 @@ pub static SETTINGS: &[Setting] = &[
         help: "Copies that must answer a read",
         more: "1 to `replicas`; a majority unless given. If both quorums together do not exceed `replicas`, reads may \
                miss acknowledged writes, and the log warns.",
+    },
+    Setting {
+        name: "replication",
+        group: CLUSTER,
+        at: Process(|p| Replicating(&mut p.cluster.replication)),
+        help: "How copies are kept equal: by a replicated log per shard, or leaderless; counts at the bootstrap",
+        more: "`auto` chooses `leaderless`. `log` needs a backend in memory. A node that joins takes the cluster's \
+               mode, and warns if it was given the other one.",
     },
     Setting {
         name: "cluster_timeout",
@@ -689,6 +697,7 @@ impl Setting {
             Permissions(_) => "OCTAL",
             Policy(_) => "POLICY",
             Port(_) => "PORT",
+            Replicating(_) => "auto|log|leaderless",
             Seed(_) => "SEED",
             Size(_) => "SIZE",
             Text(_) => "NAME",

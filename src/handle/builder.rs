@@ -10,7 +10,7 @@ use futures_channel::oneshot;
 use gridkv_engine::backend::{Backend, BackendConfig, BackendError, DEFAULT_BACKEND, FILE_BACKEND};
 use gridkv_engine::evict::EvictionPolicy;
 
-use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, Secret};
+use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, ReplicationMode, Secret};
 use crate::{Error, GridKv};
 
 /// Configures an embedded node; made by [`GridKv::builder`].
@@ -233,6 +233,13 @@ impl Builder {
     pub fn replicas(mut self, copies: u8, write_quorum: u8, read_quorum: u8) -> Builder {
         let cluster = self.cluster();
         (cluster.replicas, cluster.write_quorum, cluster.read_quorum) = (copies, write_quorum, read_quorum);
+        self
+    }
+
+    /// How the copies are kept equal. Only the node that founds the cluster uses this value; without it, that node
+    /// chooses. [`ReplicationMode::Log`] needs a backend in memory.
+    pub fn replication(mut self, mode: ReplicationMode) -> Builder {
+        self.cluster().replication = Some(mode);
         self
     }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
-use gridkv_cluster::map::{Candidate, NodeStorage};
+use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::Ballot;
 use gridkv_net::peer::PeerIdentity;
@@ -12,6 +12,7 @@ use gridkv_net::peer::PeerIdentity;
 use crate::clock;
 use crate::cluster::control::{self, EVENTS, Opening};
 use crate::cluster::directory::Opened;
+use crate::cluster::mode::choose_mode;
 use crate::cluster::seeds::Seeds;
 use crate::config::Config;
 use crate::node::address;
@@ -78,7 +79,8 @@ pub(crate) fn prepare(
     }
     let seeds = Seeds::look_up(&cluster.seeds);
     let quorums = Quorums { n: cluster.replicas, w: cluster.write_quorum, r: cluster.read_quorum };
-    let new = NewCluster { cluster: clock::random_seed().max(1), seed, shards, quorums };
+    let mode = choose_mode(cluster, storage);
+    let new = NewCluster { cluster: clock::random_seed().max(1), seed, shards, quorums, replication: mode.mode };
     let start = match cluster.expect_nodes {
         0 if cluster.seeds.is_empty() => Start::Found(new),
         0 => Start::Join(seeds.addresses()),
@@ -106,13 +108,15 @@ pub(crate) fn prepare(
         shards,
         cores: cores as u16,
         peer: advertised,
+        highest: HIGHEST_VERSION,
     };
     let remembered_seed = known.map(|map| map.seed);
     let (verdict_to, verdict) = flume::bounded(4);
     let (events_to, events) = flume::bounded(EVENTS);
     let opening = Opening {
         settings: control::settings(cluster, start, shards, about),
-        quorums,
+        new,
+        mode,
         seeds,
         remembered,
         disk: opened.disk,

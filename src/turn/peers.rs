@@ -76,9 +76,9 @@ impl Peers for PeerEvents<'_> {
         }
     }
 
-    fn on_control(&mut self, _: &mut Links, _: LinkId, body: &[u8]) {
-        if let Some(control) = &mut *self.core.control.borrow_mut() {
-            control.on_message(body);
+    fn on_control(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
+        if let (Some(control), Some(peer)) = (&mut *self.core.control.borrow_mut(), links.peer(link)) {
+            control.on_message(peer.highest, body);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::life::OwnLife;
 use super::message::{Body, Sender, Ticket};
 use super::proposals::{MapOutcome, result_of};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, Map, MapRefusal};
+use crate::map::{Candidate, Map, MapProposal, MapRefusal};
 use crate::register::ProposalOutcome;
 
 /// How long a ticket is valid.
@@ -30,7 +30,7 @@ pub(super) enum JoinAnswer {
     /// It sends a new ticket.
     Ticket,
     /// It proposes to admit the node.
-    Propose(Candidate),
+    Propose(MapProposal),
 }
 
 /// See the file's head.
@@ -63,13 +63,14 @@ impl Admission {
         self.returning.retain(|id, (boot, _)| is_returning(map, *id, *boot));
     }
 
-    /// Decides on a request to be admitted.
+    /// Decides on a request to be admitted, from a program that speaks versions up to `highest`.
     pub(super) fn on_join(
         &mut self,
         now: Now,
         life: &OwnLife,
         alive: &BTreeSet<NodeNo>,
         candidate: Candidate,
+        highest: u16,
         ticket: Option<Ticket>,
     ) -> JoinAnswer {
         if life.map().is_some_and(|map| is_returning(map, candidate.id, candidate.boot)) {
@@ -93,7 +94,7 @@ impl Admission {
         if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
             return JoinAnswer::Reply(Body::Refused { boot: candidate.boot, why: why.to_owned() });
         }
-        JoinAnswer::Propose(candidate)
+        JoinAnswer::Propose(MapProposal::Admit { candidate, highest })
     }
 }
 
@@ -134,6 +135,13 @@ pub(super) fn duplicate_address(
 /// admit it yet. No empty one may take its place.
 pub(super) fn invites(life: &OwnLife) -> bool {
     life.is_member() || life.map().is_some() && life.about().storage.lasts()
+}
+
+/// The answer to a node that is not a member, if its program does not speak the cluster's version.
+pub(super) fn refuse_program(life: &OwnLife, sender: &Sender, highest: u16, body: &Body) -> Option<Body> {
+    let asks = sender.no == NodeNo(0) && !matches!(body, Body::Refused { .. });
+    let why = life.map().filter(|_| asks)?.check_program(highest).err()?;
+    Some(Body::Refused { boot: sender.boot, why })
 }
 
 /// Whether a sender that does not fit this cluster asks to join it, and so gets the reason.

@@ -3,6 +3,10 @@
 //! Every message contains its sender, the sender's cluster and the epoch of its map. So a node that missed a map
 //! notices it with the next message of any kind. Messages go to a peer address, and answers go to the sender's
 //! peer address. A node that is not a member yet is addressed like any other.
+//!
+//! **A new message** is a variant at the end of [`Body`], no larger than the largest one: put more behind a `Box` or
+//! into a `Vec`. Then the bytes of all others stay as they are, which `cluster/tests/golden.rs` checks. An older
+//! program drops it, so send it only if [`crate::map::Map::version`] says that all members know it.
 
 // rkyv's derive copies the fields of enum variants without their docs.
 #![allow(missing_docs)]

@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `life` | this life's identity and newest map, which all the others read |
 //! | `joining`, `admission` | how this node gets into its cluster; how it answers others that want to |
+//! | `versions` | at which version a cluster is founded; when an operator may raise it |
 //! | `maps` | who is sent the map, and who is asked for it. Only chosen values are maps |
 //! | `proposals`, `takeover` | this node's votes and proposals; when an operator may replace the voters |
 //! | `contact` | who is alive, and whether this node is cut off |
@@ -47,6 +48,7 @@ mod stopping;
 mod takeover;
 #[cfg(test)]
 mod tests;
+mod versions;
 pub mod watch;
 
 use std::collections::BTreeSet;
@@ -57,7 +59,7 @@ use gridkv_engine::Millis;
 
 use crate::founding::DoubtfulSeeds;
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, Map, MapChange};
+use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
 use crate::planted::Planted;
 use crate::register::ProposerOutput;
@@ -77,12 +79,14 @@ pub use settings::{ControlSettings, NewCluster, Remembered, Start};
 use status::{MemberStatus, StatusReporter};
 use stopping::Departure;
 use takeover::TakeoverStep;
+use versions::PeerVersions;
 
 /// See the file's head.
 pub struct Control {
     life: OwnLife,
     joining: Joining,
     admission: Admission,
+    versions: PeerVersions,
     maps: MapSender,
     proposals: Proposals,
     contact: Contact,
@@ -118,6 +122,7 @@ impl Control {
         Control {
             joining: Joining::new(settings.start, life.about(), known.is_some()),
             admission: Admission::default(),
+            versions: PeerVersions::default(),
             maps: MapSender::default(),
             proposals: Proposals::new(&life, remembered.voter),
             contact: Contact::new(settings.membership),
@@ -248,9 +253,14 @@ impl Control {
         self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
     }
 
-    /// Handles a control message from another node or from this one. Messages of other clusters are refused or
-    /// dropped.
+    /// Handles a control message from this node, or from another one with the same program.
     pub fn on_message(&mut self, now: Now, bytes: &[u8], out: &mut ControlOutput) {
+        self.on_peer_message(now, HIGHEST_VERSION, bytes, out);
+    }
+
+    /// Handles a control message from a program that speaks cluster versions up to `highest`. Messages of other
+    /// clusters, and of programs that are too old to join, are refused or dropped.
+    pub fn on_peer_message(&mut self, now: Now, highest: u16, bytes: &[u8], out: &mut ControlOutput) {
         let Ok(Envelope { sender, body }) = Envelope::decode(bytes) else { return };
         if let Err(why) = self.life.fits(&sender) {
             // Unknown nodes get the reason. If a peer refuses us, that is handled below.
@@ -261,6 +271,10 @@ impl Control {
                 return;
             }
         }
+        if let Some(refusal) = admission::refuse_program(&self.life, &sender, highest, &body) {
+            return self.life.send(sender.peer, refusal, out);
+        }
+        self.versions.on_heard(now, &self.life, &sender, highest);
         if let Body::Hello(hello) = &body {
             return match admission::invites(&self.life) {
                 true => self.life.send_ticket(now, sender.peer, sender.boot, out),
@@ -298,7 +312,7 @@ impl Control {
             Body::Gossip(bytes) => self.gossip(now, out, |membership, swim| membership.on_control(now, &bytes, swim)),
             Body::Join { candidate, ticket } => {
                 let joiner = (candidate.peer, candidate.id, candidate.boot);
-                let answer = self.admission.on_join(now, &self.life, self.contact.alive(), candidate, ticket);
+                let answer = self.admission.on_join(now, &self.life, self.contact.alive(), candidate, highest, ticket);
                 self.answer_joiner(now, joiner, answer, out);
             }
             Body::JoinAgain { boot, ticket } => self.joining.on_ticket(now, &mut self.life, &sender, boot, ticket, out),
@@ -326,6 +340,12 @@ impl Control {
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
     pub fn propose(&mut self, now: Now, token: u64, change: MapChange, out: &mut ControlOutput) {
         self.ask(now, change, ProposalWaiter::Operator(token), out);
+    }
+
+    /// Raises the cluster version to this program's highest, if all members speak it. The result comes in
+    /// [`ControlOutput::proposed`].
+    pub fn upgrade(&mut self, now: Now, token: u64, out: &mut ControlOutput) {
+        self.versions.begin_upgrade(now, &self.life, token, out);
     }
 
     /// Lets the cluster go on without a majority of its voters, on an operator's word that it has ended
@@ -383,6 +403,7 @@ impl Control {
             self.proposals.next_deadline(),
             self.contact.next_deadline(),
             self.joining.next_deadline(),
+            self.versions.next_deadline(),
             self.status.next_deadline(),
             self.clock_rounds.next_deadline(),
             self.leading.next_deadline(),
@@ -401,6 +422,9 @@ impl Control {
             self.join(now, round, out);
         }
         self.joining.give_up_if_due(now, &self.life, out);
+        if let Some((token, upgrade)) = self.versions.on_deadline(now, &self.life, out) {
+            self.ask(now, upgrade, ProposalWaiter::Operator(token), out);
+        }
         let quarantined = self.clock_rounds.clocks().is_quarantined();
         if let Some(status) = self.status.on_deadline(now, quarantined, self.departure.leaving()) {
             self.leading.report(now, &self.life, self.contact.alive(), status, out);
@@ -424,7 +448,7 @@ impl Control {
         match round {
             JoinRound::Found(_) if self.proposals.is_busy() => {}
             JoinRound::Found(new) => {
-                let first = Map::create(new.cluster, new.seed, new.shards, new.quorums, about);
+                let first = self.versions.first_map(&self.life, new);
                 let work = self.proposals.create(now, &first);
                 self.follow(now, work, out);
             }
@@ -452,9 +476,7 @@ impl Control {
             JoinAnswer::Map => self.maps.send(now, &self.life, peer, out),
             JoinAnswer::Reply(body) => self.life.send(peer, body, out),
             JoinAnswer::Ticket => self.life.send_ticket(now, peer, boot, out),
-            JoinAnswer::Propose(candidate) => {
-                self.ask(now, MapChange::Admit(candidate), ProposalWaiter::Joiner(peer, id, boot), out)
-            }
+            JoinAnswer::Propose(admit) => self.ask(now, admit, ProposalWaiter::Joiner(peer, id, boot), out),
         }
     }
 
@@ -476,8 +498,8 @@ impl Control {
         }
     }
 
-    fn ask(&mut self, now: Now, change: MapChange, waiter: ProposalWaiter, out: &mut ControlOutput) {
-        if self.proposals.enqueue(now, change, waiter, out) {
+    fn ask(&mut self, now: Now, change: impl Into<MapProposal>, waiter: ProposalWaiter, out: &mut ControlOutput) {
+        if self.proposals.enqueue(now, change.into(), waiter, out) {
             self.next_proposal(now, out);
         }
     }

@@ -14,7 +14,7 @@ use super::events::{ControlOutput, Disk};
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Map, MapChange, MapRefusal, TAKEOVER_EPOCHS};
+use crate::map::{Map, MapProposal, MapRefusal, TAKEOVER_EPOCHS};
 use crate::planted::Planted;
 use crate::register::{
     self, Acceptor, AcceptorState, ProposalOutcome, Proposer, ProposerOutput, RegisterHead, RegisterMessage, Rules,
@@ -37,7 +37,7 @@ pub(super) type ProposerWork = Vec<ProposerOutput<MapRefusal>>;
 struct MapRules;
 
 impl Rules for MapRules {
-    type Change = MapChange;
+    type Change = MapProposal;
     type Refusal = MapRefusal;
 
     fn head(&self, value: &[u8]) -> Option<RegisterHead> {
@@ -46,9 +46,9 @@ impl Rules for MapRules {
         Some(RegisterHead { epoch: map.epoch, config })
     }
 
-    fn apply(&self, current: &[u8], change: &MapChange) -> Result<Vec<u8>, MapRefusal> {
+    fn apply(&self, current: &[u8], change: &MapProposal) -> Result<Vec<u8>, MapRefusal> {
         let map = Map::decode(current).map_err(MapRefusal::Invalid)?;
-        map.apply(change).map(|next| next.encode())
+        map.after(change).map(|next| next.encode())
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) enum ProposalWaiter {
 /// A change of the map that waits to be proposed.
 #[derive(Debug)]
 struct PendingChange {
-    change: MapChange,
+    change: MapProposal,
     waiter: ProposalWaiter,
     /// When the request expires. It may become wrong with time: a node that waited to be admitted may be gone, and
     /// another one may have its address.
@@ -144,7 +144,7 @@ impl Proposals {
     pub(super) fn enqueue(
         &mut self,
         now: Now,
-        change: MapChange,
+        change: MapProposal,
         waiter: ProposalWaiter,
         out: &mut ControlOutput,
     ) -> bool {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::ids::NodeId;
-use crate::map::{Candidate, Map};
+use crate::map::{Candidate, Map, ReplicationMode};
 use crate::quorum::Quorums;
 use crate::{membership, planner, register};
 
@@ -18,6 +18,8 @@ pub struct NewCluster {
     pub shards: u16,
     /// Number of copies, and quorums.
     pub quorums: Quorums,
+    /// The mode. With an older program among the founders, the cluster is leaderless in any case.
+    pub replication: ReplicationMode,
 }
 
 /// How a node gets into its cluster.

@@ -62,7 +62,7 @@ struct World {
 const QUORUMS: Quorums = Quorums { n: 3, w: 2, r: 2 };
 
 fn founder() -> Start {
-    Start::Found(NewCluster { cluster: 77, seed: 5, shards: 32, quorums: QUORUMS })
+    Start::Found(NewCluster { cluster: 77, seed: 5, shards: 32, quorums: QUORUMS, replication: Default::default() })
 }
 
 fn seeds() -> Start {

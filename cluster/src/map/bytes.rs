@@ -2,17 +2,18 @@
 //!
 //! ```text
 //!   version 6   archive of the map
-//!   version 7   archive of the map | archive of the additions | their length: u32 | 16 bytes of 0xFF
+//!   version 7   archive of the map | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
-//! front, and drop them when it encodes the map again.
+//! front, and drop them when it encodes the map again. An archive does not describe its layout: no archived type of a
+//! released version may change, which the golden files in `cluster/tests/golden/` check.
 
 use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Map, ReplicationMode};
+use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ReplicationMode};
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
@@ -20,7 +21,7 @@ const MARK: [u8; 16] = [0xFF; 16];
 /// The fields that the archive of a [`Map`] skips.
 #[derive(Archive, Serialize, Deserialize)]
 struct MapAdditions {
-    /// By shard: the primary and its epoch.
+    /// By shard: the primary and its epoch. Empty in a leaderless cluster.
     primaries: Vec<(NodeNo, u64)>,
 }
 
@@ -30,15 +31,50 @@ fn aligned(bytes: &[u8]) -> AlignedVec<16> {
     aligned
 }
 
+/// The bytes before the version, and the version, if the map has the longer form.
+fn split_version(bytes: &[u8]) -> Option<(&[u8], u16)> {
+    let (rest, version) = bytes.strip_suffix(&MARK)?.split_last_chunk()?;
+    Some((rest, u16::from_le_bytes(*version)))
+}
+
+impl MapAdditions {
+    fn of(map: &Map) -> MapAdditions {
+        let primaries = match map.replication {
+            ReplicationMode::Leaderless => Vec::new(),
+            ReplicationMode::Log => map.placements.iter().map(|p| (p.primary, p.primary_epoch)).collect(),
+        };
+        MapAdditions { primaries }
+    }
+
+    fn add_to(self, map: &mut Map) -> Result<(), String> {
+        if !self.primaries.is_empty() {
+            if self.primaries.len() != map.placements.len() {
+                return Err("not a map: it does not name one primary for each shard".into());
+            }
+            map.replication = ReplicationMode::Log;
+        }
+        for (placement, primary) in map.placements.iter_mut().zip(self.primaries) {
+            (placement.primary, placement.primary_epoch) = primary;
+        }
+        Ok(())
+    }
+}
+
 impl Map {
+    /// The cluster version of an encoded map, without decoding it.
+    #[doc(hidden)]
+    pub fn version_of(bytes: &[u8]) -> u16 {
+        split_version(bytes).map_or(LEADERLESS_VERSION, |(_, version)| version)
+    }
+
     /// Serialises the map for the register, for disk and for peers.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = rkyv::to_bytes::<Failure>(self).expect("a map is plain data").to_vec();
-        if self.replication == ReplicationMode::Log {
-            let primaries = self.placements.iter().map(|p| (p.primary, p.primary_epoch)).collect();
-            let additions = rkyv::to_bytes::<Failure>(&MapAdditions { primaries }).expect("they are plain data");
+        if self.version >= LOG_VERSION {
+            let additions = rkyv::to_bytes::<Failure>(&MapAdditions::of(self)).expect("they are plain data");
             bytes.extend_from_slice(&additions);
             bytes.extend_from_slice(&(additions.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(&self.version.to_le_bytes());
             bytes.extend_from_slice(&MARK);
         }
         bytes
@@ -50,20 +86,19 @@ impl Map {
     /// If they are not a map, or one that violates its invariants ([`Map::check`]).
     pub fn decode(bytes: &[u8]) -> Result<Map, String> {
         let wrong = |error: Failure| format!("not a map: {error}");
-        let (first, additions) = match bytes.strip_suffix(&MARK).and_then(<[u8]>::split_last_chunk) {
-            Some((rest, len)) => {
+        let (first, additions) = match split_version(bytes) {
+            Some((rest, LOG_VERSION..=HIGHEST_VERSION)) => {
+                let (rest, len) = rest.split_last_chunk().ok_or("not a map: too short")?;
                 let at = rest.len().checked_sub(u32::from_le_bytes(*len) as usize).ok_or("not a map: too short")?;
                 (&rest[..at], Some(&rest[at..]))
             }
+            Some((_, version)) => return Err(format!("a map of version {version}, which this program does not speak")),
             None => (bytes, None),
         };
         let mut map = rkyv::from_bytes::<Map, Failure>(&aligned(first)).map_err(wrong)?;
+        map.version = Map::version_of(bytes);
         if let Some(additions) = additions {
-            let additions = rkyv::from_bytes::<MapAdditions, Failure>(&aligned(additions)).map_err(wrong)?;
-            map.replication = ReplicationMode::Log;
-            for (placement, primary) in map.placements.iter_mut().zip(additions.primaries) {
-                (placement.primary, placement.primary_epoch) = primary;
-            }
+            rkyv::from_bytes::<MapAdditions, Failure>(&aligned(additions)).map_err(wrong)?.add_to(&mut map)?;
         }
         map.check()?;
         Ok(map)

@@ -11,7 +11,7 @@ impl Map {
     #[doc(hidden)]
     #[must_use]
     pub fn with_log(mut self) -> Map {
-        self.replication = ReplicationMode::Log;
+        (self.replication, self.version) = (ReplicationMode::Log, self.version.max(super::LOG_VERSION));
         for shard in 0..self.placements.len() {
             self.placements[shard].primary = self.placements[shard].replicas[0].node;
             self.begin_term(shard);

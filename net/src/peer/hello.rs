@@ -1,15 +1,18 @@
 //! The greeting on a link: who dials which core, and who answers.
 //!
 //! ```text
-//!   0       8         10       12      14       16     18     20       22      24     32        40      48     64   80
-//!   +-------+---------+--------+-------+--------+------+------+--------+-------+------+---------+-------+------+----+
-//!   | magic | version | shards | cores | number | core | port | family | zeros | boot | cluster | zeros | node | ip |
-//!   +-------+---------+--------+-------+--------+------+------+--------+-------+------+---------+-------+------+----+
+//! 0       8         10       12      14       16     18     20       22        24     32        40      48     64   80
+//! +-------+---------+--------+-------+--------+------+------+--------+---------+------+---------+-------+------+----+
+//! | magic | version | shards | cores | number | core | port | family | highest | boot | cluster | zeros | node | ip |
+//! +-------+---------+--------+-------+--------+------+------+--------+---------+------+---------+-------+------+----+
 //! ```
 //!
 //! Hello and Welcome have the same layout, archived by rkyv. `core` is the core that a Hello asks for, and zero in
 //! a Welcome. Magic and version have the same position in all versions, so that a node with another version gets a
 //! useful error. A Refuse is a text.
+//!
+//! `highest` is the highest cluster version that the program speaks. A program that speaks only 6 sends zero there, and
+//! ignores what it gets.
 //!
 //! Pure. The owner of the links decides which peers are accepted.
 
@@ -44,6 +47,8 @@ pub struct PeerIdentity {
     pub cores: u16,
     /// The address on which it listens for links.
     pub peer: SocketAddr,
+    /// The highest cluster version that its program speaks; at least [`PROTOCOL`].
+    pub highest: u16,
 }
 
 /// A dialer, and the core that it asks for.
@@ -80,10 +85,10 @@ struct HelloBytes {
     core: u16,
     port: u16,
     family: u16,
-    reserved: u16,
+    highest: u16,
     boot: u64,
     cluster: u64,
-    reserved2: u64,
+    reserved: u64,
     node: [u8; 16],
     ip: [u8; 16],
 }
@@ -109,10 +114,10 @@ impl Hello {
             core: self.core,
             port: self.from.peer.port(),
             family,
-            reserved: 0,
+            highest: self.from.highest,
             boot: self.from.boot,
             cluster: self.from.cluster,
-            reserved2: 0,
+            reserved: 0,
             node: self.from.node.to_le_bytes(),
             ip,
         };
@@ -151,6 +156,7 @@ impl Hello {
             shards: wire.shards.to_native(),
             cores: wire.cores.to_native(),
             peer: SocketAddr::new(ip, wire.port.to_native()),
+            highest: wire.highest.to_native().max(PROTOCOL),
         };
         if from.cores == 0 || from.shards == 0 {
             return Err(HelloError::Malformed);
@@ -173,7 +179,8 @@ mod tests {
 
     fn hello(peer: &str) -> Hello {
         let peer = peer.parse().unwrap();
-        let from = PeerIdentity { cluster: 7, number: 3, node: 1 << 100, boot: 9, shards: 4096, cores: 16, peer };
+        let from =
+            PeerIdentity { cluster: 7, number: 3, node: 1 << 100, boot: 9, shards: 4096, cores: 16, peer, highest: 7 };
         Hello { from, core: 5 }
     }
 
@@ -188,6 +195,14 @@ mod tests {
         for peer in ["10.1.2.3:7000", "[fe80::1]:7000"] {
             assert_eq!(Hello::decode(&aligned(&hello(peer).encode())), Ok(hello(peer)));
         }
+    }
+
+    #[test]
+    fn the_highest_version_lies_where_a_program_of_version_6_sends_zeros() {
+        let mut bytes = aligned(&hello("10.1.2.3:1").encode());
+        assert_eq!((&bytes[8..10], &bytes[22..24]), (&[6, 0][..], &[7, 0][..]));
+        bytes[22] = 0;
+        assert_eq!(Hello::decode(&bytes).map(|hello| hello.from.highest), Ok(6));
     }
 
     #[test]

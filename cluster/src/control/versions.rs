@@ -1,0 +1,138 @@
+//! What the programs of other nodes speak, and what follows for the cluster version.
+//!
+//! The greeting of a link names the highest version of its program, and the driver passes that on with each control
+//! message. So one message of a life, of any kind, proves what that life speaks.
+//!
+//! - A cluster is founded at version 6 if an instance with an older program has taken part.
+//! - An upgrade asks every member anew, with a message that all programs answer, and is proposed when all have.
+//!
+//! Not here: the rules that the register enforces (`map/version.rs`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use gridkv_engine::Millis;
+
+use super::events::ControlOutput;
+use super::life::OwnLife;
+use super::message::{Body, Sender};
+use super::settings::NewCluster;
+use crate::ids::{NodeNo, Now};
+use crate::map::{HIGHEST_VERSION, LOG_VERSION, MAX_MEMBERS, Map, MapProposal, Member, ReplicationMode};
+
+/// How long an upgrade waits for the answers of the members.
+const ANSWER_MS: Millis = 3000;
+/// How often it asks those that have not answered.
+const ASK_MS: Millis = 500;
+/// Most members that a refusal names.
+const NAMED: usize = 8;
+
+/// An operator's upgrade, which waits for the members.
+#[derive(Debug)]
+struct UpgradeRound {
+    token: u64,
+    ask_at: Millis,
+    until: Millis,
+    /// The highest version of each life that has sent a message since the order.
+    answers: BTreeMap<NodeNo, u16>,
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct PeerVersions {
+    /// The instances without a cluster whose programs do not know the log.
+    old_instances: BTreeSet<SocketAddr>,
+    upgrade: Option<UpgradeRound>,
+}
+
+impl PeerVersions {
+    /// Notes a message from a program that speaks versions up to `highest`.
+    pub(super) fn on_heard(&mut self, now: Now, life: &OwnLife, sender: &Sender, highest: u16) {
+        if highest >= LOG_VERSION {
+            self.old_instances.remove(&sender.peer);
+        } else if life.map().is_none() && self.old_instances.len() < MAX_MEMBERS {
+            self.old_instances.insert(sender.peer);
+        }
+        let (Some(round), Some(map)) = (&mut self.upgrade, life.map()) else { return };
+        if let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) {
+            round.answers.insert(member.no, highest);
+            if map.present().all(|member| round.answers.contains_key(&member.no)) {
+                round.ask_at = now.mono;
+            }
+        }
+    }
+
+    /// The first map of the cluster that this node founds.
+    pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
+        let map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
+        match new.replication {
+            ReplicationMode::Log if self.old_instances.is_empty() => map.with_log(),
+            _ => map,
+        }
+    }
+
+    /// Begins an operator's upgrade.
+    pub(super) fn begin_upgrade(&mut self, now: Now, life: &OwnLife, token: u64, out: &mut ControlOutput) {
+        if self.upgrade.is_some() {
+            return out.proposed.push((token, Err("this node is upgrading the cluster already".into())));
+        }
+        let answers = [(life.me(), HIGHEST_VERSION)].into();
+        self.upgrade = Some(UpgradeRound { token, ask_at: now.mono, until: now.mono + ANSWER_MS, answers });
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        self.upgrade.as_ref().map(|round| round.ask_at)
+    }
+
+    /// Asks the members that have not answered, or ends the round. Returns the operator's token and the proposal if all
+    /// members speak the new version.
+    pub(super) fn on_deadline(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        out: &mut ControlOutput,
+    ) -> Option<(u64, MapProposal)> {
+        let mut round = self.upgrade.take_if(|round| round.ask_at <= now.mono)?;
+        let result = match life.map_as_member() {
+            None => Err("this node is not a member of its cluster: ask another one".into()),
+            Some(map) if map.version >= HIGHEST_VERSION => Ok(()),
+            Some(map) => {
+                let mut silent = map.present().filter(|member| !round.answers.contains_key(&member.no)).peekable();
+                if silent.peek().is_some() && now.mono < round.until {
+                    silent.for_each(|member| life.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out));
+                    round.ask_at = now.mono + ASK_MS;
+                    self.upgrade = Some(round);
+                    return None;
+                }
+                match obstacle(map, &round.answers) {
+                    Some(why) => Err(why),
+                    None => {
+                        let confirmed = map.speakers().map(|member| member.no).collect();
+                        return Some((round.token, MapProposal::Upgrade { confirmed }));
+                    }
+                }
+            }
+        };
+        out.proposed.push((round.token, result));
+        None
+    }
+}
+
+/// Why the cluster cannot be upgraded after these answers, and what to do.
+fn obstacle(map: &Map, answers: &BTreeMap<NodeNo, u16>) -> Option<String> {
+    let names = |is_meant: fn(Option<u16>) -> bool| {
+        let meant: Vec<&Member> = map.speakers().filter(|m| is_meant(answers.get(&m.no).copied())).collect();
+        let named: Vec<String> = meant.iter().take(NAMED).map(|m| format!("{} ({})", m.no, m.about.peer)).collect();
+        let more = if meant.len() > NAMED { format!(" and {} more", meant.len() - NAMED) } else { String::new() };
+        let noun = if meant.len() == 1 { "member" } else { "members" };
+        (!meant.is_empty()).then(|| format!("{noun} {}{more}", named.join(", ")))
+    };
+    if let Some(old) = names(|highest| highest.is_some_and(|highest| highest < HIGHEST_VERSION)) {
+        return Some(format!(
+            "an older program runs on {old}: restart each node with the new program first; nothing was changed"
+        ));
+    }
+    names(|highest| highest.is_none()).map(|silent| {
+        format!("no answer from {silent}: start each with the new program, or remove it; nothing was changed")
+    })
+}

@@ -1,0 +1,107 @@
+//! The cluster version: which formats and messages the members may use, and how an operator raises it.
+//!
+//! A program speaks the versions from [`LEADERLESS_VERSION`] to [`HIGHEST_VERSION`]. The version in the map only rises,
+//! and every present life speaks it: no upgrade passes an older program, and none is admitted afterwards.
+//!
+//! Not here: how a node learns what the others speak (`control/versions.rs`).
+
+use super::{Candidate, Map, MapRefusal, Member, invalid};
+use crate::ids::NodeNo;
+
+/// The first cluster version. It has only the leaderless mode.
+pub const LEADERLESS_VERSION: u16 = 6;
+/// The cluster version that adds the replicated log.
+pub const LOG_VERSION: u16 = 7;
+/// The highest cluster version that this program speaks.
+pub const HIGHEST_VERSION: u16 = LOG_VERSION;
+
+impl Map {
+    /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life
+    /// of each voter.
+    pub(crate) fn speakers(&self) -> impl Iterator<Item = &Member> {
+        let votes = |member: &Member| {
+            self.voters.iter().chain(&self.next_voters).any(|&seat| self.last_seated(seat) == Some(member))
+        };
+        self.members.iter().filter(move |member| !member.is_over() || votes(member))
+    }
+
+    /// Checks whether a program that speaks versions up to `highest` may be a member.
+    ///
+    /// # Errors
+    /// The reason, for the log of that program.
+    pub(crate) fn check_program(&self, highest: u16) -> Result<(), String> {
+        if highest >= self.version {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster has version {}, and this node's program speaks only version {highest}: start the node with \
+             the newer program",
+            self.version
+        ))
+    }
+
+    /// The map with a new life, whose program speaks versions up to `highest`.
+    pub(super) fn admitting(&self, candidate: &Candidate, highest: u16) -> Result<Map, MapRefusal> {
+        self.check_program(highest).map_err(invalid)?;
+        self.apply(&super::MapChange::Admit(candidate.clone()))
+    }
+
+    /// The map at [`HIGHEST_VERSION`], which the `confirmed` lives are known to speak.
+    pub(super) fn upgraded(&self, confirmed: &[NodeNo]) -> Result<Map, MapRefusal> {
+        if self.version >= HIGHEST_VERSION || self.speakers().any(|member| !confirmed.contains(&member.no)) {
+            return Err(MapRefusal::Stale);
+        }
+        Ok(Map { epoch: self.epoch + 1, version: HIGHEST_VERSION, ..self.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::testing::{candidate, three};
+    use crate::map::{MapChange, MapProposal, NodeStorage, Quorums};
+
+    fn upgrade(lives: &[u16]) -> MapProposal {
+        MapProposal::Upgrade { confirmed: lives.iter().copied().map(NodeNo).collect() }
+    }
+
+    #[test]
+    fn an_upgrade_changes_only_the_version_and_the_epoch() {
+        let (before, after) = (three(), three().after(&upgrade(&[1, 2, 3])).unwrap());
+        assert_eq!((before.version, after.version), (6, 7));
+        assert_eq!(Map { version: 6, epoch: after.epoch - 1, ..after.clone() }, before);
+        assert_eq!(after.after(&upgrade(&[1, 2, 3])), Err(MapRefusal::Stale));
+    }
+
+    #[test]
+    fn an_upgrade_is_stale_if_a_life_was_admitted_after_the_others_answered() {
+        for newcomer in [candidate(4, 1), candidate(2, 2)] {
+            let map = three().apply(&MapChange::Admit(newcomer)).unwrap();
+            assert_eq!(map.after(&upgrade(&[1, 2, 3])), Err(MapRefusal::Stale));
+        }
+    }
+
+    #[test]
+    fn an_upgrade_waits_for_a_voter_that_is_away_but_not_for_another_member() {
+        let without = |life| three().apply(&MapChange::Leave { life: NodeNo(life), returns: true }).unwrap();
+        assert_eq!(without(1).after(&upgrade(&[2, 3])), Err(MapRefusal::Stale));
+        assert!(without(3).after(&upgrade(&[1, 2])).is_ok());
+    }
+
+    #[test]
+    fn an_admission_that_waited_while_the_cluster_was_upgraded_refuses_an_old_program() {
+        let admit = |highest| MapProposal::Admit { candidate: candidate(4, 1), highest };
+        assert!(three().after(&admit(6)).is_ok());
+        let upgraded = three().after(&upgrade(&[1, 2, 3])).unwrap();
+        assert!(upgraded.after(&admit(6)).unwrap_err().to_string().contains("the newer program"));
+        assert_eq!(upgraded.after(&admit(7)).unwrap().version, 7);
+    }
+
+    #[test]
+    fn a_cluster_with_the_log_admits_no_node_with_values_on_disk() {
+        let map = Map::create(7, 0, 32, Quorums { n: 1, w: 1, r: 1 }, candidate(1, 1));
+        let admit = MapChange::Admit(Candidate { storage: NodeStorage::Scratch, ..candidate(2, 1) });
+        assert!(map.apply(&admit).is_ok());
+        assert!(map.with_log().apply(&admit).unwrap_err().to_string().contains("a backend in memory"));
+    }
+}

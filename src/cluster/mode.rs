@@ -1,0 +1,87 @@
+//! Which replication mode a new cluster takes, and what a member's log says about the mode of its cluster.
+//!
+//! The choice counts only on the node that founds the cluster. All others find the mode in the map.
+
+use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
+
+use crate::config::ClusterConfig;
+
+/// Whether a cluster that is suited to the log takes it without being told to.
+const LOG_BY_DEFAULT: bool = false;
+
+/// The mode of a cluster that this node would found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ModeChoice {
+    pub(crate) mode: ReplicationMode,
+    /// Why, for the log.
+    reason: &'static str,
+    /// Whether the setting `replication` names the mode.
+    is_given: bool,
+}
+
+/// Chooses the mode for a node with these settings.
+pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeChoice {
+    let (mode, reason) = match config.replication {
+        Some(mode) => (mode, "the setting `replication` says so"),
+        None if LOG_BY_DEFAULT => suited_mode(config, storage),
+        None => (ReplicationMode::Leaderless, "it is the default"),
+    };
+    ModeChoice { mode, reason, is_given: config.replication.is_some() }
+}
+
+fn suited_mode(config: &ClusterConfig, storage: NodeStorage) -> (ReplicationMode, &'static str) {
+    if storage != NodeStorage::Memory {
+        (ReplicationMode::Leaderless, "the backend keeps data on disk")
+    } else if config.write_quorum <= config.replicas / 2 {
+        (ReplicationMode::Leaderless, "the write quorum is less than a majority of the replicas")
+    } else {
+        (ReplicationMode::Log, "the data is in memory, and the write quorum is a majority of the replicas")
+    }
+}
+
+impl ModeChoice {
+    /// Logs the mode of the cluster that has admitted this node, and warns if the setting names another one.
+    pub(crate) fn tell(self, map: &Map, is_founder: bool) {
+        let (replication, version, own) = (map.replication, map.version, self.mode);
+        let reason = match is_founder {
+            true if replication == own => self.reason,
+            true => "a node with an older program took part in the bootstrap",
+            false => "the cluster has it",
+        };
+        tracing::info!(%replication, version, reason, "the replication mode of the cluster");
+        if self.is_given && replication != own {
+            tracing::warn!("the cluster has replication {replication}; this node's setting, {own}, has no effect");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ReplicationMode::{Leaderless, Log};
+
+    #[test]
+    fn a_cluster_in_memory_whose_write_quorum_is_a_majority_is_suited_to_the_log() {
+        for (replicas, write_quorum, storage, mode) in [
+            (3, 2, NodeStorage::Memory, Log),
+            (3, 3, NodeStorage::Memory, Log),
+            (1, 1, NodeStorage::Memory, Log),
+            (3, 1, NodeStorage::Memory, Leaderless),
+            (4, 2, NodeStorage::Memory, Leaderless),
+            (1, 1, NodeStorage::Scratch, Leaderless),
+            (1, 1, NodeStorage::EmptyDisk, Leaderless),
+            (1, 1, NodeStorage::UsedDisk, Leaderless),
+        ] {
+            let config = ClusterConfig { replicas, write_quorum, ..ClusterConfig::default() };
+            assert_eq!(suited_mode(&config, storage).0, mode, "{write_quorum} of {replicas}, {storage:?}");
+        }
+    }
+
+    #[test]
+    fn the_setting_wins() {
+        for (write_quorum, mode) in [(1, Log), (2, Leaderless)] {
+            let config = ClusterConfig { write_quorum, replication: Some(mode), ..ClusterConfig::default() };
+            assert_eq!(choose_mode(&config, NodeStorage::Memory).mode, mode);
+        }
+    }
+}
