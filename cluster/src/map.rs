@@ -31,6 +31,7 @@
 mod bytes;
 mod primaries;
 mod proposal;
+mod switching;
 mod version;
 
 use std::collections::BTreeSet;
@@ -42,6 +43,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
 pub use proposal::MapProposal;
+#[cfg(test)]
+pub(crate) use switching::testing as switch_testing;
+pub use switching::{ModeSwitch, SwitchStage, SwitchStep};
 pub use version::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION};
 
 // Deprecated names, which programs of a release may use.
@@ -342,6 +346,9 @@ pub struct Map {
     /// every member speaks it.
     #[rkyv(with = Skip)]
     pub version: u16,
+    /// The switch from leaderless replication to the log.
+    #[rkyv(with = Skip)]
+    pub switch: ModeSwitch,
 }
 
 /// A change of one shard's placement.
@@ -494,6 +501,7 @@ impl Map {
             placements: vec![placement; usize::from(shards)],
             replication: ReplicationMode::Leaderless,
             version: LEADERLESS_VERSION,
+            switch: ModeSwitch::default(),
         }
     }
 
@@ -663,6 +671,7 @@ impl Map {
                 next.take_over(*life, reachable)?;
             }
         }
+        next.cancel_switch();
         next.settle_primaries();
         next.forget_lost();
         debug_assert_eq!(next.check(), Ok(()));
@@ -962,6 +971,7 @@ impl Map {
         ensure(self.placements.len().is_power_of_two() && self.placements.len() <= 16384, "shards are a power of two")?;
         let least = if self.replication == ReplicationMode::Log { LOG_VERSION } else { LEADERLESS_VERSION };
         ensure((least..=HIGHEST_VERSION).contains(&self.version), "the version fits the replication mode")?;
+        ensure(self.is_switch_sound(), "a member switches a leaderless cluster")?;
         let Quorums { n, w, r } = self.quorums;
         ensure(n >= 1 && usize::from(n) <= MAX_COPIES && (1..=n).contains(&w) && (1..=n).contains(&r), "quorums fit")?;
         for (shard, placement) in self.placements.iter().enumerate() {

@@ -85,6 +85,21 @@ pub enum Body {
     ClockAsked { sent: u64 },
     /// The wall clock of the sender, in unix milliseconds.
     ClockTold { sent: u64, wall: u64 },
+    /// To the node that switches the cluster to the log, about the stage in the sender's map. Version 7.
+    Switch(SwitchReport),
+}
+
+/// How far a member is in a stage of the switch to the replicated log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum SwitchReport {
+    /// Some core is not ready.
+    Working,
+    /// All cores are ready. None has turned an entry into a tombstone that expires after this time.
+    Ready { expired_until: u64 },
+    /// Its clock is wrong.
+    WrongClock,
+    /// It is stopping.
+    Stopping,
 }
 
 /// A whole message.

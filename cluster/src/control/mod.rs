@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `life` | this life's identity and newest map, which all the others read |
 //! | `joining`, `admission` | how this node gets into its cluster; how it answers others that want to |
+//! | `switching` | when the switch to the replicated log goes on, and when it is cancelled |
 //! | `versions` | at which version a cluster is founded; when an operator may raise it |
 //! | `maps` | who is sent the map, and who is asked for it. Only chosen values are maps |
 //! | `proposals`, `takeover` | this node's votes and proposals; when an operator may replace the voters |
@@ -45,6 +46,7 @@ mod proposals;
 mod settings;
 mod status;
 mod stopping;
+mod switching;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -73,11 +75,13 @@ pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
 use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
-use message::{Body, Envelope, Sender};
+use message::{Body, Envelope, Sender, SwitchReport};
 use proposals::{MapOutcome, ProposalWaiter, Proposals, ProposerWork};
 pub use settings::{ControlSettings, NewCluster, Remembered, Start};
 use status::{MemberStatus, StatusReporter};
 use stopping::Departure;
+use switching::Switching;
+pub use switching::{CoreReady, SwitchEnd, SwitchFailure};
 use takeover::TakeoverStep;
 use versions::PeerVersions;
 
@@ -87,6 +91,7 @@ pub struct Control {
     joining: Joining,
     admission: Admission,
     versions: PeerVersions,
+    switching: Switching,
     maps: MapSender,
     proposals: Proposals,
     contact: Contact,
@@ -123,6 +128,7 @@ impl Control {
             joining: Joining::new(settings.start, life.about(), known.is_some()),
             admission: Admission::default(),
             versions: PeerVersions::default(),
+            switching: Switching::default(),
             maps: MapSender::default(),
             proposals: Proposals::new(&life, remembered.voter),
             contact: Contact::new(settings.membership),
@@ -238,6 +244,11 @@ impl Control {
         self.life.map_as_member().map_or(0, |map| map.needing(self.me(), is_there))
     }
 
+    /// How the last switch to the replicated log has ended that this node began.
+    pub fn switch_end(&self) -> Option<SwitchEnd> {
+        self.switching.end()
+    }
+
     /// Checks the invariants.
     pub fn invariants(&self) {
         self.joining.invariants();
@@ -333,12 +344,13 @@ impl Control {
             }
             Body::ClockAsked { sent } => self.life.send(sender.peer, Body::ClockTold { sent, wall: now.wall }, out),
             Body::ClockTold { sent, wall } => self.on_clock(now, &sender, sent, wall, out),
+            Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
 
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
-    pub fn propose(&mut self, now: Now, token: u64, change: MapChange, out: &mut ControlOutput) {
+    pub fn propose(&mut self, now: Now, token: u64, change: impl Into<MapProposal>, out: &mut ControlOutput) {
         self.ask(now, change, ProposalWaiter::Operator(token), out);
     }
 
@@ -365,6 +377,11 @@ impl Control {
         if let Some(map) = self.life.map_as_member() {
             self.status.on_filled(now, map, shard, epoch);
         }
+    }
+
+    /// Call this when a core has done its part of a stage of the switch to the replicated log.
+    pub fn on_core_ready(&mut self, now: Now, ready: CoreReady) {
+        self.switching.on_core_ready(now, &self.life, ready);
     }
 
     /// Call this when a core has no room for further entries. Returns whether that is news.
@@ -404,6 +421,7 @@ impl Control {
             self.contact.next_deadline(),
             self.joining.next_deadline(),
             self.versions.next_deadline(),
+            self.switching.next_deadline(),
             self.status.next_deadline(),
             self.clock_rounds.next_deadline(),
             self.leading.next_deadline(),
@@ -433,6 +451,9 @@ impl Control {
             self.status.report_soon(now);
         }
         self.leading.ask_joiners(now, &self.life, out);
+        if self.switching.next_deadline().is_some_and(|at| at <= now.mono) {
+            self.switch(now, out);
+        }
         if self.leading.is_due(now) {
             self.plan(now, out);
         }
@@ -477,6 +498,19 @@ impl Control {
             JoinAnswer::Reply(body) => self.life.send(peer, body, out),
             JoinAnswer::Ticket => self.life.send_ticket(now, peer, boot, out),
             JoinAnswer::Propose(admit) => self.ask(now, admit, ProposalWaiter::Joiner(peer, id, boot), out),
+        }
+    }
+
+    /// Does what is due of the switch to the replicated log.
+    fn switch(&mut self, now: Now, out: &mut ControlOutput) {
+        let trouble = self.departure.leaving().map(|_| SwitchReport::Stopping);
+        let trouble = trouble.or(self.clock().0.then_some(SwitchReport::WrongClock));
+        let step = self.switching.on_deadline(now, &self.life, self.contact.alive(), trouble, out);
+        for peer in self.switching.unheard(now, &self.life) {
+            self.maps.send(now, &self.life, peer, out);
+        }
+        if let Some(step) = step.filter(|_| !self.proposals.is_busy()) {
+            self.ask(now, step, ProposalWaiter::Nobody, out);
         }
     }
 
@@ -586,6 +620,7 @@ impl Control {
         self.admission.on_map(&map);
         self.leading.on_map(&map);
         self.status.on_map(&map);
+        self.switching.on_map(now, &map, self.life.me());
         self.gossip(now, out, |membership, swim| membership.on_map(now, map.present().map(|m| m.about.id), swim));
         if self.membership().is_some() {
             self.warnings.tell_risk(&map, self.contact.alive(), out);

@@ -1230,6 +1230,13 @@ impl Coordinator {
         }
     }
 
+    /// Ends all operations as their deadlines would.
+    pub(crate) fn expire_all(&mut self, cx: &mut Context<'_>) {
+        for number in self.numbers() {
+            self.expire(cx, number);
+        }
+    }
+
     fn expire(&mut self, cx: &mut Context<'_>, number: u64) {
         let Some(token) = self.place(number).map(|op| op.token) else { return };
         let reads = self.joined.get(&token).is_some_and(|joined| joined.found.is_some());

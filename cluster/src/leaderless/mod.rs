@@ -7,6 +7,7 @@
 //! | [`replica`] | how a replica answers requests |
 //! | [`fill`], [`repair`], [`purge`] | how a replica is filled; how replicas become equal; when tombstones are purged |
 //! | [`sync`] | one exchange that makes a shard equal to a peer's copy |
+//! | `seal` | when all copies are equal, before the switch to the log |
 //! | `succession` | how long a new orderer waits for the writes of the last one |
 //! | [`context`] | nothing: it is what the hub lends to the machines above |
 //! | [`hints`] | writes kept for a replica that is down: limited, replayed, and recorded if dropped |
@@ -24,6 +25,7 @@ pub mod hints;
 pub mod purge;
 pub mod repair;
 pub mod replica;
+mod seal;
 pub mod shards;
 mod succession;
 pub mod sync;

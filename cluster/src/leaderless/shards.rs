@@ -11,6 +11,8 @@
 //!
 //! The data is the engine's [`Store`], lent with every input. Time comes in as [`Now`]. So the same bytes run in a node
 //! and in the simulator.
+//!
+//! While the map is at [`SwitchStage::Seal`], only `seal` and the replica's answers to it get any input.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -31,9 +33,10 @@ use crate::leaderless::hints::{self, HINT, HintStats, Hints};
 use crate::leaderless::purge::{self, PURGE, Purge, PurgeStats};
 use crate::leaderless::repair::{self, REPAIR, Repair, RepairStats, SweepStats};
 use crate::leaderless::replica::{self, ReplicaStats};
+use crate::leaderless::seal::{SEAL, Sealing};
 use crate::leaderless::succession::Successions;
 use crate::leaderless::wire::{Ask, Message, Why};
-use crate::map::Map;
+use crate::map::{Map, SwitchStage};
 #[cfg(doc)]
 use crate::outbox::Outcome;
 use crate::outbox::{Changed, Class, Failure, Found, Outbox, Value};
@@ -167,6 +170,7 @@ pub struct Shards {
     fill: Fill,
     repair: Repair,
     purge: Purge,
+    seal: Option<Sealing>,
     replica: ReplicaStats,
     orders: Vec<OrderRequest>,
     successions: Successions,
@@ -190,7 +194,7 @@ struct EarlyMessage {
 macro_rules! lend {
     ($self:ident, $now:expr, $store:expr, $out:expr) => {
         Context {
-            now: $now,
+            now: Now { wall: $self.seal.as_ref().map_or($now.wall, |seal| seal.wall), ..$now },
             store: $store,
             view: &$self.view,
             hints: &mut $self.hints,
@@ -239,6 +243,7 @@ impl Shards {
             fill: Fill::new(limits.fill),
             repair: Repair::new(limits.repair),
             purge: Purge::new(limits.purge),
+            seal: None,
             replica: ReplicaStats::default(),
             orders: Vec::new(),
             successions: Successions::default(),
@@ -285,7 +290,7 @@ impl Shards {
     /// what differs. `false`: such a sweep is under way. [`Shards::sweep`] tells how far it is.
     pub fn repair_now(&mut self, now: Now, store: &mut Store, only: Option<ShardId>, out: &mut Outbox) -> bool {
         let cx = &mut lend!(self, now, store, out);
-        self.repair.begin_now(cx, only)
+        self.seal.is_none() && self.repair.begin_now(cx, only)
     }
 
     /// How far the comparison of [`Shards::repair_now`] is, or how the last one ended.
@@ -301,6 +306,10 @@ impl Shards {
 
     /// Begins an operation. It ends under its `token` in [`Outbox::take_done`], perhaps at once.
     pub fn begin(&mut self, now: Now, store: &mut Store, token: u64, operation: Operation<'_>, out: &mut Outbox) {
+        if self.seal.is_some() {
+            // The driver holds its clients' requests back. This is the command of a peer that has given it up.
+            return out.fail(token, Failure::NoOrderer { shard: self.view.owned.start });
+        }
         if let Operation::Commit { changes, ordered: true, .. } = &operation
             && let Some(Changed { hash, .. }) = changes.first()
         {
@@ -383,6 +392,9 @@ impl Shards {
                 return self.keep_early(now, from, message, out);
             }
         }
+        if self.seal.is_some() && message.ask().op & MACHINES != SEAL {
+            return;
+        }
         if matches!(message, Message::Write(..) | Message::Inherit(..)) && store.is_disk_behind() {
             return self.cold.keep_write(now.mono, DiskWaiter::peer(from, message));
         }
@@ -405,6 +417,7 @@ impl Shards {
             _ if ask.op & MACHINES == FILL => self.fill.on_answer(cx, from, message),
             _ if ask.op & MACHINES == PURGE => self.purge.on_answer(cx, from, message),
             _ if ask.op & MACHINES == REPAIR => self.repair.on_answer(cx, from, message),
+            _ if ask.op & MACHINES == SEAL => self.seal.iter_mut().for_each(|seal| seal.on_answer(cx, from, message)),
             Message::Wrote(ask) if ask.op & HINT != 0 => cx.hints.on_answer(from, ask.op, true),
             Message::Wrote(ask) => self.coordinator.on_wrote(cx, from, ask),
             Message::Found(ask, found, whole) => self.coordinator.on_found(cx, from, ask, found, whole),
@@ -523,13 +536,36 @@ impl Shards {
         self.view.me = me;
         self.note_orderers(now, &before, follows);
         store.set_node(me.0);
+        self.unseal(store);
         let cx = &mut lend!(self, now, store, out);
+        let stage = cx.view.map.switch.stage.filter(|_| me != NodeNo(0));
+        if stage == Some(SwitchStage::Seal) {
+            self.coordinator.expire_all(cx);
+            self.seal = Some(Sealing::new(cx));
+            return;
+        }
         // What a copy gives up goes before an operation that begins anew meets it.
         self.fill.on_map(cx);
         self.coordinator.on_map(cx, follows);
         self.repair.on_map(cx);
         self.purge.on_change(cx);
+        if stage == Some(SwitchStage::Repair) {
+            self.repair.begin_now(cx, None);
+        }
         self.take_early(now, store, out);
+    }
+
+    /// Whether this core is sealed, and has found the copies equal that it compares. If so, the time at which its
+    /// store's clock stands.
+    pub(crate) fn equal_at(&self) -> Option<Millis> {
+        self.seal.as_ref().filter(|seal| seal.is_done()).map(|seal| seal.wall)
+    }
+
+    /// Lets entries expire again, if this core was sealed.
+    pub(crate) fn unseal(&mut self, store: &mut Store) {
+        if self.seal.take().is_some_and(|seal| seal.stops_expiry) {
+            store.keep_expired(false);
+        }
     }
 
     /// Notes which shards another node ordered in the map before, and this one orders now.
@@ -578,6 +614,9 @@ impl Shards {
         let away: Vec<NodeNo> = self.view.alive.difference(&alive).copied().collect();
         let back: Vec<NodeNo> = alive.difference(&self.view.alive).copied().collect();
         self.view.alive = alive;
+        if self.seal.is_some() {
+            return;
+        }
         let cx = &mut lend!(self, now, store, out);
         for node in away {
             self.coordinator.on_away(cx, node);
@@ -592,11 +631,14 @@ impl Shards {
     /// Whether this core is on its way through a shard, a slice per call of [`Shards::on_deadline`], or fills one, a
     /// few milliseconds' worth per call: these should come every few milliseconds then.
     pub fn is_walking(&self) -> bool {
-        self.purge.fences.next_deadline().is_some() || self.fill.is_asking()
+        self.seal.is_some() || self.purge.fences.next_deadline().is_some() || self.fill.is_asking()
     }
 
     /// When to call [`Shards::on_deadline`], if nothing else happens.
     pub fn next_deadline(&self, now: Now) -> Option<Millis> {
+        if let Some(seal) = &self.seal {
+            return seal.next_deadline();
+        }
         let machines = [
             self.coordinator.next_deadline(),
             self.hints.next_deadline(),
@@ -610,6 +652,9 @@ impl Shards {
     /// Time has passed.
     pub fn on_deadline(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
         let cx = &mut lend!(self, now, store, out);
+        if let Some(seal) = &mut self.seal {
+            return seal.on_deadline(cx);
+        }
         self.coordinator.on_deadline(cx);
         self.fill.on_deadline(cx);
         self.repair.on_deadline(cx);
@@ -625,6 +670,7 @@ impl Shards {
         self.fill.invariants();
         self.repair.invariants();
         self.purge.invariants();
+        self.seal.iter().for_each(Sealing::invariants);
         assert!(self.orders.len() <= MAX_ORDERS, "orders are bounded");
         assert!(self.early.len() <= MAX_EARLY, "messages that wait for a map are bounded");
     }

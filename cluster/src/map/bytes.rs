@@ -13,7 +13,7 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ReplicationMode};
+use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, ReplicationMode};
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
@@ -23,6 +23,7 @@ const MARK: [u8; 16] = [0xFF; 16];
 struct MapAdditions {
     /// By shard: the primary and its epoch. Empty in a leaderless cluster.
     primaries: Vec<(NodeNo, u64)>,
+    switch: ModeSwitch,
 }
 
 fn aligned(bytes: &[u8]) -> AlignedVec<16> {
@@ -43,10 +44,11 @@ impl MapAdditions {
             ReplicationMode::Leaderless => Vec::new(),
             ReplicationMode::Log => map.placements.iter().map(|p| (p.primary, p.primary_epoch)).collect(),
         };
-        MapAdditions { primaries }
+        MapAdditions { primaries, switch: map.switch }
     }
 
     fn add_to(self, map: &mut Map) -> Result<(), String> {
+        map.switch = self.switch;
         if !self.primaries.is_empty() {
             if self.primaries.len() != map.placements.len() {
                 return Err("not a map: it does not name one primary for each shard".into());

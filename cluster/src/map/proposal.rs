@@ -3,7 +3,7 @@
 //! [`MapChange`] is part of the released API and gains no variant, so other changes are added here. A proposal never
 //! leaves its node: only the map that results from it does.
 
-use super::{Candidate, Map, MapChange, MapRefusal};
+use super::{Candidate, Map, MapChange, MapRefusal, SwitchStep};
 use crate::ids::NodeNo;
 
 /// A change of the map.
@@ -24,6 +24,13 @@ pub enum MapProposal {
         /// The lives that are known to speak that version.
         confirmed: Vec<NodeNo>,
     },
+    /// A step of the switch to the replicated log. Any other change cancels the switch.
+    Switch {
+        /// The epoch of the map that it follows. It is stale at any other.
+        epoch: u64,
+        /// The step.
+        step: SwitchStep,
+    },
 }
 
 impl From<MapChange> for MapProposal {
@@ -39,10 +46,13 @@ impl Map {
     /// A [`MapRefusal`]. The result depends only on the map and the proposal.
     #[doc(hidden)]
     pub fn after(&self, proposal: &MapProposal) -> Result<Map, MapRefusal> {
-        match proposal {
+        let mut next = match proposal {
+            MapProposal::Switch { epoch, step } => return self.switched(*epoch, *step),
             MapProposal::Change(change) => self.apply(change),
             MapProposal::Admit { candidate, highest } => self.admitting(candidate, *highest),
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
-        }
+        }?;
+        next.cancel_switch();
+        Ok(next)
     }
 }

@@ -68,6 +68,8 @@ pub(crate) enum Kind {
     Repair,
     /// As repair, for versions up to that one and whatever the floor: the reconciliation of a purge.
     Round(Version),
+    /// As repair, while nothing is on its way: before the switch to the log.
+    Seal,
 }
 
 /// How a conversation stands.
@@ -500,7 +502,7 @@ impl Session {
             let entry = Entry { expires_at, ..entry };
             let exempt = match self.kind {
                 Kind::Fill | Kind::Merge | Kind::Round(_) => true,
-                Kind::Repair => false,
+                Kind::Repair | Kind::Seal => false,
             };
             let taken = match exempt {
                 true => cx.store.fill(hash, entry, cx.now.wall),
@@ -592,7 +594,7 @@ impl Session {
                 let is_hidden = here.len() <= 1 && there.len() <= 1 && ours.max(theirs) > until;
                 self.differences += u64::from(!is_hidden);
             }
-            Kind::Repair => self.differences += 1,
+            Kind::Repair | Kind::Seal => self.differences += 1,
         }
         if theirs > ours {
             self.wants.push(hash);
