@@ -31,6 +31,7 @@
 mod bytes;
 mod primaries;
 mod proposal;
+mod sizes;
 mod switching;
 mod version;
 
@@ -584,18 +585,19 @@ impl Map {
 
     /// The lives that hold a complete copy of some shard. If any other life ends, no data is lost.
     pub fn holders(&self) -> BTreeSet<NodeNo> {
-        self.placements.iter().flat_map(Placement::read_set).filter(|r| !r.filling).map(|r| r.node).collect()
+        let sets = self.placements.iter().flat_map(|placement| self.keeping_sets(placement));
+        sets.flatten().filter(|r| !r.filling).map(|r| r.node).collect()
     }
 
     /// Number of shards that lose data if this life ends: it has a complete copy, and too few other complete
     /// copies are on lives accepted by `counts`. Every acknowledged write is on at least one of any
-    /// [`Quorums::sources`] complete copies.
+    /// [`Quorums::sources`] complete copies; under the log, of any half of a set, rounded up.
     pub fn needing(&self, life: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
-        let needs = |placement: &&Placement| {
-            let set = placement.read_set();
-            placement.is_readable(life) && self.others(&set, life, &counts) < self.quorums.sources(set.len())
+        let needs = |set: Vec<Replica>| {
+            let has_copy = set.iter().any(|r| r.node == life && !r.filling);
+            has_copy && self.others(&set, life, &counts) < self.sources(set.len())
         };
-        self.placements.iter().filter(needs).count()
+        self.placements.iter().filter(|placement| self.keeping_sets(placement).any(needs)).count()
     }
 
     /// Number of moving shards that, without this life, could not be served or could not finish their move. A move
@@ -604,7 +606,7 @@ impl Map {
     pub fn moving_with(&self, life: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
         let needs = |placement: &&Placement| {
             let old = &placement.replicas;
-            let (w, silent) = (self.quorums.of(old.len()).0, self.quorums.blocks_reads(old.len()));
+            let (w, silent) = (self.to_write(old.len()), self.blocks_reads(old.len()));
             let is_needed = match placement.stage {
                 Stage::Normal => false,
                 Stage::WriteBoth => placement.leaving != Some(life) || placement.joining.is_none(),

@@ -19,6 +19,7 @@ use gridkv_cluster::control::{
 };
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::{Candidate, Map, MapChange};
+use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
 use gridkv_engine::Millis;
@@ -96,6 +97,8 @@ pub(crate) enum ControlInput {
     Adopted(u64),
     /// A core holds all data of a shard. The number is the shard epoch.
     Filled(ShardId, u64),
+    /// Shards of a core need other primaries.
+    Doubts(Vec<PrimaryDoubt>),
     /// A core has no room for further shards.
     Full,
     /// A core has met a peer with a map of this epoch.
@@ -468,6 +471,11 @@ impl ControlDriver {
                 let _ = to.send(end);
             }
         }
+        for (no, shards) in out.deposed {
+            let member = self.control.map().and_then(|map| map.member(no));
+            let node = member.map_or_else(|| format!("member {no}"), |member| member.about.peer.to_string());
+            tracing::info!(shards, "failover: other replicas take over from {node}, which is silent or far behind");
+        }
         for event in &out.events {
             if matches!(event, ClusterEvent::Orphaned(voter) if self.door.refusing_node(&[*voter]).is_some()) {
                 // The voter runs, and the log has the reason for its refusal.
@@ -578,6 +586,9 @@ impl ControlDriver {
         match input {
             ControlInput::Adopted(epoch) => self.on_adopted(now, epoch, flushes),
             ControlInput::Filled(shard, epoch) => self.control.on_filled(now, shard.0, epoch),
+            ControlInput::Doubts(doubts) => {
+                doubts.into_iter().for_each(|doubt| self.control.on_doubt(now, doubt, &mut self.out));
+            }
             ControlInput::Full => {
                 if self.control.on_full(now) {
                     tracing::warn!("this node has no room for further shards: raise maxmemory, or free its disk");

@@ -321,6 +321,7 @@ impl ClusterPart {
             .into_iter()
             .map(|(shard, epoch)| ControlInput::Filled(shard, epoch))
             .chain(wanted)
+            .chain(Some(self.out.take_doubts()).filter(|doubts| !doubts.is_empty()).map(ControlInput::Doubts))
             .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
     }
 

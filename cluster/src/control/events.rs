@@ -102,6 +102,8 @@ pub struct ControlOutput {
     pub quarantined: Option<(bool, Millis)>,
     /// Events.
     pub events: Vec<ClusterEvent>,
+    /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.
+    pub deposed: Vec<(NodeNo, usize)>,
     /// Results of [`Control::propose`], by token: an error gives the reason of a refusal.
     pub proposed: Vec<(u64, Result<(), String>)>,
 }

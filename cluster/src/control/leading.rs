@@ -235,6 +235,9 @@ impl Leading {
         let leads = life.is_member() && self.leader(life, contact.alive()) == Some(life.me());
         self.must_read |= leads && !self.led;
         self.led = leads;
+        if !leads {
+            self.planner.on_following();
+        }
         if self.must_read && life.is_member() && !is_busy && self.read_at <= now.mono {
             (self.must_read, self.read_at) = (false, now.mono + READ_MS);
             return Some(PlannedProposal::Read);

@@ -18,7 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::founding::FoundingHello;
-use crate::ids::{NodeId, NodeNo};
+use crate::ids::{LogPosition, NodeId, NodeNo};
 use crate::map::Candidate;
 use crate::register::RegisterMessage;
 
@@ -56,6 +56,19 @@ pub struct Ticket {
     pub at: u64,
 }
 
+/// A [`crate::outbox::PrimaryDoubt`], as it travels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ShardDoubt {
+    /// The shard.
+    pub shard: u16,
+    /// The epoch in which its primary was named.
+    pub term: u64,
+    /// The end of the sender's log, if the sender can take over.
+    pub last: Option<LogPosition>,
+    /// Set if the sender is the primary, and hands the shard to that replica.
+    pub best: Option<NodeNo>,
+}
+
 /// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Body {
@@ -87,6 +100,9 @@ pub enum Body {
     ClockTold { sent: u64, wall: u64 },
     /// To the node that switches the cluster to the log, about the stage in the sender's map. Version 7.
     Switch(SwitchReport),
+    /// Shards that need another primary; and whether the sender would rather not be one, because it is stopping or its
+    /// clock is wrong. Only under the replicated log.
+    Doubts { doubts: Vec<ShardDoubt>, is_unfit: bool },
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

@@ -26,6 +26,7 @@
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
+//! | `failover` | which voter hears of a silent primary, and which replica takes over |
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
@@ -36,6 +37,7 @@ mod clock_rounds;
 pub mod clocks;
 mod contact;
 mod events;
+mod failover;
 mod joiners;
 mod joining;
 mod leading;
@@ -63,6 +65,7 @@ use crate::founding::DoubtfulSeeds;
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
+use crate::outbox::PrimaryDoubt;
 use crate::planted::Planted;
 use crate::register::ProposerOutput;
 use admission::{Admission, JoinAnswer};
@@ -70,6 +73,7 @@ use clock_rounds::ClockRounds;
 use contact::Contact;
 use events::ClusterWarnings;
 pub use events::{ClusterEvent, ControlOutput, Disk};
+use failover::{DoubtSender, FailoverJudge};
 use joining::{JoinRound, Joining};
 pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
@@ -98,6 +102,8 @@ pub struct Control {
     clock_rounds: ClockRounds,
     status: StatusReporter,
     leading: Leading,
+    doubts: DoubtSender,
+    failover: FailoverJudge,
     departure: Departure,
     warnings: ClusterWarnings,
 }
@@ -135,6 +141,8 @@ impl Control {
             clock_rounds: ClockRounds::default(),
             status: StatusReporter::new(),
             leading: Leading::new(settings.planner),
+            doubts: DoubtSender::default(),
+            failover: FailoverJudge::default(),
             departure: Departure::default(),
             warnings: ClusterWarnings::default(),
             life,
@@ -345,6 +353,7 @@ impl Control {
             Body::ClockAsked { sent } => self.life.send(sender.peer, Body::ClockTold { sent, wall: now.wall }, out),
             Body::ClockTold { sent, wall } => self.on_clock(now, &sender, sent, wall, out),
             Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
+            Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
@@ -382,6 +391,11 @@ impl Control {
     /// Call this when a core has done its part of a stage of the switch to the replicated log.
     pub fn on_core_ready(&mut self, now: Now, ready: CoreReady) {
         self.switching.on_core_ready(now, &self.life, ready);
+    }
+
+    /// Call this when a core doubts the primary of a shard. Doubts leave together at a deadline that is due now.
+    pub fn on_doubt(&mut self, now: Now, doubt: PrimaryDoubt, _out: &mut ControlOutput) {
+        self.doubts.on_doubt(now, &self.life, doubt);
     }
 
     /// Call this when a core has no room for further entries. Returns whether that is news.
@@ -425,6 +439,8 @@ impl Control {
             self.status.next_deadline(),
             self.clock_rounds.next_deadline(),
             self.leading.next_deadline(),
+            self.doubts.next_deadline(),
+            self.failover.next_deadline(),
         ];
         parts.into_iter().flatten().filter(|&at| at != Millis::MAX).min()
     }
@@ -450,6 +466,9 @@ impl Control {
         if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {
             self.status.report_soon(now);
         }
+        let is_unfit = quarantined || self.departure.leaving().is_some();
+        self.doubts.on_deadline(now, &self.life, self.contact.alive(), is_unfit, out);
+        self.fail_over(now, out);
         self.leading.ask_joiners(now, &self.life, out);
         if self.switching.next_deadline().is_some_and(|at| at <= now.mono) {
             self.switch(now, out);
@@ -511,6 +530,17 @@ impl Control {
         }
         if let Some(step) = step.filter(|_| !self.proposals.is_busy()) {
             self.ask(now, step, ProposalWaiter::Nobody, out);
+        }
+    }
+
+    /// Proposes new primaries, if that is due.
+    fn fail_over(&mut self, now: Now, out: &mut ControlOutput) {
+        let may_propose = || !self.proposals.excludes_failover() && !self.contact.is_isolated(&self.life);
+        let Some((change, deposed)) = self.failover.on_deadline(now, &self.life, may_propose) else { return };
+        if self.proposals.enqueue(now, change.into(), ProposalWaiter::Failover(deposed), out) {
+            let work = self.proposals.make_way(now);
+            self.follow(now, work, out);
+            self.next_proposal(now, out);
         }
     }
 
@@ -586,6 +616,7 @@ impl Control {
                     TakeoverStep::Refuse(why) => out.proposed.push((token, Err(why))),
                 }
             }
+            ProposalWaiter::Failover(deposed) => self.failover.on_outcome(now, deposed, &outcome, out),
             ProposalWaiter::Leaver(peer) => stopping::tell_leaver(&self.life, peer, outcome, out),
             ProposalWaiter::Reading | ProposalWaiter::Voters | ProposalWaiter::Nobody => {}
         }

@@ -1,7 +1,8 @@
 //! This node's part in changing the map: its vote, its proposer, and the changes that wait for their turn.
 //!
 //! One proposal runs at a time. Each has a [`ProposalWaiter`], to which the hub brings the outcome. A voter's messages
-//! leave only when its promises are on disk: see [`ControlOutput::disk`].
+//! leave only when its promises are on disk: see [`ControlOutput::disk`]. Clients wait for a failover, so it goes ahead
+//! of other changes, even of one that has begun.
 //!
 //! Not here: how a value is chosen ([`crate::register`]), and which changes are wanted (`leading`, `admission`).
 
@@ -66,6 +67,8 @@ pub(super) enum ProposalWaiter {
     Reading,
     /// The planner, which wants to change the voters.
     Voters,
+    /// The shards that get new primaries: how many each node loses.
+    Failover(Vec<(NodeNo, usize)>),
     /// A stopping node: its address.
     Leaver(SocketAddr),
     /// The planner, or nobody.
@@ -89,6 +92,8 @@ pub(super) struct Proposals {
     /// The current proposal, and those that wait.
     proposing: Option<ProposalWaiter>,
     waiting: VecDeque<PendingChange>,
+    /// When the request for the current proposal expires.
+    until: Millis,
 }
 
 impl Proposals {
@@ -100,7 +105,7 @@ impl Proposals {
             // It was adopted, so it was chosen.
             proposer.learn(&map.encode());
         }
-        Proposals { acceptor: Acceptor::new(voter), proposer, proposing: None, waiting: VecDeque::new() }
+        Proposals { acceptor: Acceptor::new(voter), proposer, proposing: None, waiting: VecDeque::new(), until: 0 }
     }
 
     pub(super) fn plant(&mut self, planted: Planted) {
@@ -159,7 +164,10 @@ impl Proposals {
             return false;
         }
         // Before a takeover, all other changes would wait for voters in vain.
-        let place = if matches!(waiter, ProposalWaiter::Takeover(..)) { 0 } else { self.waiting.len() };
+        let place = match waiter {
+            ProposalWaiter::Takeover(..) | ProposalWaiter::Failover(_) => 0,
+            _ => self.waiting.len(),
+        };
         self.waiting.insert(place, PendingChange { change, waiter, until: now.mono + WAIT_MS });
         true
     }
@@ -170,11 +178,42 @@ impl Proposals {
             return None;
         }
         let PendingChange { change, waiter, until } = self.waiting.pop_front()?;
-        self.proposing = Some(waiter);
-        Some(match until < now.mono {
-            true => vec![ProposerOutput::Done(ProposalOutcome::Unavailable)],
-            false => work_of(|wants| self.proposer.propose(now, change, PROPOSE_MS, wants)),
-        })
+        let is_urgent = matches!(waiter, ProposalWaiter::Failover(_));
+        (self.proposing, self.until) = (Some(waiter), until);
+        if until < now.mono {
+            return Some(vec![ProposerOutput::Done(ProposalOutcome::Unavailable)]);
+        }
+        if is_urgent {
+            // The leader has made the last ballots, and may be the node that has died.
+            self.proposer.outbid(self.acceptor.state().promised);
+        }
+        let work = work_of(|wants| self.proposer.propose(now, change, PROPOSE_MS, wants));
+        if is_urgent {
+            self.proposer.hurry(now);
+        }
+        Some(work)
+    }
+
+    /// Whether a failover must wait: for another one, or for a takeover, which it could only delay.
+    pub(super) fn excludes_failover(&self) -> bool {
+        let mut waiters = self.proposing.iter().chain(self.waiting.iter().map(|pending| &pending.waiter));
+        self.waiting.len() + 1 >= MAX_WAITING
+            || waiters.any(|waiter| matches!(waiter, ProposalWaiter::Failover(_) | ProposalWaiter::Takeover(..)))
+    }
+
+    /// Gets the current proposal out of the way of the failover that waits first. A change that no voter has seen
+    /// returns to the queue. A change of voters ends, because it may wait for a dead one. Any other hurries.
+    pub(super) fn make_way(&mut self, now: Now) -> ProposerWork {
+        let mut wants = Vec::new();
+        if let Some(change) = self.proposer.withdraw() {
+            let pending = PendingChange { change, waiter: self.finish(), until: self.until };
+            self.waiting.insert(self.waiting.len().min(1), pending);
+        } else if self.proposing == Some(ProposalWaiter::Voters) {
+            self.proposer.give_up(&mut wants);
+        } else {
+            self.proposer.hurry(now);
+        }
+        wants
     }
 
     /// Proposes the first map of a cluster.

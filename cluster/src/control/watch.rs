@@ -59,7 +59,7 @@ pub fn at_risk(map: &Map, alive: &BTreeSet<NodeNo>) -> usize {
     let risky = |placement: &&Placement| {
         let copies = placement.replicas.len();
         let there = complete(placement).filter(|node| alive.contains(node)).count();
-        there < map.quorums.of(copies).0 || there <= 1 && copies > 1
+        there < map.to_write(copies) || there <= 1 && copies > 1
     };
     map.placements.iter().filter(risky).count()
 }

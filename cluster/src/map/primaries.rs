@@ -24,10 +24,11 @@ impl Map {
             && self.member(node).is_some_and(|member| !member.is_over())
     }
 
-    /// The present primary, or else the first replica that can be one.
+    /// The present primary, or else the first replica that can be one. A replica that leaves the set comes last.
     fn choose_primary(&self, placement: &Placement) -> Option<NodeNo> {
-        let replicas = placement.replicas.iter().map(|r| r.node);
-        std::iter::once(placement.primary).chain(replicas).find(|&node| self.can_be_primary(placement, node))
+        let staying = placement.replicas.iter().map(|r| r.node).filter(|&node| placement.leaving != Some(node));
+        let mut all = std::iter::once(placement.primary).chain(staying).chain(placement.leaving);
+        all.find(|&node| self.can_be_primary(placement, node))
     }
 
     /// Returns false if that node is the primary already, or cannot be.

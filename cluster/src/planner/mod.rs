@@ -13,6 +13,9 @@
 //!                                      orderers spread evenly    (when nothing else is to do)
 //! ```
 //!
+//! Under the replicated log the orderer is the shard's primary (`primaries`), and the sizes of quorums are majorities
+//! (`Map::sources`).
+//!
 //! Promises:
 //! - A stage is left only when enough replicas have adopted it (`docs/protocols/moves.md` has the reasons).
 //!   Adoption is only read from [`PlannerView::adopted`] and from the map itself: if a node runs again under a new
@@ -30,7 +33,9 @@
 //! replica.
 
 pub mod assign;
+mod primaries;
 pub mod rendezvous;
+mod spread;
 mod stopping;
 #[cfg(test)]
 mod tests;
@@ -40,7 +45,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use gridkv_engine::Millis;
 
 use self::assign::{Exchange, assign};
-use self::stopping::{Departures, Farewells, drained, is_completing, needs, spared};
+pub(crate) use self::primaries::PrimaryCounts;
+use self::primaries::{Primaries, can_promote};
+use self::spread::spread_orderers;
+use self::stopping::{Departures, Farewells, drained, is_completing, is_there, needs, spared};
 use crate::ids::NodeNo;
 use crate::map::{Map, MapChange, Member, Placement, Replica, ShardStep, Stage, Standing, Transition};
 
@@ -140,6 +148,7 @@ pub struct Planner {
     stepped_at: Option<Millis>,
     departures: Departures,
     farewells: Farewells,
+    primaries: Primaries,
     deadline: Option<Millis>,
 }
 
@@ -152,7 +161,7 @@ impl Planner {
     /// The next change to propose. Call it when the map or the view has changed, and at
     /// [`Planner::next_deadline`].
     pub fn plan(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<MapChange> {
-        self.deadline = None;
+        self.deadline = if map.has_log() { self.primaries.look(now, map, view) } else { None };
         if view.isolated {
             return None;
         }
@@ -169,6 +178,11 @@ impl Planner {
     /// When a node will have been down for long enough to be given up.
     pub fn next_deadline(&self) -> Option<Millis> {
         self.deadline
+    }
+
+    /// Call this while another node plans.
+    pub fn on_following(&mut self) {
+        self.primaries.forget_terms();
     }
 
     /// The stopping lives that may end as soon as their votes are not needed.
@@ -195,11 +209,25 @@ impl Planner {
             .leaving
             .keys()
             .filter_map(|&no| Some((no, self.farewells.patience(now, no)?)))
-            .filter(|&(no, _)| hands_over(no) || map.placements.iter().any(|p| is_completing(map, view, p, no)))
+            .filter_map(|(no, patience)| {
+                match hands_over(no) || map.placements.iter().any(|p| is_completing(map, view, p, no)) {
+                    true => Some((no, patience)),
+                    false => Some((no, self.primaries.has_answered_until(map, view, no)?.min(patience))),
+                }
+            })
             .collect();
-        self.deadline = waiting.values().min().copied();
+        self.deadline = waiting.values().copied().chain(self.deadline).min();
         let farewells = &self.farewells;
-        spared(map, view, |no| waiting.contains_key(&no) || !farewells.others_were_heard(now, map, view, no))
+        let has_successor = |shard: u16, placement: &Placement| match map.has_log() {
+            true => self.primaries.successor(now, map, view, shard, |_| 0).is_some(),
+            false => {
+                let takes_over = |r: &Replica| Some(r.node) != placement.orderer() && view.can_order(r.node);
+                placement.read_set().iter().any(|r| !r.filling && takes_over(r))
+            }
+        };
+        spared(map, view, has_successor, |no| {
+            waiting.contains_key(&no) || !farewells.others_were_heard(now, map, view, no)
+        })
     }
 
     /// Finds a life to give up.
@@ -237,7 +265,7 @@ impl Planner {
             };
             // It may only be cut off, and answer reads alone until its lease is over.
             let has_copy = |p: &Placement| p.replicas.iter().any(|r| r.node == member.no && !r.filling);
-            let may_answer = map.quorums.r == 1 && !is_away && map.placements.iter().any(has_copy);
+            let may_answer = map.reads_alone() && !is_away && map.placements.iter().any(has_copy);
             let patience = if may_answer { patience.max(LEASE_MS + LEASE_MS / 5) } else { patience };
             let due = view.down_since[&member.no].saturating_add(patience);
             if due > now {
@@ -251,10 +279,19 @@ impl Planner {
 
     fn steps(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Vec<ShardStep> {
         let mut steps: BTreeMap<u16, Transition> = BTreeMap::new();
-        for (shard, placement) in map.placements.iter().enumerate() {
-            let step = leave_stage(map, view, shard as u16, placement).or_else(|| replace_orderer(view, placement));
+        let mut counts = PrimaryCounts::of(map);
+        for (shard, placement) in (0..).zip(&map.placements) {
+            let step = match leave_stage(map, view, shard, placement) {
+                step if !map.has_log() => step.or_else(|| replace_orderer(view, placement)),
+                // A move goes on only when its primary has handed over.
+                step @ (None | Some(Transition::ReadNew | Transition::Finish)) => {
+                    let successor = self.primaries.successor(now, map, view, shard, |no| counts.load(map, no));
+                    successor.inspect(|&no| counts.add(no)).map(|node| Transition::First { node }).or(step)
+                }
+                step => step,
+            };
             if let Some(transition) = step.filter(|_| steps.len() < MAX_STEPS) {
-                steps.insert(shard as u16, transition);
+                steps.insert(shard, transition);
             }
         }
         self.begin_exchanges(map, view, &mut steps);
@@ -263,7 +300,10 @@ impl Planner {
         }
         let is_moving = map.placements.iter().any(|p| p.stage != Stage::Normal);
         if steps.is_empty() && !is_moving {
-            spread_orderers(map, view, &mut steps);
+            match map.has_log() {
+                true => self.primaries.spread(now, map, view, &mut steps),
+                false => spread_orderers(map, view, &mut steps),
+            }
         }
         let next = self.stepped_at.map(|at| at + BETWEEN_STEPS_MS).filter(|next| *next > now);
         if let Some(next) = next.filter(|_| can_wait(map, view, &steps)) {
@@ -275,7 +315,9 @@ impl Planner {
         }
         let step =
             |(shard, transition)| ShardStep { shard, epoch: map.placements[usize::from(shard)].epoch, transition };
-        steps.into_iter().map(step).collect()
+        let steps: Vec<ShardStep> = steps.into_iter().map(step).collect();
+        self.primaries.on_planned(&steps);
+        steps
     }
 
     fn begin_exchanges(&mut self, map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
@@ -377,7 +419,8 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
     if leaving.is_none() && copies >= usize::from(map.quorums.n) {
         return Begin::Never;
     }
-    if would_block(map, view, joining, leaving) {
+    let new_set = placement.replicas.iter().map(|r| r.node).filter(|&no| Some(no) != leaving).chain(joining);
+    if would_block(map, view, joining, leaving) || cannot_commit(map, new_set, |no| is_there(map, view, no)) {
         return Begin::Later;
     }
     let regrows = regrows(map, placement, joining);
@@ -400,7 +443,7 @@ fn begin(map: &Map, view: &PlannerView, exchange: &Exchange) -> Begin {
         if alive < copies {
             return Begin::Later;
         }
-    } else if alive < map.quorums.sources(copies) {
+    } else if alive < map.sources(copies) {
         return Begin::Later;
     } else if leaving.is_some_and(|no| view.stays(no)) && (alive < copies || joining.is_some_and(is_fresh)) {
         // Do not give up a good copy while another one is missing. A node that joined a moment ago may have
@@ -420,6 +463,11 @@ fn regrows(map: &Map, placement: &Placement, joining: Option<NodeNo>) -> bool {
 /// Whether the only copy of a shard would move to a node without room. Its keys need both nodes until the move ends.
 fn would_block(map: &Map, view: &PlannerView, joining: Option<NodeNo>, leaving: Option<NodeNo>) -> bool {
     map.quorums.n == 1 && joining.is_some_and(|no| view.full.contains(&no)) && leaving.is_some_and(|no| view.stays(no))
+}
+
+/// Whether the log could commit nothing in a set, because `counts` accepts no majority of it.
+fn cannot_commit(map: &Map, set: impl Iterator<Item = NodeNo> + Clone, counts: impl Fn(NodeNo) -> bool) -> bool {
+    map.has_log() && set.clone().filter(|&no| counts(no)).count() < map.to_commit(set.count())
 }
 
 fn is_lost(map: &Map, no: NodeNo) -> bool {
@@ -454,10 +502,10 @@ fn is_dead(map: &Map, no: NodeNo) -> bool {
 }
 
 /// Whether nobody can read this set with an epoch before `epoch`. Where one answer is enough for a read, a node that is
-/// cut off refuses it. So nobody waits for a life that was given up.
+/// cut off refuses it. So nobody waits for a life that was given up. Under the log other reads need the primary's word.
 fn is_unread(map: &Map, view: &PlannerView, set: &[Replica], epoch: u64) -> bool {
-    let r = map.quorums.of(set.len()).1;
-    let is_mute = |no| is_silent(map, view, no, epoch) || r == 1 && is_lost(map, no);
+    let r = map.to_read(set.len());
+    let is_mute = |no| is_silent(map, view, no, epoch) || (r == 1 || map.has_log()) && is_lost(map, no);
     set.iter().filter(|replica| !is_mute(replica.node)).count() < r
 }
 
@@ -563,7 +611,7 @@ fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Opti
 fn may_count(map: &Map, view: &PlannerView, placement: &Placement) -> bool {
     let serving = || placement.replicas.iter().filter(|r| !r.filling && !is_lost(map, r.node));
     let adopted = serving().filter(|r| view.has_adopted(r.node, placement.epoch)).count();
-    adopted >= map.quorums.blocks_reads(placement.replicas.len()).min(serving().count())
+    adopted >= map.blocks_reads(placement.replicas.len()).min(serving().count())
 }
 
 /// The transition out of a shard's current stage, if it is possible now.
@@ -584,7 +632,7 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
                 .then_some(Transition::AcceptLoss)
         }
         Stage::WriteBoth => {
-            let sources = map.quorums.sources(copies);
+            let sources = map.sources(copies);
             // Whoever stays in a set that gets smaller has everything afterwards.
             let stay = || placement.new_set().into_iter().map(|r| r.node).filter(|&no| !is_lost(map, no));
             let is_up = |no| view.alive.contains(&no) && map.member(no).is_some_and(|m| m.standing == Standing::Up);
@@ -600,7 +648,8 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
                 Some(joining) => !is_up(joining) || old().any(is_to_stop),
                 None => stay().next().is_none() || stay().any(|no| !view.alive.contains(&no)),
             };
-            let blocks = would_block(map, view, placement.joining, placement.leaving);
+            let blocks = would_block(map, view, placement.joining, placement.leaving)
+                || cannot_commit(map, placement.new_set().iter().map(|r| r.node), |no| is_there(map, view, no));
             if is_in_vain || blocks || old().filter(|&node| !is_lost(map, node)).count() < sources {
                 return Some(Transition::Abort);
             }
@@ -611,6 +660,7 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             };
             (adopted >= sources && is_complete).then_some(Transition::ReadNew)
         }
+        Stage::ReadNew if map.has_log() => end_logged_move(map, view, shard, placement),
         Stage::ReadNew => match placement.joining {
             // No good copy is dropped for one on a node that may just have died.
             Some(joining) if view.alive.contains(&joining) && !view.has_adopted(joining, placement.epoch) => None,
@@ -618,13 +668,36 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             Some(joining)
                 if !view.alive.contains(&joining)
                     && placement.leaving.is_none_or(|no| view.alive.contains(&no))
-                    && old().filter(|&node| !is_lost(map, node)).count() >= map.quorums.sources(copies) =>
+                    && old().filter(|&node| !is_lost(map, node)).count() >= map.sources(copies) =>
             {
                 Some(Transition::Abort)
             }
             _ => is_unread(map, view, &placement.replicas, placement.epoch).then_some(Transition::Finish),
         },
     }
+}
+
+/// The way out of [`Stage::ReadNew`] under the log. Every commit has needed the old set, so turning back is safe.
+fn end_logged_move(map: &Map, view: &PlannerView, shard: u16, placement: &Placement) -> Option<Transition> {
+    let new_set = placement.new_set();
+    let new = || new_set.iter().map(|r| r.node);
+    let (is_there, is_left) = (|no| is_there(map, view, no), |no| !is_lost(map, no));
+    let has_joiner = placement.joining.is_none_or(is_there);
+    if (!has_joiner || cannot_commit(map, new(), is_there)) && can_promote(map, view, placement) {
+        return Some(Transition::Abort);
+    }
+    // No good copy is dropped for one on a node that may just have died.
+    let is_ready = has_joiner && placement.joining.is_none_or(|no| view.has_adopted(no, placement.epoch));
+    let is_on_new_set = view.filled.contains(&(shard, placement.epoch, placement.primary));
+    if is_ready && is_on_new_set && is_unread(map, view, &placement.replicas, placement.epoch) {
+        return Some(Transition::Finish);
+    }
+    if placement.joining.is_some() && !placement.replicas.iter().any(|r| is_left(r.node)) {
+        // The joining node has the only copy, which may lack the last writes.
+        return is_ready.then_some(Transition::AcceptLoss);
+    }
+    // The report can never come. At rest, the slots of ended lives can be given away.
+    cannot_commit(map, new(), is_left).then_some(Transition::Abort)
 }
 
 /// Replaces the node that orders conditional commands by another readable one, if it is down, is not complete, or
@@ -642,50 +715,4 @@ fn replace_orderer(view: &PlannerView, placement: &Placement) -> Option<Transiti
     let find = |can: &dyn Fn(NodeNo) -> bool| placement.replicas.iter().map(|r| r.node).find(|&node| can(node));
     let node = find(&is_good).or_else(|| if orderer.is_some_and(is_there) { None } else { find(&is_there) })?;
     Some(Transition::First { node })
-}
-
-/// Balances how many shards each node orders, if some node is more than a tenth off. Leaves out nodes that joined
-/// a moment ago: if an orderer fails, its conditional commands are refused until that is noticed.
-fn spread_orderers(map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
-    let shares = assign::shares(map);
-    let is_open = |m: &Member| m.standing == Standing::Up && view.can_order(m.no) && !view.fresh.contains(&m.no);
-    let total: usize = map.members.iter().zip(&shares).filter(|(m, _)| is_open(m)).map(|(_, s)| s.ceil).sum();
-    if total == 0 {
-        return;
-    }
-    struct Orders {
-        has: i64,
-        /// The fair number, in 1/1024.
-        fair: i64,
-    }
-    let shards = map.placements.len();
-    let mut orders: BTreeMap<NodeNo, Orders> = map
-        .members
-        .iter()
-        .zip(&shares)
-        .filter(|(m, s)| is_open(m) && s.ceil > 0)
-        .map(|(m, s)| (m.no, Orders { has: 0, fair: ((shards * s.ceil) << 10).div_ceil(total) as i64 }))
-        .collect();
-    for first in map.placements.iter().filter_map(Placement::orderer) {
-        orders.entry(first).and_modify(|o| o.has += 1);
-    }
-    let has_too_many = |o: &Orders| o.has << 10 > o.fair * 11 / 10 + 1023;
-    let has_too_few = |o: &Orders| (o.has + 1) << 10 <= o.fair * 9 / 10;
-    for (shard, placement) in map.placements.iter().enumerate() {
-        if steps.len() >= (shards / 32).clamp(8, MAX_STEPS) {
-            return;
-        }
-        let Some(from) = placement.orderer().filter(|first| orders.contains_key(first)) else { continue };
-        let can = |r: &&Replica| !r.filling && r.node != from && orders.contains_key(&r.node);
-        let others = placement.replicas.iter().filter(can).map(|r| r.node);
-        let Some(to) = others.min_by_key(|no| (orders[no].has << 30) / orders[no].fair) else { continue };
-        let (giver, taker) = (&orders[&from], &orders[&to]);
-        // Each step reduces the sum of squares over shares, so this ends.
-        let is_better = (2 * taker.has + 1) * giver.fair < (2 * giver.has - 1) * taker.fair;
-        if is_better && (has_too_many(giver) || has_too_few(taker)) {
-            steps.insert(shard as u16, Transition::First { node: to });
-            orders.entry(from).and_modify(|o| o.has -= 1);
-            orders.entry(to).and_modify(|o| o.has += 1);
-        }
-    }
 }

@@ -86,13 +86,15 @@ pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement
     takes_over || placement.is_readable(life) && is_filled()
 }
 
-/// The lives whose nodes are stopping and that can be spared: their copies, and their role as orderer. `waits` tells
-/// which of them stay a little longer.
-pub(super) fn spared(map: &Map, view: &PlannerView, waits: impl Fn(NodeNo) -> bool) -> Vec<NodeNo> {
-    let orders = |no: NodeNo| {
-        let other = |p: &Placement| p.read_set().iter().any(|r| r.node != no && !r.filling && view.can_order(r.node));
-        map.placements.iter().any(|p| p.orderer() == Some(no) && other(p))
-    };
+/// The lives whose nodes are stopping and that can be spared: their copies, and their role as orderer. `has_successor`
+/// tells the shards in which that role can be handed over, `waits` the lives that stay a little longer.
+pub(super) fn spared(
+    map: &Map,
+    view: &PlannerView,
+    has_successor: impl Fn(u16, &Placement) -> bool,
+    waits: impl Fn(NodeNo) -> bool,
+) -> Vec<NodeNo> {
+    let orders = |no| (0..).zip(&map.placements).any(|(shard, p)| p.orderer() == Some(no) && has_successor(shard, p));
     let can_go = |no: NodeNo| {
         map.member(no).is_some_and(|m| !m.is_over())
             && !map.placements.iter().any(|placement| needs(map, view, placement, no))
@@ -103,7 +105,8 @@ pub(super) fn spared(map: &Map, view: &PlannerView, waits: impl Fn(NodeNo) -> bo
     view.leaving.keys().copied().filter(|&no| can_go(no)).collect()
 }
 
-fn is_there(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
+/// Whether a life is reachable, and has not ended.
+pub(super) fn is_there(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
     view.alive.contains(&no) && !is_lost(map, no)
 }
 
@@ -113,15 +116,12 @@ pub(super) fn needs(map: &Map, view: &PlannerView, placement: &Placement, life: 
     let set = placement.read_set();
     let is_complete = |r: &Replica| !r.filling && is_there(map, view, r.node);
     let count = set.iter().filter(|r| r.node != life && is_complete(r)).count();
-    let quorum = |copies| {
-        let (w, r) = map.quorums.of(copies);
-        w.max(r)
-    };
+    let quorum = |copies| map.to_serve(copies);
     let ends_service = count > 0 && count + 1 == quorum(set.len());
     // A set gets smaller only while no copy is down or being filled. Nobody waits for that.
     let may_shrink = set.iter().all(|r| is_complete(r) || is_lost(map, r.node));
     let weakens = may_shrink && count >= quorum(set.len()) && quorum(count) < quorum(set.len());
-    placement.is_readable(life) && (count < map.quorums.sources(set.len()) || ends_service || weakens)
+    placement.is_readable(life) && (count < map.sources(set.len()) || ends_service || weakens)
 }
 
 /// Ends the role of copies whose nodes go: they are taken over, or the set gets smaller.
@@ -178,7 +178,7 @@ fn exchange(map: &Map, view: &PlannerView, shard: u16, placement: &Placement) ->
     if placement.stage != Stage::Normal || set.iter().any(|r| r.filling) {
         return None;
     }
-    if nodes().filter(|&no| is_there(map, view, no)).count() < map.quorums.sources(set.len()) {
+    if nodes().filter(|&no| is_there(map, view, no)).count() < map.sources(set.len()) {
         return None;
     }
     let there = || map.present().filter(|m| m.standing == Standing::Up && view.alive.contains(&m.no));

@@ -98,6 +98,8 @@ struct Proposal<C> {
     /// A value with the change that voters were asked to accept, and that may still become chosen.
     open: Option<(u64, Vec<u8>)>,
     attempts: u32,
+    /// See [`Proposer::hurry`].
+    is_urgent: bool,
 }
 
 /// A value, with the parts that the proposer needs.
@@ -284,9 +286,38 @@ impl<R: Rules> Proposer<R> {
         if self.is_busy() {
             return Err(Busy);
         }
-        self.operation = Some(Proposal { task, deadline: now.mono + patience, open: None, attempts: 0 });
+        self.operation =
+            Some(Proposal { task, deadline: now.mono + patience, open: None, attempts: 0, is_urgent: false });
         self.attempt(now, out);
         Ok(())
+    }
+
+    /// Makes later ballots higher than this one, which some voter has promised. That saves an attempt.
+    pub fn outbid(&mut self, ballot: Ballot) {
+        self.highest = self.highest.max(ballot.counter);
+    }
+
+    /// Lets the operation begin again at the first refusal. Otherwise it hopes for the other voters until the attempt's
+    /// time is over, and one of them may be dead.
+    pub fn hurry(&mut self, now: Now) {
+        if let Some(operation) = &mut self.operation {
+            operation.is_urgent = true;
+            self.give_way(now);
+        }
+    }
+
+    /// Ends the operation without an outcome and returns its change, if no voter may have accepted that.
+    pub fn withdraw(&mut self) -> Option<R::Change> {
+        match self.operation.take() {
+            Some(Proposal { task: Task::Change(change), open: None, .. }) => {
+                self.phase = ProposerPhase::Idle;
+                Some(change)
+            }
+            other => {
+                self.operation = other;
+                None
+            }
+        }
     }
 
     /// When to call [`Proposer::on_deadline`].
@@ -594,7 +625,14 @@ impl<R: Rules> Proposer<R> {
 
     /// Ends the attempt if too many nodes have refused.
     fn give_way(&mut self, now: Now) {
+        let is_urgent = self.operation.as_ref().is_some_and(|operation| operation.is_urgent);
         let hopeful = match &self.phase {
+            ProposerPhase::Preparing(Preparing { refused, .. })
+            | ProposerPhase::Accepting(Accepting { refused, .. })
+                if is_urgent =>
+            {
+                refused.is_empty()
+            }
             ProposerPhase::Preparing(preparing) => {
                 self.quorum(&preparing.config, |node| !preparing.refused.contains(&node))
             }
@@ -646,8 +684,8 @@ impl<R: Rules> Proposer<R> {
         newer
     }
 
-    /// Ends the operation because its time is over.
-    fn give_up(&mut self, out: &mut Vec<ProposerOutput<R::Refusal>>) {
+    /// Ends the operation now, as if its time were over.
+    pub fn give_up(&mut self, out: &mut Vec<ProposerOutput<R::Refusal>>) {
         let is_open = self.operation.as_ref().is_some_and(|operation| operation.open.is_some());
         self.finish(if is_open { ProposalOutcome::Unknown } else { ProposalOutcome::Unavailable }, out);
     }
