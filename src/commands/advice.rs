@@ -52,7 +52,7 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
             let holds = |no: NodeNo| map.placements.iter().any(|p| p.names(no) && is_blocked(p, view));
             let gone: Vec<String> = away.iter().filter(|m| holds(m.no)).map(|m| m.no.to_string()).collect();
             // The copies that are left have every write if they are enough to fill another one.
-            let is_whole = |p: &Placement| serving(p, view) >= map.quorums.sources(p.replicas.len());
+            let is_whole = |p: &Placement| serving(p, view) >= map.sources(p.replicas.len());
             let is_loss = !map.placements.iter().all(is_whole);
             let accept = "`gridkv-node admin accept-loss all` goes on with the data that is left";
             let remove = format!("`gridkv-node admin remove {}`", gone.join("`, `gridkv-node admin remove "));

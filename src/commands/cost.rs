@@ -28,7 +28,7 @@ pub(super) fn of_removal(view: &ClusterView, gone: &[NodeNo]) -> Option<String> 
         |placement: &Placement| placement.written().filter(|&no| can_return(no) && placement.is_readable(no)).count();
     let touched = || map.placements.iter().filter(|placement| gone.iter().any(|&no| placement.names(no)));
     let lost = touched().filter(|placement| left(placement) == 0).count();
-    let unsure = touched().filter(|p| (1..map.quorums.sources(p.replicas.len())).contains(&left(p))).count();
+    let unsure = touched().filter(|p| (1..map.sources(p.replicas.len())).contains(&left(p))).count();
     let all = map.placements.len();
     let rescue =
         if map.is_on_disk() { ", unless `gridkv-node import` brings it in from the old directory" } else { "" };
@@ -86,8 +86,7 @@ pub(super) fn fewer_copies(view: &ClusterView, without: &[NodeNo]) -> Option<Str
         return None;
     }
     let copies = left.min(wanted);
-    let (w, r) = map.quorums.of(copies.max(1));
-    let risk = match (in_reach, in_reach.saturating_sub(w.max(r))) {
+    let risk = match (in_reach, in_reach.saturating_sub(map.to_serve(copies.max(1)))) {
         (0, _) => "no node in reach can hold a copy".to_owned(),
         (1, _) if left == 1 => "if that node fails, all data is lost".to_owned(),
         (_, 0) => "reads or writes stop if one more node fails".to_owned(),

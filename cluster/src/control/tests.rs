@@ -1,5 +1,7 @@
 //! Several control planes on a simulated network: messages take a millisecond, unless links are cut.
 
+mod failover;
+
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 
@@ -137,7 +139,8 @@ impl World {
             self.disks.get_mut(&id).unwrap().map = Some((*map).clone());
             let control = self.nodes.get_mut(&at).unwrap();
             control.on_adopted(now, map.epoch);
-            for (shard, placement) in map.placements.iter().enumerate().filter(|(_, p)| p.is_filling(me)) {
+            let reports = |p: &crate::map::Placement| p.is_filling(me) || p.primary == me && p.stage == Stage::ReadNew;
+            for (shard, placement) in map.placements.iter().enumerate().filter(|(_, p)| reports(p)) {
                 control.on_filled(now, shard as u16, placement.epoch);
             }
         }

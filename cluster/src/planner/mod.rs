@@ -316,7 +316,7 @@ impl Planner {
         let step =
             |(shard, transition)| ShardStep { shard, epoch: map.placements[usize::from(shard)].epoch, transition };
         let steps: Vec<ShardStep> = steps.into_iter().map(step).collect();
-        self.primaries.on_planned(&steps);
+        self.primaries.on_planned(map, &steps);
         steps
     }
 

@@ -98,8 +98,9 @@ struct Shunning {
 pub(super) struct Primaries {
     /// The primary and term of each shard at the last look.
     terms: Vec<(NodeNo, u64)>,
-    /// The replicas that the last plan has named.
+    /// The replicas that the last plan has named, and the epoch of the map for which it was made.
     named: BTreeMap<u16, NodeNo>,
+    named_at: u64,
     shunned: BTreeMap<NodeNo, Shunning>,
     /// When each node has last handed over a shard that answers writes early.
     handed_over: BTreeMap<NodeNo, Millis>,
@@ -120,10 +121,14 @@ impl Primaries {
             if map.answers_early(placement.replicas.len()) {
                 self.handed_over.insert(former, now);
             }
-            let named = named.get(&shard).copied();
-            if named != Some(placement.primary) {
-                let has_lost = |no: &NodeNo| *no != placement.primary && placement.names(*no);
-                named.into_iter().chain([former]).filter(has_lost).for_each(|no| self.depose(now, no, shard));
+            let deposed = match named.get(&shard) {
+                Some(&no) if no == placement.primary => continue,
+                // The plan's own change was the next one, so the named replica has lost the shard again.
+                Some(&no) if placement.primary_epoch > self.named_at + 1 => no,
+                _ => former,
+            };
+            if deposed != placement.primary && placement.names(deposed) {
+                self.depose(now, deposed, shard);
             }
         }
         // One that returns may be far behind.
@@ -149,12 +154,12 @@ impl Primaries {
     }
 
     /// Takes note of the steps that will be proposed.
-    pub(super) fn on_planned(&mut self, steps: &[ShardStep]) {
+    pub(super) fn on_planned(&mut self, map: &Map, steps: &[ShardStep]) {
         let first = |step: &ShardStep| match step.transition {
             Transition::First { node } => Some((step.shard, node)),
             _ => None,
         };
-        self.named = steps.iter().filter_map(first).collect();
+        (self.named, self.named_at) = (steps.iter().filter_map(first).collect(), map.epoch);
     }
 
     /// Another node plans now. The primaries that it changes are not deposed.

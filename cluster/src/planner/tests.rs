@@ -3,6 +3,8 @@
 //!
 //! The rules are implemented here a second time, based on `docs/protocols/moves.md` and not on the planner.
 
+mod log;
+
 use proptest::prelude::*;
 
 use super::assign::{assign, shares};
