@@ -25,7 +25,7 @@
 
 use std::collections::VecDeque;
 
-use super::Store;
+use super::{RemovalCause, Store};
 use crate::Millis;
 use crate::backend::{Backend, Chosen, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
@@ -151,6 +151,19 @@ impl Store {
         }
         self.eviction.shared = self.shards.iter().filter(|shard| shard.is_shared).count();
         self.switch_eviction();
+    }
+
+    /// As [`Store::set_shared`], for one shard.
+    pub(super) fn leave_alone(&mut self, shard: ShardId, is_shared: bool) {
+        let was_shared = std::mem::replace(&mut self.shard(shard).is_shared, is_shared);
+        self.eviction.shared = self.eviction.shared + usize::from(is_shared) - usize::from(was_shared);
+        self.switch_eviction();
+    }
+
+    /// Called when changes of a primary have taken memory.
+    #[inline]
+    pub(super) fn look_for_room_if_over(&mut self) {
+        self.eviction.is_owing |= self.eviction.is_on && !self.has_room(0);
     }
 
     /// Sets whether the entries that were read from disk are safe from eviction, until they are written again.
@@ -404,7 +417,7 @@ impl Store {
         if self.admit_removal(key).is_err() {
             return false;
         }
-        let Ok(old) = self.backend.remove(shard, hash, key) else { return false };
+        let Ok(old) = self.remove_recorded(RemovalCause::Evicted, shard, hash, key) else { return false };
         if let Some(old) = old {
             self.forget(shard, hash, key, old.meta);
         }

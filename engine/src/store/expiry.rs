@@ -11,9 +11,11 @@
 //! them, and readers do not see them. Its changes come late: one may prolong an entry that has expired here meanwhile.
 //! They are applied at the time 0, when nothing has expired.
 //!
+//! In a [closed](ShardRole::Closed) shard expired entries stay, too: the shard's primary removes them.
+//!
 //! Not here: how long the tombstone stays (`tombstones.rs`).
 
-use super::{Store, StoreError};
+use super::{RemovalCause, ShardRole, Store, StoreError};
 use crate::Millis;
 use crate::backend::Backend;
 use crate::hash::{KeyHash, ShardId};
@@ -49,10 +51,11 @@ impl Store {
     fn remove_doomed(&mut self, now: Millis) {
         let Some((hash, key)) = self.reads.doomed.take().filter(|_| !self.keeps_expired) else { return };
         let shard = self.shard_of(hash);
-        if self
-            .backend
-            .describe(shard, hash, &key)
-            .is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
+        if self.role(shard) != ShardRole::Closed
+            && self
+                .backend
+                .describe(shard, hash, &key)
+                .is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
         {
             // If the backend fails, the next read or sweep tries again. Readers never see the entry.
             let _ = self.expire(shard, hash, &key, now);
@@ -63,7 +66,7 @@ impl Store {
     /// replicas.
     pub(super) fn expire(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
         if !self.config.keep_tombstones {
-            self.bury(shard, hash, key, now)?;
+            self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;
         } else if let Some(known) = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone) {
             self.admit_removal(key)?;
             // The expiry time stays: it tells all replicas alike when the tombstone may be purged.
@@ -97,6 +100,14 @@ impl Store {
             }
             let shard = ShardId(self.config.owned.start + at as u16);
             let fresh = from == KeyHash(0);
+            if self.role(shard) == ShardRole::Closed {
+                if !fresh {
+                    // The part that is left out may have entries that expire at any time.
+                    self.shards[at].next_expiry = 0;
+                }
+                self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
+                continue;
+            }
             if fresh && (self.shards[at].expiring == 0 || self.shards[at].next_expiry > now) {
                 self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;

@@ -24,6 +24,7 @@
 //! | `groups.rs` | how the cache misses of many reads overlap |
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `stamps.rs` | how other threads know that what they have read is still current |
+//! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
 //! | `restore.rs` | how a store is restored from the changes on disk |
 //!
 //! Invariants: versions of a key only grow. Code that changes the backend updates the books in the same call.
@@ -37,6 +38,9 @@ mod expiry;
 mod groups;
 mod limit;
 mod merge;
+mod pages;
+mod recording;
+mod replay;
 mod restore;
 mod stamps;
 #[cfg(test)]
@@ -56,18 +60,22 @@ use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
 use crate::hot::KeyHeat;
-use crate::journal::Journal;
+use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use books::{Graves, Shard, grave_bytes};
 use databases::OtherDatabases;
 use eviction::Eviction;
 use expiry::{is_live, lives};
+use recording::Recordings;
 
 pub use books::StoreStats;
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
+pub use pages::HashRange;
+pub use recording::{RemovalCause, ShardRole};
+pub use replay::key_of;
 pub use stamps::KeyStamp;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;
@@ -233,6 +241,7 @@ pub struct Store {
     /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
+    recordings: Recordings,
 }
 
 impl std::fmt::Debug for Store {
@@ -281,6 +290,7 @@ impl Store {
             log_behind: false,
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
+            recordings: Recordings::default(),
         };
         store.set_eviction(eviction);
         store
@@ -512,6 +522,9 @@ impl Store {
         self.settle(now);
         self.admit(hash, key, value.len(), now)?;
         let version = self.clock.tick(now);
+        if self.may_record() {
+            return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
+        }
         if expires_at == 0
             && let Chosen::InMemory(tables) = &mut self.backend
             && let Some(old) = tables.overwrite(hash, key, value, version)
@@ -521,6 +534,28 @@ impl Store {
         }
         self.write_anew(hash, key, value, Meta { version, expires_at, tombstone: false })?;
         Ok(version)
+    }
+
+    /// Writes a live entry, and records that if its shard is open.
+    #[inline(never)]
+    fn set_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<Version, StoreError> {
+        let shard = self.shard_of(hash);
+        let is_open = self.is_open(shard);
+        if is_open {
+            self.save_entry(shard, hash, key);
+        }
+        if meta.expires_at == 0
+            && let Chosen::InMemory(tables) = &mut self.backend
+            && let Some(old) = tables.overwrite(hash, key, value, meta.version)
+        {
+            self.account_overwrite(hash, old, meta.version);
+        } else {
+            self.write(hash, key, value, meta)?;
+        }
+        if is_open {
+            self.note_change(shard, JournalChange::Put { key, value, meta });
+        }
+        Ok(meta.version)
     }
 
     /// Changes when an entry expires; 0 = never. False if there is no such key.
@@ -542,7 +577,13 @@ impl Store {
         }
         let shard = self.shard_of(hash);
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        if self.is_open(shard) {
+            self.save_part(shard, hash, key, 0..0);
+        }
         let old = self.backend.set_meta(shard, hash, key, meta)?.expect("the key was seen just now");
+        if self.is_open(shard) {
+            self.note_change(shard, JournalChange::Meta { key, meta });
+        }
         self.account(shard, hash, Some(old), Some(meta));
         self.account_key(shard, key, Some(old), Some(meta));
         Ok(true)
@@ -570,9 +611,15 @@ impl Store {
         self.admit(hash, key, whole, now)?;
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
         if len.is_some() {
-            let part = ValuePart { whole, from: part.start, to: part.end };
-            if let Some(old) = self.backend.edit(shard, hash, key, part, meta, change) {
+            if self.is_open(shard) {
+                self.save_part(shard, hash, key, part.clone());
+            }
+            let edited = ValuePart { whole, from: part.start, to: part.end };
+            if let Some(old) = self.backend.edit(shard, hash, key, edited, meta, change) {
                 self.account(shard, hash, Some(old), Some(meta));
+                if self.is_open(shard) {
+                    self.note_part(shard, hash, key, part);
+                }
                 return Ok(whole);
             }
         }
@@ -580,7 +627,7 @@ impl Store {
         value.extend_from_slice(self.peek(hash, key, now).map_or(&[], |entry| entry.value));
         value.resize(whole, 0);
         change(&mut value[part]);
-        self.write(hash, key, &value, meta)?;
+        self.write_recorded(hash, key, &value, meta)?;
         Ok(whole)
     }
 
@@ -630,10 +677,19 @@ impl Store {
         gives += self.backend.describe(target, to.0, to.1).map_or(0, |replaced| replaced.footprint);
         self.admit_exchange(takes, gives, now)?;
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
-        self.write(to.0, to.1, &value, meta)?;
+        self.write_recorded(to.0, to.1, &value, meta)?;
         let shard = self.shard_of(from.0);
         self.bury(shard, from.0, from.1, now)?;
         Ok(true)
+    }
+
+    /// [`Store::write`] of a live entry that a command has made.
+    #[inline]
+    fn write_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<(), StoreError> {
+        match self.may_record() {
+            true => self.set_recorded(hash, key, value, meta).map(drop),
+            false => self.write(hash, key, value, meta),
+        }
     }
 
     /// [`Store::write`], not inlined, for a caller that usually writes in place.
@@ -659,15 +715,44 @@ impl Store {
 
     /// Removes an entry, leaving a tombstone if they are kept.
     fn bury(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
+        self.bury_as(RemovalCause::Deleted, shard, hash, key, now)
+    }
+
+    fn bury_as(
+        &mut self,
+        cause: RemovalCause,
+        shard: ShardId,
+        hash: KeyHash,
+        key: &[u8],
+        now: Millis,
+    ) -> Result<(), StoreError> {
         self.admit_removal(key)?;
         let version = self.clock.tick(now);
         if self.config.keep_tombstones {
             return self.write(hash, key, &[], Meta { version, expires_at: 0, tombstone: true });
         }
-        let old = self.backend.remove(shard, hash, key)?.map(|old| old.meta);
+        let old = self.remove_recorded(cause, shard, hash, key)?.map(|old| old.meta);
         self.account(shard, hash, old, None);
         self.account_key(shard, key, old, None);
         Ok(())
+    }
+
+    /// Takes an entry out of the backend. The caller updates the books.
+    #[inline]
+    fn remove_recorded(
+        &mut self,
+        cause: RemovalCause,
+        shard: ShardId,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Result<Option<Old>, BackendError> {
+        if !self.is_open(shard) {
+            return self.backend.remove(shard, hash, key);
+        }
+        self.save_entry(shard, hash, key);
+        let old = self.backend.remove(shard, hash, key)?;
+        self.note_removal(shard, key, cause);
+        Ok(old)
     }
 
     /// Drops a shard that this node no longer holds: entries, tombstones and floor. Then frees the memory of about

@@ -1,0 +1,312 @@
+//! Recording: what a primary's commands change, and how to take it back.
+//!
+//! In an [open](ShardRole::Open) shard every change is noted twice, as [journal records](crate::journal): the state
+//! afterwards, for the other replicas, and the state before, until the change is committed.
+//!
+//! ```text
+//!   change ─▶ redo ── seal_changes(index) ──▶ a record of the replicated log
+//!          └▶ undo ── commit(index) ──▶ dropped          roll_back ──▶ applied, newest first
+//! ```
+//!
+//! The second byte of a `Remove` says why the key went: a [`RemovalCause`].
+//!
+//! Not here: applying changes (`replay.rs`), and the log itself (the crate `gridkv-cluster`).
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use super::expiry::lives;
+use super::{Store, StoreError};
+use crate::Millis;
+use crate::backend::Backend;
+use crate::hash::{KeyHash, ShardId};
+use crate::journal::{Changes, JournalChange};
+
+/// An emptied buffer keeps this much memory. There are two for each shard.
+const KEPT_BYTES: usize = 8 << 10;
+/// The index of undo entries whose changes are in no record yet.
+const UNSEALED: u64 = u64::MAX;
+/// [`Store::is_uncommitted`] looks through so many changes at most.
+const SEARCHED: usize = 64;
+
+/// The part that a store plays for a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardRole {
+    /// The shard has no replicated log.
+    #[default]
+    Unlogged,
+    /// The store decides what changes, and records it.
+    Open,
+    /// Only [`Store::replay`] changes the shard. Expiry and eviction leave it alone.
+    Closed,
+}
+
+/// Why a key was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum RemovalCause {
+    /// A command has deleted it.
+    Deleted = 0,
+    /// Its time was over.
+    Expired = 1,
+    /// Memory was needed.
+    Evicted = 2,
+}
+
+/// One change that can be taken back.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct UndoEntry {
+    /// The record that has the change.
+    index: u64,
+    pub(super) hash: KeyHash,
+    /// Bytes of the inverse change.
+    bytes: u32,
+    /// The length of the value before. Only a `Patch` needs it: the change may have made the value longer.
+    pub(super) value_len: u32,
+}
+
+/// The uncommitted changes of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Recording {
+    pub(super) role: ShardRole,
+    redo: Vec<u8>,
+    /// The inverse changes of `entries`, from `undo_start` on.
+    undo: Vec<u8>,
+    undo_start: usize,
+    entries: VecDeque<UndoEntry>,
+}
+
+impl Recording {
+    /// The inverse changes, newest first.
+    pub(super) fn inverses(&self) -> impl Iterator<Item = (UndoEntry, JournalChange<'_>)> {
+        let mut end = self.undo.len();
+        self.entries.iter().rev().map(move |entry| {
+            let bytes = &self.undo[end - entry.bytes as usize..end];
+            end -= bytes.len();
+            (*entry, Changes::new(bytes).next().and_then(Result::ok).expect("this file has written it"))
+        })
+    }
+
+    pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
+        self.entries.iter().map(|entry| entry.hash)
+    }
+
+    #[inline]
+    fn save(&mut self, hash: KeyHash, inverse: JournalChange<'_>, value_len: usize) {
+        let before = self.undo.len();
+        inverse.write(&mut self.undo);
+        let bytes = (self.undo.len() - before) as u32;
+        self.entries.push_back(UndoEntry { index: UNSEALED, hash, bytes, value_len: value_len as u32 });
+    }
+
+    /// Frees the bytes of entries that are gone.
+    #[inline]
+    fn compact(&mut self) {
+        if self.entries.is_empty() {
+            empty(&mut self.undo);
+            self.undo_start = 0;
+            if self.entries.capacity() * size_of::<UndoEntry>() > KEPT_BYTES {
+                self.entries = VecDeque::new();
+            }
+        } else if self.undo_start > self.undo.len() / 2 {
+            self.undo.drain(..std::mem::take(&mut self.undo_start));
+        }
+    }
+}
+
+#[inline]
+fn empty(bytes: &mut Vec<u8>) {
+    if bytes.capacity() > KEPT_BYTES {
+        *bytes = Vec::new();
+    } else {
+        bytes.clear();
+    }
+}
+
+/// The recordings of a store.
+#[derive(Debug, Default)]
+pub(super) struct Recordings {
+    /// By shard; empty until a shard gets a role.
+    shards: Vec<Recording>,
+    /// How many shards have a role.
+    logged: usize,
+    /// Shards whose `redo` may have changes.
+    changed: Vec<ShardId>,
+}
+
+/// What the code that changes entries calls: `save_…` before a change, `note_…` after it.
+impl Store {
+    /// Whether any shard has a role.
+    #[inline(always)]
+    pub(super) fn may_record(&self) -> bool {
+        self.recordings.logged > 0
+    }
+
+    #[inline]
+    pub(super) fn recording(&self, shard: ShardId) -> Option<&Recording> {
+        self.recordings.shards.get(usize::from(shard.0 - self.config.owned.start))
+    }
+
+    #[inline]
+    fn recording_mut(&mut self, shard: ShardId) -> Option<&mut Recording> {
+        self.recordings.shards.get_mut(usize::from(shard.0 - self.config.owned.start))
+    }
+
+    #[inline]
+    pub(super) fn is_open(&self, shard: ShardId) -> bool {
+        self.role(shard) == ShardRole::Open
+    }
+
+    /// Saves the entry under a key, or that there is none.
+    pub(super) fn save_entry(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) {
+        let inverse = match self.backend.get(shard, hash, key) {
+            Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
+            None => JournalChange::Remove { key },
+        };
+        self.recordings.shards[usize::from(shard.0 - self.config.owned.start)].save(hash, inverse, 0);
+    }
+
+    /// Saves the metadata of a live entry, the length of its value, and what it has of these bytes.
+    pub(super) fn save_part(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], part: Range<usize>) {
+        let Some(entry) = self.backend.get(shard, hash, key) else { return };
+        let len = entry.value.len();
+        let (from, to) = (part.start.min(len), part.end.min(len));
+        let inverse = JournalChange::Patch { key, at: from as u32, bytes: &entry.value[from..to], meta: entry.meta() };
+        self.recordings.shards[usize::from(shard.0 - self.config.owned.start)].save(hash, inverse, len);
+    }
+
+    #[inline]
+    fn redo<'a>(recordings: &'a mut Recordings, first: u16, shard: ShardId) -> &'a mut Vec<u8> {
+        let redo = &mut recordings.shards[usize::from(shard.0 - first)].redo;
+        if redo.is_empty() {
+            recordings.changed.push(shard);
+        }
+        redo
+    }
+
+    #[inline]
+    pub(super) fn note_change(&mut self, shard: ShardId, change: JournalChange<'_>) {
+        change.write(Store::redo(&mut self.recordings, self.config.owned.start, shard));
+    }
+
+    /// Notes these bytes of a value as they are now.
+    pub(super) fn note_part(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], part: Range<usize>) {
+        let Some(entry) = self.backend.get(shard, hash, key) else { return };
+        let change = JournalChange::Patch { key, at: part.start as u32, bytes: &entry.value[part], meta: entry.meta() };
+        change.write(Store::redo(&mut self.recordings, self.config.owned.start, shard));
+    }
+
+    pub(super) fn note_removal(&mut self, shard: ShardId, key: &[u8], cause: RemovalCause) {
+        let redo = Store::redo(&mut self.recordings, self.config.owned.start, shard);
+        let at = redo.len();
+        JournalChange::Remove { key }.write(redo);
+        redo[at + 1] = cause as u8;
+    }
+}
+
+/// What the replicated log calls.
+impl Store {
+    /// The part that this store plays for a shard.
+    #[inline]
+    pub fn role(&self, shard: ShardId) -> ShardRole {
+        self.recording(shard).map_or(ShardRole::Unlogged, |recording| recording.role)
+    }
+
+    /// Sets that part. It takes the place of [`Store::set_shared`].
+    pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
+        self.recordings.shards.resize_with(self.shards.len(), Recording::default);
+        let before = std::mem::replace(&mut self.recording_mut(shard).expect("a shard of this store").role, role);
+        self.recordings.logged += usize::from(role != ShardRole::Unlogged);
+        self.recordings.logged -= usize::from(before != ShardRole::Unlogged);
+        self.leave_alone(shard, role == ShardRole::Closed);
+    }
+
+    /// Whether [`Store::next_changed`] may have a shard.
+    #[inline]
+    pub fn has_changes(&self) -> bool {
+        !self.recordings.changed.is_empty()
+    }
+
+    /// A shard with changes that nobody has taken. Expiry and eviction make some at any time.
+    #[inline]
+    pub fn next_changed(&mut self) -> Option<ShardId> {
+        loop {
+            let shard = self.recordings.changed.pop()?;
+            if !self.untaken_changes(shard).is_empty() {
+                return Some(shard);
+            }
+        }
+    }
+
+    /// The changes of a shard since the last [`Store::seal_changes`].
+    #[inline]
+    pub fn untaken_changes(&self, shard: ShardId) -> &[u8] {
+        self.recording(shard).map_or(&[], |recording| &recording.redo)
+    }
+
+    /// Says that [`Store::untaken_changes`] are now in the record with this index.
+    #[inline]
+    pub fn seal_changes(&mut self, shard: ShardId, index: u64) {
+        let Some(recording) = self.recording_mut(shard) else { return };
+        empty(&mut recording.redo);
+        recording.entries.iter_mut().rev().take_while(|e| e.index == UNSEALED).for_each(|entry| entry.index = index);
+    }
+
+    /// Drops the undo of the records up to this index.
+    #[inline]
+    pub fn commit(&mut self, shard: ShardId, index: u64) {
+        let Some(recording) = self.recording_mut(shard) else { return };
+        while let Some(entry) = recording.entries.front().filter(|entry| entry.index <= index) {
+            recording.undo_start += entry.bytes as usize;
+            recording.entries.pop_front();
+        }
+        recording.compact();
+    }
+
+    /// Takes back the changes of all records after this index, and those that are in no record.
+    ///
+    /// # Errors
+    /// [`StoreError::Backend`]: the shard is in no state that it ever had.
+    pub fn roll_back(&mut self, shard: ShardId, index: u64) -> Result<(), StoreError> {
+        let Some(recording) = self.recording_mut(shard) else { return Ok(()) };
+        // Its place stays `Unlogged` meanwhile, so nothing is recorded.
+        let mut recording = std::mem::take(recording);
+        let (mut result, mut undone, mut bytes) = (Ok(()), 0, 0);
+        for (entry, inverse) in recording.inverses().take_while(|(entry, _)| entry.index > index) {
+            result = result.and(self.undo(shard, entry, inverse));
+            (undone, bytes) = (undone + 1, bytes + entry.bytes as usize);
+        }
+        recording.entries.truncate(recording.entries.len() - undone);
+        recording.undo.truncate(recording.undo.len() - bytes);
+        recording.compact();
+        empty(&mut recording.redo);
+        *self.recording_mut(shard).expect("taken above") = recording;
+        result
+    }
+
+    /// Bytes of a shard's undo.
+    #[inline]
+    pub fn undo_bytes(&self, shard: ShardId) -> usize {
+        self.recording(shard).map_or(0, |recording| recording.undo.len() - recording.undo_start)
+    }
+
+    /// Whether a key may show a change that is not committed.
+    pub fn is_uncommitted(&self, hash: KeyHash) -> bool {
+        self.recording(self.shard_of(hash))
+            .is_some_and(|recording| recording.entries.len() > SEARCHED || recording.hashes().any(|own| own == hash))
+    }
+
+    /// Whether a shard has entries that expire, or have expired.
+    #[inline]
+    pub fn has_expiring(&self, shard: ShardId) -> bool {
+        self.state(shard).expiring > 0
+    }
+
+    /// Whether the entry under a key has expired, and is still there.
+    pub fn has_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> bool {
+        let known = self.backend.describe(self.shard_of(hash), hash, key);
+        known.is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
+    }
+}
