@@ -13,7 +13,8 @@
 //! | [`register`] | which map holds: CASPaxos among a few voters |
 //! | [`planner`] | what should change: placement by weighted rendezvous, few moves, voters, the dead |
 //! | [`replication`] | the machines of a core: which replication mode gets their inputs |
-//! | [`leaderless`] | that mode: coordinators, replicas, hints, filling, repair, purging |
+//! | [`log`] | one mode: a replicated log per shard, with its primary, promotion, full sync and retries |
+//! | [`leaderless`] | the other: coordinators, replicas, hints, filling, repair, purging |
 //! | [`quorum`] | when enough replicas have answered, for every level; hints and filling replicas never count |
 //!
 //! # Purity
@@ -41,6 +42,7 @@ pub mod control;
 pub mod founding;
 pub mod ids;
 pub mod leaderless;
+pub mod log;
 pub mod map;
 pub mod membership;
 pub mod outbox;

@@ -7,6 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
+use crate::ids::LogPosition;
 use crate::outbox::Failure;
 use crate::quorum::Level;
 
@@ -81,7 +82,7 @@ pub struct RequestRun<'a> {
 
 /// The driver's commands.
 pub trait RequestRunner {
-    /// Calls `each` with every key that the request may look at. Only asked for shards with keys that expire.
+    /// Calls `each` with every key that the request may look at.
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8]));
 
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
@@ -186,4 +187,36 @@ pub struct ReplicaLag {
     pub ms: Millis,
     /// Its shards that are in a full sync.
     pub syncing: u64,
+}
+
+/// The state of this core's copy of a shard, for judges.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CopyState {
+    /// The last record that it knows to be committed.
+    pub commit: LogPosition,
+    /// Its last record.
+    pub last: LogPosition,
+    /// The index of the last record that the store shows.
+    pub applied: u64,
+    /// Whether the store has all entries of that moment.
+    pub is_whole: bool,
+    /// Whether this is a primary that runs requests.
+    pub is_serving: bool,
+}
+
+/// How far a comparison of replicas is that somebody has asked for, or how it ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CheckProgress {
+    /// The shard that was asked for; `None` for all.
+    pub only: Option<u16>,
+    /// Shards to compare.
+    pub shards: u64,
+    /// Of these, shards that are done.
+    pub done: u64,
+    /// Shards of which a replica differed. It gets a full sync.
+    pub differed: u64,
+    /// Shards of which a replica was away, or in a full sync.
+    pub incomplete: u64,
 }

@@ -1,0 +1,334 @@
+//! The records that a replica keeps of a shard, and what it remembers of older ones.
+//!
+//! ```text
+//!   trimmed ┤ base │ committed: the backlog        │ the tail            │
+//!                                                commit                 last
+//! ```
+//!
+//! As in Raft, two logs with one position have the same records up to it, and a tail is cut only where it conflicts.
+//!
+//! Invariants: `base <= commit <= last`; terms never sink; `origins` covers exactly the committed records.
+//!
+//! Not here: what is committed (`followers`), and what the store shows (`copy`).
+
+use super::record::{LogRecord, RecordKind};
+use crate::ids::{LogPosition, NodeNo};
+
+/// Bytes of one shard's records that a replica takes at most. Primaries stay far below.
+const MAX_BYTES: usize = 1 << 31;
+/// Ended lives whose last request is still remembered.
+const ENDED_ORIGINS: usize = 8;
+
+/// The id of the last request that each life has in a log. Ids rise, so a retry with a higher one has not run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct OriginTable {
+    /// Sorted by life.
+    pub(super) last: Vec<(NodeNo, u64)>,
+    /// The highest ended life that was dropped from it.
+    pub(super) forgotten: NodeNo,
+}
+
+impl OriginTable {
+    #[inline]
+    pub(super) fn get(&self, origin: NodeNo) -> Option<u64> {
+        self.last.binary_search_by_key(&origin, |known| known.0).ok().map(|at| self.last[at].1)
+    }
+
+    #[inline]
+    pub(super) fn note(&mut self, origin: NodeNo, id: u64) {
+        match self.last.binary_search_by_key(&origin, |known| known.0) {
+            Ok(at) => self.last[at].1 = id,
+            Err(at) => self.last.insert(at, (origin, id)),
+        }
+    }
+
+    /// Drops all but the latest lives that have ended.
+    pub(super) fn prune(&mut self, has_ended: impl Fn(NodeNo) -> bool) {
+        let mut excess = self.last.iter().filter(|known| has_ended(known.0)).count().saturating_sub(ENDED_ORIGINS);
+        self.last.retain(|&(origin, _)| {
+            let goes = excess > 0 && has_ended(origin);
+            if goes {
+                (excess, self.forgotten) = (excess - 1, self.forgotten.max(origin));
+            }
+            !goes
+        });
+    }
+}
+
+/// A place in the bytes of a log: so many bytes into the record after the index `after`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogCursor {
+    pub(super) after: u64,
+    pub(super) offset: usize,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog {
+    /// The last record that was trimmed. (0, 0) only in a log that has never had a state: a *void* one.
+    base: LogPosition,
+    commit: u64,
+    bytes: Vec<u8>,
+    /// Where each record after `base` ends.
+    ends: Vec<u32>,
+    /// The term of the last record.
+    last_term: u64,
+    /// The first position of each term after that of `base`.
+    terms: Vec<LogPosition>,
+    pub(super) origins: OriginTable,
+    /// The newest shard epoch whose first record this log has had.
+    pub(super) epoch: u64,
+    /// The first bytes of a long record, and the position before it.
+    part: Option<Box<(LogPosition, Vec<u8>)>>,
+}
+
+impl Backlog {
+    /// An empty log after a committed position.
+    pub(super) fn after(base: LogPosition, origins: OriginTable, epoch: u64) -> Backlog {
+        Backlog { base, commit: base.index, last_term: base.term, origins, epoch, ..Backlog::default() }
+    }
+
+    pub(super) fn is_void(&self) -> bool {
+        self.base == LogPosition::default()
+    }
+
+    #[inline]
+    pub(super) fn base(&self) -> u64 {
+        self.base.index
+    }
+
+    #[inline]
+    pub(super) fn commit(&self) -> u64 {
+        self.commit
+    }
+
+    #[inline]
+    pub(super) fn last(&self) -> LogPosition {
+        LogPosition { term: self.last_term, index: self.base.index + self.ends.len() as u64 }
+    }
+
+    /// The position of a record from `base` to `last`.
+    #[inline]
+    pub(super) fn position(&self, index: u64) -> Option<LogPosition> {
+        let term = self.terms.iter().rev().find(|first| first.index <= index).map_or(self.base.term, |at| at.term);
+        (self.base.index..=self.last().index).contains(&index).then_some(LogPosition { term, index })
+    }
+
+    #[inline]
+    pub(super) fn has(&self, position: LogPosition) -> bool {
+        self.position(position.index) == Some(position)
+    }
+
+    pub(super) fn committed(&self) -> LogPosition {
+        self.position(self.commit).expect("only committed records are trimmed")
+    }
+
+    /// Bytes of the records up to an index.
+    #[inline]
+    pub(super) fn bytes_until(&self, index: u64) -> usize {
+        let records = (index.saturating_sub(self.base.index) as usize).min(self.ends.len());
+        records.checked_sub(1).map_or(0, |last| self.ends[last] as usize)
+    }
+
+    /// Bytes of all records.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// A record after `base`, up to `last`.
+    #[inline]
+    pub(super) fn record(&self, index: u64) -> LogRecord<'_> {
+        LogRecord::read(&self.bytes[self.bytes_until(index - 1)..]).expect("it was read before it was kept").0
+    }
+
+    /// Appends a record. Returns its index.
+    #[inline]
+    pub(super) fn push(&mut self, record: &LogRecord<'_>) -> u64 {
+        record.write(&mut self.bytes);
+        self.ends.push(self.bytes.len() as u32);
+        let index = self.last().index;
+        if record.kind == RecordKind::Epoch {
+            self.epoch = record.id;
+            if record.word() != self.last_term {
+                self.last_term = record.word();
+                self.terms.push(LogPosition { term: self.last_term, index });
+            }
+        }
+        index
+    }
+
+    /// Drops the records after an index that is not below `commit`.
+    pub(super) fn cut(&mut self, index: u64) {
+        assert!(index >= self.commit, "a committed record stays");
+        self.bytes.truncate(self.bytes_until(index));
+        self.ends.truncate((index - self.base.index) as usize);
+        self.terms.retain(|first| first.index <= index);
+        self.last_term = self.terms.last().map_or(self.base.term, |first| first.term);
+    }
+
+    #[inline]
+    pub(super) fn commit_until(&mut self, index: u64) {
+        for index in self.commit + 1..=index.min(self.last().index) {
+            let LogRecord { origin, id, .. } = self.record(index);
+            if origin != NodeNo(0) {
+                self.origins.note(origin, id);
+            }
+            self.commit = index;
+        }
+    }
+
+    /// Drops committed records up to `index`, but no more than it takes to halve the bytes.
+    pub(super) fn trim(&mut self, index: u64) {
+        let half = self.ends.partition_point(|&end| (end as usize) < self.bytes.len() / 2) as u64 + 1;
+        let base = self.position(index.min(self.commit).min(self.base.index + half)).unwrap_or(self.base);
+        let bytes = self.bytes_until(base.index);
+        self.bytes.drain(..bytes);
+        self.ends.drain(..(base.index - self.base.index) as usize);
+        self.ends.iter_mut().for_each(|end| *end -= bytes as u32);
+        self.terms.retain(|first| first.index > base.index);
+        self.base = base;
+        if self.bytes.capacity() > 4 * self.bytes.len() {
+            self.bytes.shrink_to(2 * self.bytes.len());
+            self.ends.shrink_to(2 * self.ends.len());
+        }
+    }
+
+    /// Whole records from a cursor on, `most` bytes at most, or a part of a longer one. Returns them and their end.
+    #[inline]
+    pub(super) fn slice(&self, from: LogCursor, most: usize) -> (&[u8], LogCursor) {
+        let (start, ends) = (self.bytes_until(from.after), &self.ends[(from.after - self.base.index) as usize..]);
+        let Some(&first_end) = ends.first() else { return (&[], from) };
+        if from.offset > 0 || first_end as usize - start > most {
+            let rest = self.bytes[..first_end as usize].get(start.saturating_add(from.offset)..).unwrap_or_default();
+            return match rest.split_at_checked(most).filter(|(_, more)| !more.is_empty()) {
+                Some((part, _)) => (part, LogCursor { offset: from.offset + most, ..from }),
+                None => (rest, LogCursor { after: from.after + 1, offset: 0 }),
+            };
+        }
+        let records = ends.partition_point(|&end| end as usize - start <= most);
+        (&self.bytes[start..ends[records - 1] as usize], LogCursor { after: from.after + records as u64, offset: 0 })
+    }
+
+    /// Forgets the first bytes of a long record: its sender has changed.
+    pub(super) fn drop_part(&mut self) {
+        self.part = None;
+    }
+
+    /// Takes a [`Backlog::slice`] of another log, which follows `prev` there and has no term above `term`. Returns up
+    /// to where the logs are now equal; `None` if something before it is missing, or it is malformed.
+    #[inline]
+    pub(super) fn accept(&mut self, prev: LogPosition, offset: usize, bytes: &[u8], term: u64) -> Option<LogCursor> {
+        // The sender has checked that it has this log's committed records.
+        if self.is_void() || prev.index >= self.commit && !self.has(prev) || self.bytes.len() > MAX_BYTES {
+            return None;
+        }
+        if offset > 0 || !bytes.is_empty() && LogRecord::length(bytes).is_none_or(|length| length > bytes.len()) {
+            return self.accept_part(prev, offset, bytes, term);
+        }
+        let (mut at, mut rest) = (prev, bytes);
+        while !rest.is_empty() {
+            let (record, length) = LogRecord::read(rest)?;
+            let own_term = if record.kind == RecordKind::Epoch { record.word() } else { at.term };
+            if !(at.term..=term).contains(&own_term) {
+                return None;
+            }
+            let before = at;
+            at = LogPosition { term: own_term, index: at.index + 1 };
+            rest = &rest[length..];
+            if before != self.last() {
+                if at.index <= self.commit || self.has(at) {
+                    continue;
+                }
+                self.has(before).then(|| self.cut(before.index))?;
+            }
+            self.push(&record);
+        }
+        Some(LogCursor { after: at.index, offset: 0 })
+    }
+
+    #[cold]
+    fn accept_part(&mut self, prev: LogPosition, offset: usize, bytes: &[u8], term: u64) -> Option<LogCursor> {
+        if offset == 0 && self.part.as_ref().is_none_or(|part| part.0 != prev) {
+            self.part = Some(Box::new((prev, Vec::new())));
+        }
+        let (_, part) = &mut **self.part.as_mut().filter(|part| part.0 == prev)?;
+        // Some of the bytes may have come before.
+        part.extend_from_slice(bytes.get(part.len().checked_sub(offset)?..).unwrap_or_default());
+        match LogRecord::length(part) {
+            Some(length) if length > MAX_BYTES / 2 => None,
+            Some(length) if length <= part.len() => {
+                let (_, whole) = *self.part.take()?;
+                self.accept(prev, 0, &whole, term)
+            }
+            _ => Some(LogCursor { after: prev.index, offset: part.len() }),
+        }
+    }
+
+    pub(super) fn invariants(&self) {
+        assert!((self.base.index..=self.last().index).contains(&self.commit), "the commit is in the log");
+        assert_eq!(self.bytes_until(u64::MAX), self.bytes.len(), "records fill the bytes");
+        assert!(self.terms.is_sorted() && self.has(self.last()), "terms never sink");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// A log of a common first record, then a record for each term and length.
+    fn log_of(records: &[(u64, usize)]) -> Backlog {
+        let mut log = Backlog::after(LogPosition { term: 1, index: 1 }, OriginTable::default(), 0);
+        for &(term, length) in records {
+            match term == log.last_term {
+                true => log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &vec![term as u8; length])),
+                false => log.push(&LogRecord::own(RecordKind::Epoch, term, &term.to_le_bytes(), &[])),
+            };
+        }
+        log
+    }
+
+    proptest! {
+        #[test]
+        fn slices_of_any_size_replace_a_conflicting_tail_even_if_each_comes_twice(
+            common in prop::collection::vec(0usize..90, 0..5),
+            own in 0usize..5,
+            theirs in prop::collection::vec(0usize..90, 1..5),
+            most in 1usize..200,
+        ) {
+            let common = common.into_iter().map(|length| (1, length));
+            let mut log = log_of(&common.clone().chain(vec![(2, 3); own]).collect::<Vec<_>>());
+            let source = log_of(&common.chain(theirs.into_iter().map(|length| (3, length))).collect::<Vec<_>>());
+            let mut from = LogCursor { after: 1, offset: 0 };
+            while from.after < source.last().index {
+                let ((bytes, next), prev) = (source.slice(from, most), source.position(from.after).unwrap());
+                prop_assert_eq!(log.accept(prev, from.offset, bytes, 3), Some(next));
+                log.accept(prev, from.offset, bytes, 3);
+                from = next;
+            }
+            log.invariants();
+            prop_assert_eq!((log.last(), &log.bytes), (source.last(), &source.bytes));
+        }
+
+        #[test]
+        fn no_bytes_break_a_log(bytes in prop::collection::vec(0u8..6, 0..60), index in 0u64..5, offset in 0usize..2) {
+            let mut log = log_of(&[(1, 1), (2, 0)]);
+            log.commit_until(2);
+            log.accept(LogPosition { term: 1, index }, offset, &bytes, 9);
+            log.invariants();
+        }
+    }
+
+    #[test]
+    fn an_old_slice_cuts_nothing_and_trimming_keeps_the_tail() {
+        let mut log = log_of(&[(1, 5), (2, 0), (2, 5), (2, 5)]);
+        let old = log.slice(LogCursor { after: 1, offset: 0 }, 30).0.to_vec();
+        log.accept(LogPosition { term: 1, index: 1 }, 0, &old, 2);
+        log.commit_until(3);
+        (0..3).for_each(|_| log.trim(u64::MAX));
+        assert_eq!((log.base, log.last()), (LogPosition { term: 2, index: 3 }, LogPosition { term: 2, index: 5 }));
+        log.invariants();
+    }
+}

@@ -1,0 +1,120 @@
+//! What the hubs lend to a machine for one input. It lies below the machines, so that none of them imports a hub.
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
+
+use super::api::{LogLimits, LogStats};
+use super::links::{CoreLinks, LinkIndex};
+use super::wire::Section;
+use crate::ids::Now;
+use crate::map::Placement;
+use crate::outbox::Outbox;
+use crate::planted::Planted;
+use crate::view::View;
+
+/// How long a machine waits for an answer before it asks again.
+pub(super) const RETRY_MS: Millis = 100;
+/// Buffers that are kept for the next requests and replies, and the size of each at most.
+const SPARE_BUFFERS: usize = 8192;
+const SPARE_BYTES: usize = 512;
+
+/// Replicas of a set on which a record is committed.
+#[inline]
+pub(super) fn majority(copies: usize) -> usize {
+    copies / 2 + 1
+}
+
+/// What a shard holds, or all shards of a core, of the things that are bounded for the core.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LogUsage {
+    pub(super) backlog_bytes: usize,
+    pub(super) tail_bytes: usize,
+    /// Requests of peers that wait.
+    pub(super) incoming_bytes: usize,
+    /// Full syncs that ask for pages.
+    pub(super) syncs: usize,
+}
+
+impl LogUsage {
+    /// A part of this sum has changed.
+    #[inline]
+    pub(super) fn replace(&mut self, old: LogUsage, new: LogUsage) {
+        self.backlog_bytes = self.backlog_bytes + new.backlog_bytes - old.backlog_bytes;
+        self.tail_bytes = self.tail_bytes + new.tail_bytes - old.tail_bytes;
+        self.incoming_bytes = self.incoming_bytes + new.incoming_bytes - old.incoming_bytes;
+        self.syncs = self.syncs + new.syncs - old.syncs;
+    }
+}
+
+/// The state that all shards of a core share.
+#[derive(Clone, Debug)]
+pub(super) struct LogCommons {
+    pub(super) links: CoreLinks,
+    pub(super) limits: LogLimits,
+    pub(super) planted: Planted,
+    pub(super) stats: LogStats,
+    /// Up to date for all shards but the one that has the input.
+    pub(super) usage: LogUsage,
+    /// Hashes that the next turn will look up.
+    pub(super) wanted: Vec<KeyHash>,
+    /// Whether the driver runs requests itself, unrecorded.
+    pub(super) is_solo: bool,
+    pub(super) spare: Vec<Vec<u8>>,
+}
+
+impl LogCommons {
+    /// An empty buffer.
+    #[inline]
+    pub(super) fn buffer(&mut self) -> Vec<u8> {
+        self.spare.pop().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(super) fn copy_of(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let mut buffer = self.buffer();
+        buffer.extend_from_slice(bytes);
+        buffer
+    }
+
+    #[inline]
+    pub(super) fn recycle(&mut self, mut buffer: Vec<u8>) {
+        if (1..=SPARE_BYTES).contains(&buffer.capacity()) && self.spare.len() < SPARE_BUFFERS {
+            buffer.clear();
+            self.spare.push(buffer);
+        }
+    }
+
+    /// Begins to load an entry, so that the cache misses of a turn overlap.
+    #[inline]
+    pub(super) fn prefetch(&mut self, store: &Store, hash: KeyHash) {
+        if self.wanted.len() < SPARE_BUFFERS {
+            store.prefetch_place(hash);
+            self.wanted.push(hash);
+        }
+    }
+}
+
+/// What a machine of one shard is lent for one input.
+pub(super) struct ShardContext<'a> {
+    pub(super) now: Now,
+    pub(super) shard: ShardId,
+    /// The term that this core has adopted for it.
+    pub(super) term: u64,
+    pub(super) store: &'a mut Store,
+    pub(super) view: &'a View,
+    pub(super) core: &'a mut LogCommons,
+    pub(super) out: &'a mut Outbox,
+}
+
+impl<'a> ShardContext<'a> {
+    #[inline]
+    pub(super) fn placement(&self) -> &'a Placement {
+        self.view.map.placement(self.shard)
+    }
+
+    #[inline]
+    pub(super) fn send(&mut self, link: LinkIndex, section: &Section<'_>) {
+        self.core.links.send(link, self.shard, self.term, section);
+    }
+}

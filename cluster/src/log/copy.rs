@@ -1,0 +1,165 @@
+//! This core's copy of a shard: its log, and how much of that the store shows.
+//!
+//! Only a primary that serves runs ahead of the commit, with undo. Every other copy applies committed records only.
+//!
+//! | state | the store has | in a promotion |
+//! |---|---|---|
+//! | void | anything | position (0, 0) |
+//! | in a full sync | the state at `applied`, below the cursor | it only claims what it once confirmed |
+//! | whole | the state at `applied` | its log |
+
+use gridkv_engine::digest::Digest;
+use gridkv_engine::journal::Changes;
+use gridkv_engine::store::{ShardRole, key_of};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
+use super::backlog::Backlog;
+use super::context::ShardContext;
+use super::record::RecordKind;
+use super::sync::FullSync;
+use super::wire::LogStanding;
+use crate::ids::LogPosition;
+use crate::planted::Bug;
+
+/// The digest of a shard in one word.
+pub(super) fn digest_word(digest: &Digest) -> u64 {
+    xxh3_64_with_seed(digest.leaves.map(u64::to_le_bytes).as_flattened(), digest.count)
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ShardCopy {
+    pub(super) log: Backlog,
+    /// The last record that the store shows. Never below the log's base.
+    pub(super) applied: u64,
+    pub(super) sync: Option<Box<FullSync>>,
+}
+
+impl ShardCopy {
+    #[inline]
+    pub(super) fn is_whole(&self) -> bool {
+        self.sync.is_none() && !self.log.is_void()
+    }
+
+    /// Whether it is whole, and shows the write at that position or a later term.
+    #[inline]
+    pub(super) fn shows(&self, position: LogPosition) -> bool {
+        self.is_whole() && self.log.position(self.applied).is_some_and(|applied| applied >= position)
+    }
+
+    pub(super) fn standing(&self, cx: &ShardContext<'_>) -> LogStanding {
+        let claim = self.sync.as_ref().map(|sync| sync.claim).filter(|_| !cx.core.planted.has(Bug::SyncingCounts));
+        LogStanding { base: self.log.base(), commit: self.log.committed(), last: self.log.last(), claim }
+    }
+
+    /// Continues from whatever the store has. No other log has this position, so every other replica is synced.
+    pub(super) fn skip(&mut self, term: u64) {
+        let base = LogPosition { term, index: self.log.last().index + 1 };
+        let log = Backlog::after(base, std::mem::take(&mut self.log.origins), self.log.epoch);
+        *self = ShardCopy { log, applied: base.index, sync: None };
+    }
+
+    /// Begins a full sync, or begins it again.
+    pub(super) fn begin_sync(&mut self, cx: &ShardContext<'_>, differed: bool) {
+        let claim = self.sync.as_ref().map_or(self.log.last(), |sync| sync.claim);
+        self.sync = Some(FullSync::new(cx, claim, differed));
+    }
+
+    /// The store does not show what the log says: a bug, broken memory, or a backend that has failed.
+    #[cold]
+    pub(super) fn on_mismatch(&mut self, cx: &mut ShardContext<'_>) {
+        cx.core.stats.mismatches += 1;
+        self.begin_sync(cx, true);
+    }
+
+    /// Applies the committed records up to an index.
+    #[inline]
+    pub(super) fn apply_until(&mut self, cx: &mut ShardContext<'_>, index: u64) {
+        while self.applied < index.min(self.log.commit()) {
+            self.applied += 1;
+            let (record, cursor) = (self.log.record(self.applied), self.sync.as_ref().map(|sync| sync.cursor));
+            let fits = match record.kind {
+                RecordKind::Check => cursor.is_some() || record.word() == digest_word(&cx.store.digest(cx.shard)),
+                _ if cx.core.planted.has(Bug::ChangeLeftOut) && self.applied.is_multiple_of(23) => true,
+                _ => record.changes.is_empty() || cx.store.replay(cx.shard, record.changes, cursor).is_ok(),
+            };
+            if !fits {
+                self.on_mismatch(cx);
+            }
+        }
+    }
+
+    /// Takes the store back to the commit, because this is no primary any more. The tail stays in the log.
+    pub(super) fn step_down(&mut self, cx: &mut ShardContext<'_>) {
+        cx.store.set_role(cx.shard, ShardRole::Closed);
+        if cx.core.planted.has(Bug::UndoForgotten) {
+            cx.store.seal_changes(cx.shard, 0);
+            cx.store.commit(cx.shard, self.log.last().index);
+        }
+        cx.store.commit(cx.shard, self.log.commit());
+        self.applied = self.applied.min(self.log.commit());
+        if cx.store.roll_back(cx.shard, self.log.commit()).is_err() {
+            self.on_mismatch(cx);
+        }
+    }
+
+    /// Runs a request on the store as it is. Returns the reply.
+    #[inline]
+    pub(super) fn run(
+        &self,
+        cx: &mut ShardContext<'_>,
+        runner: &mut impl RequestRunner,
+        (kind, request): (RequestKind, &[u8]),
+        token: Option<u64>,
+    ) -> Vec<u8> {
+        let (mut reply, shard, wall) = (cx.core.buffer(), cx.shard, cx.now.wall);
+        runner.run(RequestRun { store: cx.store, shard, kind, request, wall, token, history: self }, &mut reply);
+        reply
+    }
+
+    pub(super) fn invariants(&self) {
+        self.log.invariants();
+        assert!((self.log.base()..=self.log.last().index).contains(&self.applied), "what is applied is in the log");
+    }
+}
+
+impl ShardHistory for ShardCopy {
+    fn index(&self) -> u64 {
+        self.applied
+    }
+
+    fn has_changed(&self, key: &[u8], index: u64) -> bool {
+        let changes = |index| Changes::new(self.log.record(index).changes).flatten();
+        // A key that is created and cleared shows in the record that creates it.
+        !(self.log.base()..=self.applied).contains(&index)
+            || (index + 1..=self.applied).flat_map(changes).any(|change| key_of(&change) == Some(key))
+    }
+}
+
+/// Whether a request names a key that has expired and is still there. Only the primary may say that it is gone: else a
+/// replica with a slower clock would bring it back.
+#[inline]
+pub(super) fn meets_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    let mut meets = false;
+    if cx.store.has_expiring(cx.shard) {
+        runner.keys(request, &mut |key| {
+            let hash = cx.store.locate(key);
+            meets |= cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall);
+        });
+    }
+    meets
+}
+
+/// Whether a request names a key whose last change may still be undone.
+#[inline]
+pub(super) fn meets_tail(cx: &ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    let mut meets = false;
+    if cx.store.undo_bytes(cx.shard) > 0 {
+        runner.keys(request, &mut |key| {
+            let hash = cx.store.locate(key);
+            meets |= cx.view.shard(hash) == cx.shard && cx.store.is_uncommitted(hash);
+        });
+    }
+    meets
+}

@@ -1,0 +1,282 @@
+//! A primary's view of the other replicas: what each is sent, and what they have confirmed together.
+//!
+//! ```text
+//!   probing ── Standing that fits the log ──▶ streaming ── Standing after a gap ──▶ streaming, from further back
+//!      ▲ └──── Standing behind the backlog: Restart │
+//!      └────────────────────────────────────────────┘ its next record was trimmed
+//! ```
+//!
+//! A quorum is a majority of the old set's slots, and in the last stage of a move also of the new set's. A filling
+//! replica and a joining one before that stage get every record, but never count.
+//!
+//! Not here: replies that wait for a quorum (`waiters`).
+
+use gridkv_engine::Millis;
+
+use super::api::ReplicaLag;
+use super::backlog::{Backlog, LogCursor};
+use super::context::{RETRY_MS, ShardContext, majority};
+use super::links::LinkIndex;
+use super::record::RecordKind;
+use super::sync::WantedPage;
+use super::wire::{Ack, Append, LogStanding, Section, pack_origins};
+use crate::ids::NodeNo;
+use crate::map::{MAX_COPIES, Stage};
+use crate::planted::Bug;
+
+/// Another replica of the shard.
+#[derive(Clone, Debug)]
+pub(super) struct Follower {
+    pub(super) node: NodeNo,
+    pub(super) link: LinkIndex,
+    /// Whether it counts in the old set, and in the new one.
+    counts: [bool; 2],
+    /// It and the primary are a quorum.
+    pub(super) is_pair: bool,
+    pub(super) is_whole: bool,
+    /// What it is sent next; `None` while probing.
+    next: Option<LogCursor>,
+    /// It has the records up to here, and up to `confirmed` it had them while it was whole.
+    holds: u64,
+    pub(super) confirmed: u64,
+    pub(super) applied: u64,
+    /// What it had applied when it last said that it differs.
+    pub(super) differed_at: u64,
+    told_commit: u64,
+    /// It is asked where it stands in the next turn.
+    is_due: bool,
+    /// Since when it lacks something, and has said nothing.
+    quiet_since: Option<Millis>,
+    /// The round in which it was last sent records again. Each message before may bring word of the same gap.
+    rewound_round: u64,
+    /// An index that it had not confirmed at that time.
+    lacks: Option<(u64, Millis)>,
+    pub(super) page: Option<Box<WantedPage>>,
+}
+
+impl Follower {
+    fn new(node: NodeNo, link: LinkIndex) -> Follower {
+        Follower {
+            node,
+            link,
+            counts: [false; 2],
+            is_pair: false,
+            is_whole: false,
+            next: None,
+            holds: 0,
+            confirmed: 0,
+            applied: 0,
+            differed_at: 0,
+            told_commit: 0,
+            is_due: true,
+            quiet_since: None,
+            rewound_round: 0,
+            lacks: None,
+            page: None,
+        }
+    }
+
+    /// Whether it is part of some quorum.
+    #[inline]
+    pub(super) fn counts(&self) -> bool {
+        self.counts[0] || self.counts[1]
+    }
+
+    /// Whether it commits the records that it gets, and gets them at once.
+    #[inline]
+    pub(super) fn commits_alone(&self, cx: &ShardContext<'_>) -> bool {
+        let link = &cx.core.links[self.link];
+        self.is_pair && self.is_whole && self.next.is_some() && link.is_alive && !link.is_stalled
+    }
+
+    /// `echo_round` is the last round that the replica had heard of.
+    pub(super) fn on_standing(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        log: &mut Backlog,
+        standing: &LogStanding,
+        echo_round: u64,
+    ) {
+        if echo_round < self.rewound_round {
+            return;
+        }
+        (self.rewound_round, self.quiet_since) = (cx.core.links.round(), None);
+        let Some(common) = [standing.last, standing.commit].into_iter().find(|&position| log.has(position)) else {
+            (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
+            let (base, origins) = (log.committed(), pack_origins(&log.origins));
+            // The record that begins the epoch may be among those that it never gets.
+            let begun = (base.index + 1..=log.last().index).all(|index| !begins_epoch(log, index));
+            let epoch = if begun { log.epoch } else { 0 };
+            return cx.send(self.link, &Section::Restart { base, answers: standing.commit, epoch, origins: &origins });
+        };
+        log.commit_until(standing.commit.index.min(common.index));
+        (self.next, self.is_due) = (Some(LogCursor { after: common.index, offset: 0 }), true);
+        (self.is_whole, self.holds) = (standing.claim.is_none(), common.index);
+        if self.is_whole {
+            self.confirmed = self.confirmed.max(common.index);
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_ack(&mut self, ack: &Ack, last: u64) {
+        let index = ack.index.min(last);
+        if self.next.is_none() || index < self.holds {
+            return;
+        }
+        (self.holds, self.applied, self.is_whole) = (index, ack.applied, ack.is_whole);
+        self.quiet_since = None;
+        if ack.is_whole {
+            self.confirmed = self.confirmed.max(index);
+        } else if ack.differed {
+            self.differed_at = ack.applied;
+        }
+    }
+
+    /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
+    #[inline]
+    fn send(&mut self, cx: &mut ShardContext<'_>, log: &Backlog, term_start: u64, asks: bool) {
+        if !cx.core.links[self.link].is_alive {
+            return;
+        }
+        self.is_due |= self.next.take_if(|next| next.after < log.base()).is_some();
+        let Some(mut next) = self.next else {
+            if self.is_due && cx.core.links.has_room(self.link) {
+                self.is_due = false;
+                cx.send(self.link, &Section::Probe);
+            }
+            return;
+        };
+        let needs_commit = !(self.is_pair && self.is_whole);
+        while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
+            && cx.core.links.has_room(self.link)
+        {
+            let prev = log.position(next.after).expect("it was not trimmed");
+            let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
+            let (commit, commits) = (log.commit(), self.is_pair && end.after >= term_start);
+            let asks = std::mem::take(&mut self.is_due) || asks;
+            cx.send(self.link, &Section::Append(Append { prev, offset: next.offset, commit, commits, asks, bytes }));
+            (next, self.told_commit) = (end, commit);
+        }
+        self.next = Some(next);
+        if let Some(page) = self.page.take_if(|_| cx.core.links.has_room(self.link)) {
+            let shows = if cx.core.planted.has(Bug::PageShowsTail) { log.last().index } else { log.commit() };
+            cx.store.commit(cx.shard, shows);
+            page.answer(cx, self.link, log.commit());
+        }
+    }
+}
+
+fn begins_epoch(log: &Backlog, index: u64) -> bool {
+    log.record(index).kind == RecordKind::Epoch
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Followers {
+    pub(super) all: Vec<Follower>,
+    /// Replicas that a quorum needs of the old set, and of the new one (0: none), besides the primary.
+    needs: [usize; 2],
+}
+
+impl Followers {
+    /// Follows the shard's placement.
+    pub(super) fn on_map(&mut self, cx: &ShardContext<'_>) {
+        let (placement, me, planted) = (cx.placement(), cx.view.me, cx.core.planted);
+        let is_joint = placement.stage == Stage::ReadNew && !planted.has(Bug::MoveCommitsOldOnly);
+        let new = if is_joint { placement.new_set() } else { Vec::new() };
+        let sets = [&placement.replicas, &new];
+        let counts = |node| {
+            sets.map(|set| set.iter().any(|r| r.node == node && (!r.filling || planted.has(Bug::FillingCounts))))
+        };
+        let own = counts(me);
+        self.needs =
+            [0, 1].map(|at| if sets[at].is_empty() { 0 } else { majority(sets[at].len()) - usize::from(own[at]) });
+        let mut known = std::mem::take(&mut self.all);
+        for node in placement.written() {
+            let Some(link) = cx.core.links.find(node, cx.shard) else { continue };
+            let old = known.iter().position(|follower| follower.node == node).map(|at| known.swap_remove(at));
+            let counts = counts(node);
+            let is_pair = (0..2).all(|at| usize::from(counts[at]) >= self.needs[at]) && counts != [false; 2];
+            self.all.push(Follower { link, counts, is_pair, ..old.unwrap_or_else(|| Follower::new(node, link)) });
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&mut self, node: NodeNo) -> Option<&mut Follower> {
+        self.all.iter_mut().find(|follower| follower.node == node)
+    }
+
+    /// The highest value that `need` followers of a set have reached.
+    #[inline]
+    fn reached_by(&self, set: usize, need: usize, of: impl Fn(&Follower) -> u64) -> u64 {
+        let values = self.all.iter().filter(|follower| follower.counts[set]).map(of);
+        match need {
+            0 => u64::MAX,
+            1 => values.max().unwrap_or(0),
+            _ => {
+                let mut sorted = [0; MAX_COPIES];
+                sorted.iter_mut().zip(values).for_each(|(place, value)| *place = value);
+                sorted.sort_unstable();
+                sorted[MAX_COPIES - need.min(MAX_COPIES)]
+            }
+        }
+    }
+
+    /// The highest value that a quorum has reached, if the primary has reached any.
+    #[inline]
+    pub(super) fn reached(&self, of: impl Fn(&Follower) -> u64 + Copy) -> u64 {
+        self.reached_by(0, self.needs[0], of).min(self.reached_by(1, self.needs[1], of))
+    }
+
+    /// The last index that so many replicas of the old set have, with the primary.
+    pub(super) fn held_by(&self, copies: usize) -> u64 {
+        self.reached_by(0, copies - 1, |follower| follower.confirmed)
+    }
+
+    /// The last index that a majority of a move's new set has.
+    pub(super) fn held_by_new_set(&self) -> u64 {
+        self.reached_by(1, self.needs[1], |follower| follower.confirmed)
+    }
+
+    /// With `asks`, replicas also answer when they only learn of a commit.
+    #[inline]
+    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, log: &Backlog, term_start: u64, asks: bool) {
+        self.all.iter_mut().for_each(|follower| follower.send(cx, log, term_start, asks));
+    }
+
+    /// The last index that no replica in reach still needs.
+    pub(super) fn spare(&self, is_alive: impl Fn(NodeNo) -> bool) -> u64 {
+        let streaming = self.all.iter().filter(|follower| follower.next.is_some() && is_alive(follower.node));
+        streaming.map(|follower| follower.holds).min().unwrap_or(u64::MAX)
+    }
+
+    /// Has those asked again that lack something and are quiet. Returns whether there are any.
+    pub(super) fn on_tick(&mut self, now: Millis, log: &Backlog) -> bool {
+        let (last, mut any) = (log.last().index, false);
+        for follower in &mut self.all {
+            let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
+            follower.lacks = lacks.or((follower.confirmed < last).then_some((last, now)));
+            if follower.next.is_some()
+                && follower.is_whole
+                && follower.lacks.is_none()
+                && follower.applied >= log.commit()
+            {
+                follower.quiet_since = None;
+            } else if *follower.quiet_since.get_or_insert(now) + RETRY_MS / 2 <= now {
+                (follower.is_due, follower.quiet_since, any) = (true, Some(now), true);
+            }
+        }
+        any
+    }
+
+    /// Adds each follower's lag to that of its node.
+    pub(super) fn add_lags(&self, now: Millis, last: u64, mut add: impl FnMut(NodeNo, ReplicaLag)) {
+        for follower in &self.all {
+            let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
+            // How far a replica is that has not answered in this term is not known.
+            let records = if follower.holds == 0 { 0 } else { last.saturating_sub(follower.holds) };
+            let ms = lacks.map_or(0, |(_, since)| now.saturating_sub(since));
+            add(follower.node, ReplicaLag { records, ms, syncing: u64::from(!follower.is_whole) });
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Requests of peers for one shard, from their message until they can run.
+//!
+//! Most run in the same turn. Others wait: for a map that their sender already has, for a promotion, or for room in
+//! the tail. One that cannot run here, or finds no room, is dropped without a word: its sender asks again.
+
+use std::collections::VecDeque;
+
+use gridkv_engine::Millis;
+
+use super::api::{RequestKind, RequestRunner};
+use super::context::ShardContext;
+use super::copy::{ShardCopy, meets_tail};
+use super::primary::Primary;
+use super::wire::{Demand, Forward, ReplyKind, Section};
+use crate::ids::{LogPosition, NodeNo};
+
+#[derive(Clone, Debug)]
+struct IncomingRequest {
+    from: NodeNo,
+    term: u64,
+    expires_at: Millis,
+    /// The request without its bytes, or the round of a `Where`.
+    asks: Result<Forward<'static>, u64>,
+    bytes: Vec<u8>,
+}
+
+impl IncomingRequest {
+    fn size(&self) -> usize {
+        size_of::<IncomingRequest>() + self.bytes.len()
+    }
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct IncomingRequests {
+    queue: VecDeque<IncomingRequest>,
+    bytes: usize,
+}
+
+impl IncomingRequests {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds a `Forward`, or the round of a `Where`.
+    #[inline]
+    pub(super) fn add(&mut self, cx: &mut ShardContext<'_>, from: NodeNo, term: u64, asks: Result<Forward<'_>, u64>) {
+        // Half of the room is for shards with a short queue, so that one that is stuck does not stop the others.
+        let (all, limits) = (cx.core.usage.incoming_bytes, &cx.core.limits);
+        if all >= limits.core_tail_bytes || all >= limits.core_tail_bytes / 2 && self.bytes >= limits.shard_tail_bytes {
+            return;
+        }
+        let bytes = asks.map_or(Vec::new(), |request| {
+            cx.core.prefetch(cx.store, request.hash);
+            cx.core.copy_of(request.bytes)
+        });
+        let asks = asks.map(|Forward { id, after, hash, kind, demand, .. }| Forward {
+            id,
+            after,
+            hash,
+            kind,
+            demand,
+            bytes: &[],
+        });
+        let request = IncomingRequest { from, term, expires_at: cx.now.mono + cx.core.limits.timeout_ms, asks, bytes };
+        self.bytes += request.size();
+        self.queue.push_back(request);
+    }
+
+    /// Runs requests in their order, until one must wait.
+    #[inline]
+    pub(super) fn turn(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        mut primary: Option<&mut Primary>,
+        runner: &mut impl RequestRunner,
+    ) {
+        while let Some(next) = self.queue.front() {
+            let asks = next.asks.map(|request| Forward { bytes: &next.bytes, ..request });
+            let is_over = next.expires_at <= cx.now.mono
+                || asks.is_ok_and(|request| read_alone(cx, copy, runner, next, &request))
+                || match (&mut primary, asks) {
+                    _ if next.term > cx.term => false,
+                    (Some(primary), Ok(request)) => primary.serve(cx, copy, runner, (next.from, None), &request),
+                    (Some(primary), Err(round)) => {
+                        primary.on_where(cx, copy, next.from, round);
+                        true
+                    }
+                    (None, _) => cx.placement().primary != cx.view.me,
+                };
+            if !is_over {
+                return;
+            }
+            let request = self.queue.pop_front().expect("seen just now");
+            self.bytes -= request.size();
+            cx.core.recycle(request.bytes);
+        }
+        self.queue.shrink_to(64);
+    }
+}
+
+/// Answers a read that may be old from this copy alone, if it can.
+#[inline]
+fn read_alone(
+    cx: &mut ShardContext<'_>,
+    copy: &ShardCopy,
+    runner: &mut impl RequestRunner,
+    incoming: &IncomingRequest,
+    request: &Forward<'_>,
+) -> bool {
+    let seen = LogPosition { term: incoming.term, index: request.after };
+    if request.kind != RequestKind::Read || request.demand == Demand::Commit || !can_read_alone(cx, copy, seen) {
+        return false;
+    }
+    let link = cx.core.links.find(incoming.from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
+    let Some(link) = link.filter(|_| !meets_tail(cx, runner, request.bytes)) else { return false };
+    let mut reply = copy.run(cx, runner, (request.kind, request.bytes), None);
+    if reply.len() > cx.core.limits.message_bytes {
+        reply = Vec::new();
+        runner.refuse_as_too_large(&mut reply);
+    }
+    cx.send(link, &Section::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
+    cx.core.recycle(reply);
+    true
+}
+
+/// Whether this copy may answer reads that may be old, for a core whose last write is at `seen`.
+#[inline]
+pub(super) fn can_read_alone(cx: &ShardContext<'_>, copy: &ShardCopy, seen: LogPosition) -> bool {
+    !cx.view.isolated && copy.shows(seen) && cx.placement().replicas.iter().any(|r| r.node == cx.view.me && !r.filling)
+}

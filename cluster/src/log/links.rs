@@ -1,0 +1,294 @@
+//! The cores of other nodes that this core shares shards with: one batch for each per turn.
+//!
+//! The head of a batch does three jobs for all shards at once:
+//!
+//! - **Confirming reads.** A peer that echoes a round has, after that round began, adopted no term above the head's.
+//! - **The window.** Bytes that the peer has not echoed are bounded, so a slow peer fills no queue.
+//! - **The heartbeat** of primaries, whose absence makes replicas doubt them.
+//!
+//! Not here: connections. The driver may drop any message.
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+
+use super::wire::{BatchHead, Section};
+use crate::ids::NodeNo;
+use crate::outbox::{Class, Outbox};
+use crate::view::View;
+
+/// A primary sends something so often.
+pub(super) const HEARTBEAT_MS: Millis = 100;
+/// A replica doubts a primary that is silent for so long, or whose link is closed for so long: time for one dial.
+const SILENT_MS: Millis = 500;
+const CLOSED_MS: Millis = 60;
+/// How long a life that has left is served: while it answers its last clients.
+const LAST_ANSWERS_MS: Millis = 2500;
+/// A batch with more bytes is sent as several messages.
+const MESSAGE_BYTES: usize = 256 << 10;
+
+/// The place of a link in [`CoreLinks`], until the next map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LinkIndex(u32);
+
+/// One core of another node.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CoreLink {
+    pub(super) node: NodeNo,
+    /// Its number, and that of its node's cores.
+    core: (u16, u16),
+    /// The first shard that it shares with this core.
+    shard: u16,
+    sections: Vec<u8>,
+    /// Where further messages begin in `sections`.
+    cuts: Vec<usize>,
+    sent_bytes: u64,
+    echoed_bytes: u64,
+    /// Bytes of replies that wait to be sent.
+    pub(super) reserved: usize,
+    /// The highest round and bytes that have come.
+    heard: (u64, u64),
+    /// The highest round that it has echoed.
+    pub(super) echoed_round: u64,
+    /// The same, without a term that this core has not adopted.
+    pub(super) confirmed_round: u64,
+    /// The term that keeps `echoed_round` from being confirmed.
+    echoed_term: u64,
+    /// The next batch asks for an echo; the peer has asked for one.
+    pub(super) wants_echo: bool,
+    pub(super) owes_echo: bool,
+    /// A shard waits for room in the window.
+    pub(super) is_stalled: bool,
+    pub(super) is_alive: bool,
+    /// This core is the primary of a shard that the peer holds, and the other way round.
+    pub(super) leads: bool,
+    pub(super) follows: bool,
+    /// See [`BatchHead::room`].
+    pub(super) room: i64,
+    sent_at: Millis,
+    /// Time in which this core ran, expected to hear the peer, and did not.
+    silent_ms: Millis,
+    closed_at: Option<Millis>,
+    /// Set when its life has ended.
+    gone_at: Option<Millis>,
+}
+
+impl CoreLink {
+    #[inline]
+    fn unechoed(&self) -> usize {
+        (self.sent_bytes - self.echoed_bytes) as usize + self.sections.len()
+    }
+
+    pub(super) fn on_activity(&mut self) {
+        self.silent_ms = 0;
+    }
+
+    /// Whether the peer should not be a primary any more.
+    pub(super) fn is_doubted(&self, now: Millis) -> bool {
+        self.follows && (self.silent_ms >= SILENT_MS || self.closed_at.is_some_and(|at| at + CLOSED_MS <= now))
+    }
+
+    #[inline]
+    fn has_output(&self) -> bool {
+        !self.sections.is_empty() || self.wants_echo || self.owes_echo
+    }
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct CoreLinks {
+    /// Sorted by node and core.
+    links: Vec<CoreLink>,
+    shard_bits: u32,
+    window: usize,
+    /// The round of the next batches.
+    round: u64,
+    /// See [`BatchHead::term`].
+    term: u64,
+}
+
+impl std::ops::Index<LinkIndex> for CoreLinks {
+    type Output = CoreLink;
+
+    #[inline]
+    fn index(&self, link: LinkIndex) -> &CoreLink {
+        &self.links[link.0 as usize]
+    }
+}
+
+impl std::ops::IndexMut<LinkIndex> for CoreLinks {
+    #[inline]
+    fn index_mut(&mut self, link: LinkIndex) -> &mut CoreLink {
+        &mut self.links[link.0 as usize]
+    }
+}
+
+/// The core that owns a shard on a node with so many cores.
+#[inline]
+fn core_of(shard: u16, cores: u16, shard_bits: u32) -> u16 {
+    (((u32::from(shard) + 1) * u32::from(cores.max(1)) - 1) >> shard_bits) as u16
+}
+
+impl CoreLinks {
+    pub(super) fn new(window: usize) -> CoreLinks {
+        CoreLinks { links: Vec::new(), shard_bits: 0, window, round: 1, term: 0 }
+    }
+
+    #[inline]
+    pub(super) fn round(&self) -> u64 {
+        self.round
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &CoreLink> {
+        self.links.iter()
+    }
+
+    /// The link to the core of a node that owns a shard of this core.
+    #[inline]
+    pub(super) fn find(&self, node: NodeNo, shard: ShardId) -> Option<LinkIndex> {
+        let first = self.links.partition_point(|link| link.node < node);
+        let (core, cores) = self.links.get(first).filter(|link| link.node == node)?.core;
+        Some(LinkIndex(first as u32 + u32::from(core_of(shard.0, cores, self.shard_bits) - core)))
+    }
+
+    /// Forgets all links: this node has begun another life.
+    pub(super) fn clear(&mut self) {
+        self.links.clear();
+    }
+
+    /// Follows the members of a new map. Every [`LinkIndex`] must be found again.
+    pub(super) fn on_map(&mut self, now: Millis, view: &View) {
+        self.shard_bits = view.map.placements.len().trailing_zeros();
+        self.links.retain_mut(|link| {
+            let is_present = view.map.member(link.node).is_some_and(|member| !member.is_over());
+            is_present || now < *link.gone_at.get_or_insert(now) + LAST_ANSWERS_MS
+        });
+        let mut added = Vec::new();
+        let others = view.map.present().filter(|member| member.no != view.me);
+        for member in others.filter(|member| self.find(member.no, ShardId(view.owned.start)).is_none()) {
+            let core_of = |shard| core_of(shard, member.about.cores, self.shard_bits);
+            for core in core_of(view.owned.start)..=core_of(view.owned.end - 1) {
+                let shard = view.owned.clone().find(|&shard| core_of(shard) >= core).unwrap_or(view.owned.start);
+                let (node, core) = (member.no, (core, member.about.cores));
+                added.push(CoreLink { node, core, shard, room: i64::MAX, ..CoreLink::default() });
+            }
+        }
+        self.links.append(&mut added);
+        self.links.sort_by_key(|link| (link.node, link.core));
+
+        self.links.iter_mut().for_each(|link| (link.leads, link.follows) = (false, false));
+        for shard in view.owned.clone().map(ShardId) {
+            let placement = view.map.placement(shard);
+            self.term = self.term.max(placement.primary_epoch);
+            for node in placement.written().filter(|_| placement.names(view.me)) {
+                let Some(link) = self.find(node, shard) else { continue };
+                self[link].leads |= placement.primary == view.me;
+                self[link].follows |= placement.primary == node;
+            }
+        }
+        for link in self.links.iter_mut().filter(|link| link.echoed_term <= view.map.epoch) {
+            link.confirmed_round = link.echoed_round;
+        }
+        self.on_alive(now, view);
+    }
+
+    pub(super) fn on_alive(&mut self, now: Millis, view: &View) {
+        for link in &mut self.links {
+            link.is_alive = view.is_alive(link.node);
+            link.closed_at = (!link.is_alive).then(|| link.closed_at.unwrap_or(now));
+        }
+    }
+
+    /// Takes the head of a batch. Returns whether reads are confirmed, and whether the window has opened.
+    #[inline]
+    pub(super) fn on_head(&mut self, link: LinkIndex, head: &BatchHead, map_epoch: u64) -> (bool, bool) {
+        let (window, latest) = (self.window, self.round - 1);
+        let link = &mut self[link];
+        if head.round >= link.heard.0 {
+            link.room = head.room;
+        }
+        link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
+        link.owes_echo |= head.wants_echo;
+        link.silent_ms = 0;
+        link.echoed_bytes = link.echoed_bytes.max(head.echo_bytes.min(link.sent_bytes));
+        let (before, round) = (link.confirmed_round, head.echo_round.min(latest));
+        link.echoed_round = link.echoed_round.max(round);
+        link.echoed_term = link.echoed_term.max(head.term);
+        if head.term <= map_epoch {
+            link.confirmed_round = before.max(round);
+        }
+        let opens = link.is_stalled && link.unechoed() + link.reserved <= window / 2;
+        link.is_stalled &= !opens;
+        (link.confirmed_round > before, opens)
+    }
+
+    /// Whether the window takes more. If not, the shards get a turn when it does.
+    #[inline]
+    pub(super) fn has_room(&mut self, link: LinkIndex) -> bool {
+        self.has_room_beside(link, 0)
+    }
+
+    /// The same for a further reply that will wait.
+    #[inline]
+    pub(super) fn has_room_for_reply(&mut self, link: LinkIndex) -> bool {
+        self.has_room_beside(link, self[link].reserved)
+    }
+
+    #[inline]
+    fn has_room_beside(&mut self, link: LinkIndex, bytes: usize) -> bool {
+        let has_room = self[link].unechoed() + bytes < self.window;
+        self[link].is_stalled |= !has_room;
+        has_room
+    }
+
+    /// Adds a section to the link's next batch.
+    #[inline]
+    pub(super) fn send(&mut self, link: LinkIndex, shard: ShardId, term: u64, section: &Section<'_>) {
+        let link = &mut self[link];
+        let (before, start) = (link.sections.len(), link.cuts.last().copied().unwrap_or(0));
+        section.write(shard, term, &mut link.sections);
+        if link.sections.len() - start > MESSAGE_BYTES && before > start {
+            link.cuts.push(before);
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_output(&self) -> bool {
+        self.links.iter().any(CoreLink::has_output)
+    }
+
+    /// This core has run for so long since the last call.
+    pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis) {
+        for link in &mut self.links {
+            link.silent_ms = if link.follows { link.silent_ms + ran_ms } else { 0 };
+            if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
+                link.owes_echo |= link.leads;
+                // The last message may have been lost, and with it the echo that opens the window.
+                link.wants_echo |= link.is_stalled;
+            }
+        }
+    }
+
+    /// Sends the batches of this round, and begins the next.
+    pub(super) fn flush(&mut self, now: Millis, room: i64, out: &mut Outbox) {
+        for link in self.links.iter_mut().filter(|link| link.has_output()) {
+            let wants_echo = link.wants_echo || !link.sections.is_empty() && link.unechoed() > self.window / 4;
+            let (shard, mut start) = (ShardId(link.shard), 0);
+            for end in link.cuts.drain(..).chain([link.sections.len()]) {
+                let sections = &link.sections[std::mem::replace(&mut start, end)..end];
+                link.sent_bytes += sections.len() as u64;
+                let (to, bytes, (echo_round, echo_bytes)) = (link.node, link.sent_bytes, link.heard);
+                let (round, term) = (self.round, self.term);
+                let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, wants_echo };
+                out.send_in_place(&[to], Class::Answer, (shard, 0), |message| {
+                    message.reserve(BatchHead::LEN + sections.len());
+                    head.write(message);
+                    message.extend_from_slice(sections);
+                });
+            }
+            link.sections.clear();
+            link.sections.shrink_to(2 * MESSAGE_BYTES);
+            (link.wants_echo, link.owes_echo, link.sent_at) = (false, false, now);
+        }
+        self.round += 1;
+    }
+}

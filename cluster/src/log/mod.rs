@@ -1,0 +1,47 @@
+//! The replicated log: each shard's primary runs its commands, and the other replicas apply what they changed.
+//!
+//! ```text
+//!   any core            primary                          replica
+//!   requests ─Forward─▶ primary: runs it, ahead ─Append─▶ replica: keeps the record
+//!            ◀─Reply─── waiters ◀── followers ◀───Ack──── copy: applies what is committed
+//! ```
+//!
+//! | module | decides |
+//! |---|---|
+//! | `shards`, `shard` | the hubs of a core and of one shard: which machine gets which input |
+//! | `requests` | where a request of this core runs, and when it is sent again or given up |
+//! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
+//! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
+//! | `followers` | what each replica is sent, and what is committed |
+//! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
+//! | `promotion` | whose log a new primary continues |
+//! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
+//! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
+//! | `api`, `context` | nothing: what the driver sees, and what the hubs lend to the machines |
+//!
+//! Inputs only change state. [`LogShards::turn`] runs requests, applies records and sends. No rule of safety reads a
+//! clock. `docs/protocols/log.md` has the rules, and why they are safe.
+//!
+//! Not here: which replica is the primary. The [map](crate::map) says that.
+
+mod api;
+mod backlog;
+mod context;
+mod copy;
+mod followers;
+mod incoming;
+mod links;
+mod primary;
+mod promotion;
+mod record;
+mod replica;
+mod requests;
+mod shard;
+mod shards;
+mod sync;
+mod waiters;
+mod wire;
+
+pub use api::*;
+pub use shards::LogShards;
+pub use wire::{LogWireError, is_log_message};

@@ -1,0 +1,403 @@
+//! The primary of a shard in one term: runs requests on its store, and makes a record of each write.
+//!
+//! The store runs ahead of the commit, so writes of one key share a round trip; only their replies wait. The primary
+//! *holds* its requests until the first record of its term is committed, and while a `Clear` is not, which has no undo.
+//!
+//! **Each write runs once.** Its record has its origin, its id and its reply. A write whose id is not above the last of
+//! its origin is looked up, not run. One whose predecessor is not in the log is dropped, and its origin sends both again.
+//!
+//! Not here: what is sent and committed (`followers`), and when a reply leaves (`waiters`).
+
+use gridkv_engine::Millis;
+use gridkv_engine::journal::JournalChange;
+use gridkv_engine::store::ShardRole;
+
+use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
+use super::backlog::OriginTable;
+use super::context::{RETRY_MS, ShardContext, majority};
+use super::copy::{ShardCopy, digest_word, meets_expired};
+use super::followers::Followers;
+use super::record::{LogRecord, RecordKind};
+use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
+use super::wire::{Demand, Forward, LogStanding, ReplyKind};
+use crate::ids::NodeNo;
+use crate::planted::Bug;
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct Primary {
+    /// The indexes of the first records of the term, and of the shard epoch.
+    term_start: u64,
+    pub(super) epoch_start: u64,
+    pub(super) followers: Followers,
+    pub(super) waiters: WaitingReplies,
+    /// The last requests of this term, committed or not.
+    origins: OriginTable,
+    /// Bytes of the tail that the core's usage counts.
+    pub(super) counted_tail: usize,
+    /// The last `Check`, and when the next is due.
+    checked: (u64, Millis),
+    echo_at: Millis,
+}
+
+impl Primary {
+    /// Begins the term with the best log, and with what the promotion has heard.
+    pub(super) fn new(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, answers: &[(NodeNo, LogStanding)]) -> Primary {
+        if copy.log.is_void() {
+            copy.skip(cx.term);
+        }
+        let term_start = copy.log.last().index + 1;
+        let mut primary = Primary {
+            term_start,
+            epoch_start: term_start,
+            followers: Followers::default(),
+            waiters: WaitingReplies::default(),
+            origins: OriginTable::default(),
+            counted_tail: 0,
+            checked: (term_start, cx.now.mono + cx.core.limits.check_ms),
+            echo_at: 0,
+        };
+        primary.begin_epoch(cx, copy);
+        primary.followers.on_map(cx);
+        for (node, standing) in answers {
+            if let Some(follower) = primary.followers.get(*node) {
+                follower.on_standing(cx, &mut copy.log, standing, u64::MAX);
+            }
+        }
+        cx.core.stats.promotions += 1;
+        primary
+    }
+
+    /// The map has changed, and the term has not.
+    pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        if copy.log.epoch != cx.placement().epoch {
+            self.begin_epoch(cx, copy);
+        }
+        self.followers.on_map(cx);
+        self.origins.prune(|origin| cx.view.map.member(origin).is_none());
+    }
+
+    /// A replica that holds this record has all that was committed in earlier shard epochs.
+    fn begin_epoch(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        record_upkeep(cx, copy);
+        let record = LogRecord::own(RecordKind::Epoch, cx.placement().epoch, &[], &[]);
+        self.epoch_start = push(cx, copy, &LogRecord { note: &cx.term.to_le_bytes(), ..record });
+    }
+
+    /// Whether it runs requests: its store shows the whole log, and all of former terms is committed.
+    #[inline]
+    pub(super) fn is_serving(&self, copy: &ShardCopy) -> bool {
+        copy.log.commit() >= self.term_start && copy.applied == copy.log.last().index
+    }
+
+    #[inline]
+    pub(super) fn tail_bytes(cx: &ShardContext<'_>, copy: &ShardCopy) -> usize {
+        copy.log.bytes() - copy.log.bytes_until(copy.log.commit()) + cx.store.undo_bytes(cx.shard)
+    }
+
+    /// Whether the tail takes one more record. Shards that cannot commit must not take the room of all others.
+    #[inline]
+    fn has_room(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> bool {
+        let (own, limits) = (Primary::tail_bytes(cx, copy), &cx.core.limits);
+        let all = cx.core.usage.tail_bytes - self.counted_tail + own;
+        own < limits.shard_tail_bytes && (all < limits.core_tail_bytes || own == 0 && all < limits.record_bytes)
+    }
+
+    /// Commits what a quorum has, and opens the store if requests may run.
+    #[inline]
+    pub(super) fn commit(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        let held = self.followers.reached(|follower| follower.confirmed);
+        // A record of a former term may be on a quorum and still be replaced (Raft, figure 8).
+        if held >= self.term_start {
+            copy.log.commit_until(held);
+        }
+        cx.store.commit(cx.shard, copy.log.commit());
+        copy.apply_until(cx, u64::MAX);
+        let role = match () {
+            _ if cx.core.is_solo => ShardRole::Unlogged,
+            _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
+            _ => ShardRole::Closed,
+        };
+        if cx.store.role(cx.shard) != role {
+            cx.store.set_role(cx.shard, role);
+        }
+    }
+
+    /// Sends the followers what they lack.
+    #[inline]
+    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy) {
+        self.followers.send(cx, &copy.log, self.term_start, self.waiters.needs_applied());
+    }
+
+    /// Returns whether the shard needs a turn.
+    pub(super) fn on_tick(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) -> bool {
+        // Other shards may have freed the room that this one lacked.
+        let (now, mut is_due) = (cx.now.mono, cx.store.role(cx.shard) == ShardRole::Closed);
+        if self.waiters.needs_echo() && self.echo_at <= now {
+            self.echo_at = now + RETRY_MS / 2;
+            ask_for_echo(cx, &self.followers);
+        }
+        if !self.waiters.is_empty() {
+            self.waiters.expire(cx, now);
+            is_due = true;
+        }
+        let has_changed = copy.applied > self.checked.0 && copy.log.commit() == copy.applied;
+        if self.checked.1 <= now && has_changed && self.is_serving(copy) && !self.followers.all.is_empty() {
+            self.check(cx, copy, (NodeNo(0), 0));
+            is_due = true;
+        }
+        self.followers.on_tick(now, &copy.log) | is_due
+    }
+
+    fn check(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64)) -> u64 {
+        record_upkeep(cx, copy);
+        let digest = digest_word(&cx.store.digest(cx.shard)).to_le_bytes();
+        let index = push(cx, copy, &LogRecord { kind: RecordKind::Check, origin, id, note: &digest, changes: &[] });
+        self.checked = (index, cx.now.mono + cx.core.limits.check_ms);
+        index
+    }
+
+    /// Answers a replica's `Where`, which it has sent in `round`.
+    #[inline]
+    pub(super) fn on_where(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, origin: NodeNo, round: u64) {
+        let Some(is_pair) = self.followers.get(origin).map(|follower| follower.is_pair) else { return };
+        // Not the commit: a replica may have committed more, and shown it.
+        let index = if cx.core.planted.has(Bug::ReadIndexIsCommit) { copy.log.commit() } else { copy.log.last().index };
+        let reply = waiting(cx, (origin, round), index, WaiterAnswer::At, Vec::new());
+        match is_pair {
+            true => reply.deliver(cx, &mut |_, _, _, _| {}),
+            false => self.waiters.add_read(cx, Some(&self.followers), reply),
+        }
+    }
+
+    /// Runs a request, or finds that it has run. Returns false if it must wait. `token` is set if it is this core's.
+    #[inline]
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        runner: &mut impl RequestRunner,
+        (origin, token): (NodeNo, Option<u64>),
+        request: &Forward<'_>,
+    ) -> bool {
+        if request.kind == RequestKind::Read {
+            return self.read(cx, copy, runner, (origin, token), request);
+        }
+        if !self.is_serving(copy) {
+            return false;
+        }
+        let last = self.origins.get(origin).or_else(|| copy.log.origins.get(origin));
+        let is_forgotten = || origin <= self.origins.forgotten.max(copy.log.origins.forgotten);
+        if last.is_none() && is_forgotten() && cx.view.map.member(origin).is_none() {
+            return true;
+        }
+        let last = last.unwrap_or(0);
+        if request.id <= last && !cx.core.planted.has(Bug::RetryRunsTwice) {
+            self.answer_again(cx, copy, origin, request, last);
+            return true;
+        }
+        if request.after > last {
+            return true;
+        }
+        if cx.store.role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
+            return false;
+        }
+        let (index, answer, bytes) = match request.kind {
+            RequestKind::Check => (self.check(cx, copy, (origin, request.id)), WaiterAnswer::Check, Vec::new()),
+            RequestKind::Clear => {
+                (clear(cx, copy, origin, request.id), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
+            }
+            _ => {
+                let (index, reply) = write(cx, copy, runner, (origin, token), request);
+                (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
+            }
+        };
+        self.origins.note(origin, request.id);
+        let (demand, reply) = (demand_here(cx, request), waiting(cx, (origin, request.id), index, answer, bytes));
+        if demand == Demand::Commit && self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
+            let answer = WaiterAnswer::Reply(ReplyKind::AtCommit);
+            WaitingReply { answer, ..reply }.deliver(cx, &mut |_, _, _, _| {});
+        } else {
+            self.waiters.add_write(cx, demand, reply);
+        }
+        true
+    }
+
+    /// Answers a write whose id is not above `last`, the last of its origin.
+    #[cold]
+    fn answer_again(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        origin: NodeNo,
+        request: &Forward<'_>,
+        last: u64,
+    ) {
+        let mut records = (copy.log.base() + 1..=copy.log.last().index).rev().map(|at| (at, copy.log.record(at)));
+        let found = records.find(|(_, record)| record.origin == origin && record.id <= request.id);
+        let (index, answer, note) = match found {
+            Some((index, record)) if record.id == request.id => match record.kind {
+                RecordKind::Request => (index, WaiterAnswer::Reply(ReplyKind::Final), record.note),
+                RecordKind::Check => (index, WaiterAnswer::Check, &[][..]),
+                _ => (index, WaiterAnswer::Reply(ReplyKind::Lost), &[][..]),
+            },
+            // That holds only once the later write is committed.
+            Some(_) => (copy.log.last().index, WaiterAnswer::Reply(ReplyKind::Skipped), &[][..]),
+            None if request.id == last => (copy.log.base(), WaiterAnswer::Reply(ReplyKind::Lost), &[][..]),
+            None => (copy.log.base(), WaiterAnswer::Reply(ReplyKind::Unknown), &[][..]),
+        };
+        let demand =
+            if answer == WaiterAnswer::Reply(ReplyKind::Skipped) { Demand::Commit } else { demand_here(cx, request) };
+        // The first answer may still wait, with the reply that the record could not keep.
+        if !self.waiters.has(origin, request.id) {
+            let bytes = cx.core.copy_of(note);
+            self.waiters.add_write(cx, demand, waiting(cx, (origin, request.id), index, answer, bytes));
+        }
+    }
+
+    #[inline]
+    fn read(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        runner: &mut impl RequestRunner,
+        (origin, token): (NodeNo, Option<u64>),
+        request: &Forward<'_>,
+    ) -> bool {
+        let is_hasty = cx.core.planted.has(Bug::ServesBeforeFirstCommit) && copy.log.commit() < self.term_start;
+        if !self.is_serving(copy) && !is_hasty {
+            return false;
+        }
+        let link = cx.core.links.find(origin, cx.shard).filter(|_| token.is_none());
+        if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
+            || !remove_expired(cx, runner, request.bytes)
+        {
+            return false;
+        }
+        let mut bytes = copy.run(cx, runner, (request.kind, request.bytes), token);
+        if token.is_none() && bytes.len() > cx.core.limits.message_bytes {
+            bytes = Vec::new();
+            runner.refuse_as_too_large(&mut bytes);
+        }
+        record_upkeep(cx, copy);
+        let index = if is_hasty { 0 } else { copy.applied };
+        let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);
+        let confirms = request.demand == Demand::Commit || cx.view.isolated;
+        self.waiters.add_read(cx, Some(&self.followers).filter(|_| confirms), reply);
+        true
+    }
+}
+
+#[inline]
+fn waiting(
+    cx: &ShardContext<'_>,
+    (origin, id): (NodeNo, u64),
+    index: u64,
+    answer: WaiterAnswer,
+    bytes: Vec<u8>,
+) -> WaitingReply {
+    WaitingReply { origin, id, index, answer, bytes, expires_at: cx.now.mono + cx.core.limits.timeout_ms }
+}
+
+/// What a write waits for here. A primary that is cut off may have been replaced, so it answers nothing early.
+#[inline]
+fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
+    let need = majority(cx.placement().replicas.len());
+    match request.demand {
+        _ if request.kind == RequestKind::Check => Demand::Applied,
+        Demand::Copies(copies)
+            if usize::from(copies) < need && request.kind == RequestKind::Blind && !cx.view.isolated =>
+        {
+            request.demand
+        }
+        Demand::Copies(copies) if usize::from(copies) <= need => Demand::Commit,
+        demand => demand,
+    }
+}
+
+/// Appends a record whose changes the store shows, unless it holds earlier ones back.
+#[inline]
+fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>) -> u64 {
+    let index = copy.log.push(record);
+    copy.applied += u64::from(copy.applied + 1 == index);
+    cx.core.stats.records += 1;
+    index
+}
+
+/// Appends a record with the changes that the store has made since the last one.
+#[inline]
+fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
+    let index = copy.log.push(&LogRecord { changes: cx.store.untaken_changes(cx.shard), ..record });
+    cx.store.seal_changes(cx.shard, index);
+    debug_assert_eq!(copy.applied + 1, index, "only a primary that serves changes its store");
+    copy.applied = index;
+    cx.core.stats.records += 1;
+    index
+}
+
+/// Makes a record of what expiry and eviction have changed, if anything.
+#[inline]
+pub(super) fn record_upkeep(cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+    if !cx.store.untaken_changes(cx.shard).is_empty() {
+        push_changes(cx, copy, LogRecord::own(RecordKind::Upkeep, 0, &[], &[]));
+    }
+}
+
+/// Removes the expired keys that a request names, so that it sees no absence that the log lacks. Returns false if
+/// that is not possible now.
+#[inline]
+fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
+    if !meets_expired(cx, runner, request) {
+        return true;
+    }
+    let mut are_removed = cx.store.role(cx.shard) != ShardRole::Closed;
+    runner.keys(request, &mut |key| {
+        let hash = cx.store.locate(key);
+        if are_removed && cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall) {
+            are_removed = cx.store.delete(hash, key, cx.now.wall).is_ok();
+        }
+    });
+    are_removed
+}
+
+/// Runs a write and appends its record. Returns the index and the reply.
+#[inline]
+fn write(
+    cx: &mut ShardContext<'_>,
+    copy: &mut ShardCopy,
+    runner: &mut impl RequestRunner,
+    (origin, token): (NodeNo, Option<u64>),
+    request: &Forward<'_>,
+) -> (u64, Vec<u8>) {
+    if request.kind != RequestKind::Blind {
+        // If the backend fails, so does the request.
+        remove_expired(cx, runner, request.bytes);
+    }
+    let mut reply = copy.run(cx, runner, (request.kind, request.bytes), token);
+    let limits = &cx.core.limits;
+    if cx.store.untaken_changes(cx.shard).len() > limits.record_bytes
+        || token.is_none() && reply.len() > limits.message_bytes && !cx.core.is_solo
+    {
+        if cx.store.roll_back(cx.shard, copy.applied).is_err() {
+            copy.on_mismatch(cx);
+        }
+        reply = Vec::new();
+        runner.refuse_as_too_large(&mut reply);
+    }
+    let (kind, note) =
+        if reply.len() <= KEPT_REPLY { (RecordKind::Request, &reply[..]) } else { (RecordKind::LongRequest, &[][..]) };
+    (push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note, changes: &[] }), reply)
+}
+
+/// Appends a record that empties the shard. The store applies it at its commit, like a replica.
+#[cold]
+fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, id: u64) -> u64 {
+    record_upkeep(cx, copy);
+    let mut changes = Vec::new();
+    JournalChange::Clear { shard: cx.shard }.write(&mut changes);
+    if !cx.core.is_solo {
+        cx.store.set_role(cx.shard, ShardRole::Closed);
+    }
+    cx.core.stats.records += 1;
+    copy.log.push(&LogRecord { kind: RecordKind::Request, origin, id, note: &[], changes: &changes })
+}

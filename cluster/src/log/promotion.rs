@@ -1,0 +1,148 @@
+//! Promotion: whose log a new primary continues.
+//!
+//! It asks `n - c + 1` complete replicas of the old set where their logs stand. These refuse the former primary from
+//! then on, and one of them has each record that `c` had. So the log with the highest last position has all committed
+//! records, and the new primary fetches what it lacks of it. A move changes nothing here: until its end, every commit
+//! needs the old set.
+//!
+//! A replica in a full sync has no log to offer. It counts, but only beside a whole one that is as far as it ever was.
+//!
+//! Not here: who is named (the map), and the first record of the term (`primary`).
+
+use gridkv_engine::Millis;
+
+use super::backlog::LogCursor;
+use super::context::{RETRY_MS, ShardContext, majority};
+use super::copy::ShardCopy;
+use super::wire::{Append, LogStanding, Section};
+use crate::ids::{LogPosition, NodeNo};
+use crate::planted::Bug;
+
+/// How long the former primary is waited for if it seems to be alive. Its tail has the writes that were answered early.
+const FORMER_MS: Millis = 50;
+/// A source that sends nothing for so long is given up.
+const SOURCE_MS: Millis = 500;
+
+/// The replica whose records are being fetched.
+#[derive(Clone, Debug)]
+struct FetchSource {
+    node: NodeNo,
+    last: LogPosition,
+    cursor: LogCursor,
+    ask_at: Millis,
+    gives_up_at: Millis,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct Promotion {
+    pub(super) answers: Vec<(NodeNo, LogStanding)>,
+    /// The former primary, and until when it is waited for.
+    former: (NodeNo, Millis),
+    ask_at: Millis,
+    source: Option<FetchSource>,
+    /// This copy cannot continue the best log, which is that node's.
+    pub(super) behind: Option<NodeNo>,
+}
+
+impl Promotion {
+    pub(super) fn new(now: Millis, former: NodeNo) -> Box<Promotion> {
+        let former = (former, now + FORMER_MS);
+        Box::new(Promotion { answers: Vec::new(), former, ask_at: now, source: None, behind: None })
+    }
+
+    pub(super) fn on_standing(&mut self, from: NodeNo, standing: LogStanding) {
+        self.answers.retain(|answer| answer.0 != from);
+        self.answers.push((from, standing));
+        self.source.take_if(|source| source.node == from && source.cursor.after < standing.base);
+    }
+
+    pub(super) fn on_append(&mut self, cx: &ShardContext<'_>, copy: &mut ShardCopy, from: NodeNo, append: &Append<'_>) {
+        let cursor = LogCursor { after: append.prev.index, offset: append.offset };
+        let Some(source) = self.source.as_mut().filter(|source| (source.node, source.cursor) == (from, cursor)) else {
+            return;
+        };
+        match copy.log.accept(append.prev, append.offset, append.bytes, cx.term) {
+            Some(cursor) => (source.cursor, source.ask_at, source.gives_up_at) = (cursor, 0, cx.now.mono + SOURCE_MS),
+            // The histories have parted before the commit, after an accepted loss.
+            None => (self.source, self.behind) = (None, Some(from)),
+        }
+    }
+
+    /// Asks and fetches. Returns true when the copy has the best log.
+    pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) -> bool {
+        if cx.placement().replicas.len() == 1 && copy.sync.is_some() {
+            // There is nothing better than what the store has.
+            copy.skip(cx.term);
+        }
+        if let Some(source) = self.source.take_if(|source| source.gives_up_at <= cx.now.mono) {
+            self.answers.retain(|answer| answer.0 != source.node);
+        }
+        if let Some(gone) = self.behind.take_if(|best| !cx.view.is_alive(*best)) {
+            self.answers.retain(|answer| answer.0 != gone);
+        }
+        self.ask(cx);
+        if self.source.is_none() {
+            let Some((node, best)) = self.best(cx, copy) else { return false };
+            if node == cx.view.me {
+                return true;
+            }
+            let last = copy.log.last();
+            let after = if last.term == best.last.term { last.index } else { copy.log.commit() };
+            if !copy.is_whole() || !(best.base..=best.last.index).contains(&after) || self.behind == Some(node) {
+                self.behind = Some(node);
+                return false;
+            }
+            copy.log.drop_part();
+            self.behind = None;
+            let (cursor, gives_up_at) = (LogCursor { after, offset: 0 }, cx.now.mono + SOURCE_MS);
+            self.source = Some(FetchSource { node, last: best.last, cursor, ask_at: 0, gives_up_at });
+        }
+        let Some(source) = &mut self.source else { return false };
+        if copy.log.has(source.last) {
+            return true;
+        }
+        if let Some(link) = cx.core.links.find(source.node, cx.shard).filter(|_| source.ask_at <= cx.now.mono) {
+            source.ask_at = cx.now.mono + RETRY_MS;
+            cx.send(link, &Section::Fetch { after: source.cursor.after, offset: source.cursor.offset });
+        }
+        false
+    }
+
+    fn has_answered(&self, node: NodeNo) -> bool {
+        self.answers.iter().any(|answer| answer.0 == node)
+    }
+
+    fn ask(&mut self, cx: &mut ShardContext<'_>) {
+        if self.ask_at > cx.now.mono {
+            return;
+        }
+        self.ask_at = cx.now.mono + RETRY_MS / 2;
+        for node in cx.placement().written().filter(|&node| !self.has_answered(node)) {
+            if let Some(link) = cx.core.links.find(node, cx.shard).filter(|&link| cx.core.links.has_room(link)) {
+                cx.send(link, &Section::Probe);
+            }
+        }
+    }
+
+    /// The replica with the best log, once enough have answered.
+    fn best(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> Option<(NodeNo, LogStanding)> {
+        let (replicas, me, planted) = (&cx.placement().replicas, cx.view.me, cx.core.planted);
+        let counts = |node| replicas.iter().any(|r| r.node == node && (!r.filling || planted.has(Bug::FillingCounts)));
+        // This node is the last, so that it wins a tie.
+        let own = (me, copy.standing(cx));
+        let answers = || self.answers.iter().chain([&own]).filter(|answer| counts(answer.0));
+        let need = replicas.len() - majority(replicas.len()) + 1;
+        if answers().count() < need && !planted.has(Bug::PromotionAsksNobody) {
+            return None;
+        }
+        let rank = |at: LogPosition| if planted.has(Bug::LongestLogWins) { (0, at.index) } else { (at.term, at.index) };
+        let best = answers().filter(|answer| answer.1.claim.is_none()).max_by_key(|answer| rank(answer.1.last))?;
+        let may_answer = |node| node != me && counts(node) && cx.view.is_alive(node) && !self.has_answered(node);
+        let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
+            || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)
+            // After an accepted loss void replicas count. They must not outvote one that has data.
+            || best.1.last == LogPosition::default() && replicas.iter().any(|r| may_answer(r.node));
+        (!waits).then_some(*best)
+    }
+}

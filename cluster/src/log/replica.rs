@@ -1,0 +1,153 @@
+//! A replica that is not the primary: takes the records of its term's primary, and applies those that are committed.
+//!
+//! It takes nothing of another term. So once it has told a new primary where its log stands, no former primary can
+//! commit with it.
+//!
+//! Not here: which records conflict (`backlog`), and pages (`sync`).
+
+use gridkv_engine::journal::Changes;
+use gridkv_engine::store::key_of;
+
+use super::backlog::{Backlog, LogCursor};
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+use super::links::LinkIndex;
+use super::sync::SyncPage;
+use super::wire::{Ack, Append, Section, unpack_origins};
+use crate::planted::Bug;
+
+/// A replica in one term.
+#[derive(Clone, Debug)]
+pub(super) struct LogReplica {
+    /// Its log is the primary's up to here; 0 until the primary has sent something that fits.
+    verified: u64,
+    owes_ack: bool,
+    owes_standing: bool,
+}
+
+impl LogReplica {
+    /// It tells the primary where it stands without being asked: the question may have come before the map.
+    pub(super) fn new() -> LogReplica {
+        LogReplica { verified: 0, owes_ack: false, owes_standing: true }
+    }
+
+    /// Whether the primary sends it records.
+    #[inline]
+    pub(super) fn is_following(&self) -> bool {
+        self.verified > 0
+    }
+
+    /// Handles a section of the primary.
+    #[inline]
+    pub(super) fn on_section(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        copy: &mut ShardCopy,
+        from: LinkIndex,
+        section: &Section<'_>,
+    ) {
+        match *section {
+            Section::Append(append) => self.on_append(cx, copy, &append),
+            Section::Probe => self.owes_standing = true,
+            Section::Restart { base, answers, epoch, origins } => {
+                // A late one must not take back what has come since.
+                if self.is_at(base.index) {
+                    copy.log.commit_until(base.index);
+                } else if answers == copy.log.committed() {
+                    copy.begin_sync(cx, false);
+                    (copy.log, copy.applied) = (Backlog::after(base, unpack_origins(origins), epoch), base.index);
+                    self.verified = base.index;
+                }
+                self.owes_standing = true;
+            }
+            Section::Fetch { after, offset } => match copy.log.position(after) {
+                Some(prev) => {
+                    let (bytes, _) = copy.log.slice(LogCursor { after, offset }, cx.core.limits.page_bytes);
+                    let append = Append { prev, offset, commit: copy.log.commit(), commits: false, asks: false, bytes };
+                    cx.send(from, &Section::Append(append));
+                }
+                None => self.owes_standing = true,
+            },
+            Section::Page { number, commit, next, kept, changes } => {
+                if let Some(sync) = copy.sync.as_mut().filter(|_| commit >= copy.applied) {
+                    sync.on_page(number, SyncPage { commit, next, kept: kept.to_vec(), changes: changes.to_vec() });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn is_at(&self, index: u64) -> bool {
+        self.verified >= index
+    }
+
+    #[inline]
+    fn on_append(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, append: &Append<'_>) {
+        let before = copy.log.last().index;
+        let Some(LogCursor { after: index, .. }) = copy.log.accept(append.prev, append.offset, append.bytes, cx.term)
+        else {
+            self.owes_standing = true;
+            return;
+        };
+        self.verified = self.verified.max(index);
+        self.owes_ack |= append.asks || !append.bytes.is_empty();
+        let commits = append.commits && (copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts));
+        copy.log.commit_until(if commits { index } else { append.commit.min(index) });
+        for index in before + 1..=copy.log.last().index {
+            let first = Changes::new(copy.log.record(index).changes).next().and_then(Result::ok);
+            if let Some(key) = first.as_ref().and_then(key_of) {
+                cx.core.prefetch(cx.store, cx.store.locate(key));
+            }
+        }
+    }
+
+    /// Applies what is committed, goes on with a full sync, and answers the primary.
+    #[inline]
+    pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
+        match copy.sync.is_some() {
+            true => self.sync(cx, copy, primary),
+            false => copy.apply_until(cx, u64::MAX),
+        }
+        let Some(primary) = primary else { return };
+        if std::mem::take(&mut self.owes_standing) {
+            cx.send(primary, &Section::Standing(copy.standing(cx)));
+        }
+        if std::mem::take(&mut self.owes_ack) {
+            let is_whole = copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts);
+            let differed = copy.sync.as_ref().is_some_and(|sync| sync.differed);
+            cx.send(primary, &Section::Ack(Ack { index: self.verified, applied: copy.applied, is_whole, differed }));
+        }
+    }
+
+    #[cold]
+    fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
+        let Some(sync) = &mut copy.sync else { return };
+        let has_place = sync.is_asking() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
+        let overtakes = cx.core.planted.has(Bug::PageOvertakes);
+        match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {
+            Some(commit) => {
+                if !overtakes {
+                    copy.log.commit_until(commit);
+                    copy.apply_until(cx, commit);
+                }
+                match copy.sync.as_mut().map_or(Ok(false), |sync| sync.install(cx)) {
+                    Ok(false) => {}
+                    Ok(true) => {
+                        (copy.sync, self.owes_ack) = (None, true);
+                        cx.core.stats.syncs += 1;
+                    }
+                    Err(_) => return copy.on_mismatch(cx),
+                }
+            }
+            None => sync.expire(cx.now.mono),
+        }
+        if copy.sync.as_ref().is_some_and(|sync| sync.is_asking()) {
+            return;
+        }
+        copy.apply_until(cx, u64::MAX);
+        let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
+        if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
+            sync.ask(cx, primary);
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! The requests that this core has begun on one shard: where each runs, and when it is sent again or given up.
+//!
+//! ```text
+//!   New ─┬─ this is the primary ────────────────▶ Running ────────────────┐
+//!        ├─ a read that may be old, a copy here ──────────────────────────┼─▶ its reply
+//!        ├─ another read, a copy here ─ Where ──▶ Asked ─ At ─▶ Cleared ──┤
+//!        └─ Forward ────────────────────────────▶ Sent ─▶ Answered ───────┘
+//! ```
+//!
+//! After a silence, and in a new term, a request is new again. That is safe for writes, too: the primary runs each only
+//! once. Writes are sent in their order, and each names the one before it that has not ended.
+//!
+//! A write that never left fails for certain. Of one that has, nothing is known until a primary answers.
+
+use std::collections::VecDeque;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::KeyHash;
+
+use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
+use super::context::{LogCommons, RETRY_MS, ShardContext, majority};
+use super::copy::{ShardCopy, meets_expired, meets_tail};
+use super::incoming::can_read_alone;
+use super::links::LinkIndex;
+use super::primary::Primary;
+use super::wire::{Demand, Forward, ReplyKind, Section};
+use crate::ids::LogPosition;
+use crate::outbox::Failure;
+use crate::planted::Bug;
+use crate::quorum::Level;
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RequestProgress {
+    New,
+    /// Its reply waits in this core's primary.
+    Running,
+    Sent,
+    Asked,
+    /// The read may run when the copy has applied this index.
+    Cleared(u64),
+    /// The reply holds when the copy has committed this index.
+    Answered(u64),
+    Ended(Result<(), RequestError>),
+}
+
+#[derive(Clone, Debug)]
+struct OwnRequest {
+    id: u64,
+    token: u64,
+    hash: KeyHash,
+    kind: RequestKind,
+    level: Level,
+    progress: RequestProgress,
+    /// How often it has left, or run here.
+    attempts: u8,
+    /// A read that this core's copy has not answered.
+    forwards: bool,
+    deadline: Millis,
+    /// The round in which it last left, and when it is sent again.
+    round: u64,
+    retry_at: Millis,
+    bytes: Vec<u8>,
+    reply: Vec<u8>,
+}
+
+/// What the shard is on this core, for its requests.
+pub(super) struct RequestRoute<'a> {
+    pub(super) copy: &'a mut ShardCopy,
+    pub(super) primary: Option<&'a mut Primary>,
+    /// The link to the primary, if that is another node.
+    pub(super) link: Option<LinkIndex>,
+    /// Whether the copy gets the records of that primary.
+    pub(super) follows: bool,
+    /// Complete replicas in reach.
+    pub(super) reachable: usize,
+}
+
+/// The state of one pass through the requests.
+#[derive(Default)]
+struct RequestPass {
+    /// The last write that has not ended.
+    last_write: u64,
+    /// A write could not leave, so later ones stay; a write is sent again, so later ones are.
+    holds_writes: bool,
+    repeats_writes: bool,
+    has_asked: bool,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct OwnRequests {
+    /// Sorted by id.
+    queue: VecDeque<OwnRequest>,
+    /// The last write that was answered. Reads that may be old are not older.
+    seen: LogPosition,
+}
+
+impl OwnRequests {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Adds a request. Returns its bytes.
+    #[inline]
+    pub(super) fn begin(&mut self, core: &mut LogCommons, now: Millis, id: u64, request: &LogRequest<'_>) -> usize {
+        let LogRequest { token, hash, kind, level, .. } = *request;
+        let mut bytes = core.buffer();
+        request.bytes.iter().for_each(|part| bytes.extend_from_slice(part));
+        let (len, deadline) = (bytes.len(), now + core.limits.timeout_ms);
+        self.queue.push_back(OwnRequest {
+            id,
+            token,
+            hash,
+            kind,
+            level,
+            progress: RequestProgress::New,
+            attempts: 0,
+            forwards: false,
+            deadline,
+            round: 0,
+            retry_at: 0,
+            bytes,
+            reply: Vec::new(),
+        });
+        len
+    }
+
+    /// Another primary was named. What the former one has said but not finished does not hold.
+    pub(super) fn on_term(&mut self) {
+        for request in self.queue.iter_mut().filter(|request| !matches!(request.progress, RequestProgress::Ended(_))) {
+            (request.progress, request.forwards) = (RequestProgress::New, false);
+        }
+    }
+
+    /// This life has ended, and with it the meaning of its ids.
+    pub(super) fn on_life_over(&mut self) {
+        for request in self.queue.iter_mut().filter(|request| !matches!(request.progress, RequestProgress::Ended(_))) {
+            request.progress = RequestProgress::Ended(Err(request.error(Failure::NotAdmitted)));
+        }
+    }
+
+    /// A primary has answered in the term of `at`. `is_current` says whether this core is in that term, too.
+    #[inline]
+    pub(super) fn on_reply(&mut self, id: u64, at: LogPosition, is_current: bool, kind: ReplyKind, reply: Vec<u8>) {
+        let Ok(place) = self.queue.binary_search_by_key(&id, |request| request.id) else { return };
+        let request = &mut self.queue[place];
+        request.progress = match (request.progress, kind) {
+            (RequestProgress::Ended(_), _) => return,
+            (_, ReplyKind::AtCommit) if !is_current => return,
+            (_, ReplyKind::AtCommit) => RequestProgress::Answered(at.index),
+            (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
+            // This core has got the reply that the record could not keep.
+            (RequestProgress::Answered(_), ReplyKind::Lost) if is_current => {
+                request.progress = RequestProgress::Ended(Ok(()));
+                return;
+            }
+            (_, ReplyKind::Lost) => RequestProgress::Ended(Err(RequestError::ReplyLost)),
+            (_, ReplyKind::Unknown | ReplyKind::Skipped) => RequestProgress::Ended(Err(RequestError::Unknown)),
+        };
+        request.reply = reply;
+        if request.kind != RequestKind::Read {
+            self.seen = self.seen.max(at);
+        }
+    }
+
+    /// The primary has answered the `Where` of that round.
+    #[inline]
+    pub(super) fn on_at(&mut self, round: u64, index: u64) {
+        for request in &mut self.queue {
+            if request.progress == RequestProgress::Asked && request.round <= round {
+                request.progress = RequestProgress::Cleared(index);
+            }
+        }
+    }
+
+    /// Takes each request as far as it can go. Returns how many have ended, and their bytes.
+    #[inline]
+    pub(super) fn turn(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+    ) -> (usize, usize) {
+        let (mut pass, seen, mut ended) = (RequestPass::default(), self.seen, (0, 0));
+        self.queue.retain_mut(|request| {
+            request.advance(cx, route, runner, &mut pass, seen);
+            let RequestProgress::Ended(result) = request.progress else {
+                if request.kind != RequestKind::Read {
+                    pass.last_write = request.id;
+                }
+                return true;
+            };
+            match result {
+                Ok(()) => {}
+                Err(RequestError::Failed(_)) => cx.core.stats.failed += 1,
+                Err(_) => cx.core.stats.unknown += 1,
+            }
+            runner.finish(request.token, result.map(|()| &request.reply[..]));
+            ended = (ended.0 + 1, ended.1 + request.bytes.len());
+            cx.core.recycle(std::mem::take(&mut request.bytes));
+            cx.core.recycle(std::mem::take(&mut request.reply));
+            false
+        });
+        if self.queue.is_empty() {
+            self.queue.shrink_to(64);
+        }
+        ended
+    }
+}
+
+impl OwnRequest {
+    /// The error of a request that cannot go on.
+    fn error(&self, failure: Failure) -> RequestError {
+        match self.attempts > 0 && self.kind != RequestKind::Read {
+            true => RequestError::Unknown,
+            false => RequestError::Failed(failure),
+        }
+    }
+
+    #[inline]
+    fn advance(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+        seen: LogPosition,
+    ) {
+        use RequestProgress::{Answered, Asked, Cleared, Ended, New, Running, Sent};
+        let (is_write, planted) = (self.kind != RequestKind::Read, cx.core.planted);
+        match self.progress {
+            Ended(_) => return,
+            Answered(index) if route.copy.log.commit() >= index => return self.progress = Ended(Ok(())),
+            Cleared(index) if route.copy.applied >= index || planted.has(Bug::HastyReplicaRead) => {
+                if route.copy.is_whole()
+                    && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
+                {
+                    return self.read_here(cx, route.copy, runner);
+                }
+                (self.progress, self.forwards) = (New, true);
+            }
+            _ if cx.now.mono >= self.deadline => {
+                let shard = cx.shard.0;
+                let failure =
+                    if self.progress == New { Failure::NoOrderer { shard } } else { Failure::TimedOut { shard } };
+                return self.progress = Ended(Err(self.error(failure)));
+            }
+            New | Running => {}
+            Sent if is_write && pass.repeats_writes => self.progress = New,
+            Sent | Asked | Cleared(_) | Answered(_) if cx.now.mono >= self.retry_at => {
+                // A peer that has not echoed the round is only slow, or the echo will show the loss.
+                match route.link.map(|link| &mut cx.core.links[link]).filter(|link| link.is_alive) {
+                    Some(link) if link.echoed_round < self.round => {
+                        (link.wants_echo, self.retry_at) = (true, cx.now.mono + RETRY_MS / 4);
+                    }
+                    _ => {
+                        pass.repeats_writes |= is_write;
+                        (self.progress, self.forwards) = (New, true);
+                    }
+                }
+            }
+            Sent | Asked | Cleared(_) | Answered(_) => {}
+        }
+        if self.progress == New && !(is_write && pass.holds_writes) {
+            self.start(cx, route, runner, pass, seen);
+            pass.holds_writes |= is_write && self.progress == New;
+        }
+    }
+
+    #[inline]
+    fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
+        self.reply = copy.run(cx, runner, (self.kind, &self.bytes), Some(self.token));
+        self.progress = RequestProgress::Ended(Ok(()));
+    }
+
+    /// What its level means now, and how many replicas that needs.
+    #[inline]
+    fn demand(&self, cx: &ShardContext<'_>) -> (Demand, usize) {
+        let copies = cx.placement().replicas.len();
+        let (commit, (w, r)) = ((Demand::Commit, majority(copies)), cx.view.map.quorums.of(copies));
+        // A node that is cut off may have been replaced, and must not rely on few copies.
+        let may_be_alone = !cx.view.isolated;
+        let need = self.level.need(w, copies);
+        match (self.kind, self.level) {
+            (RequestKind::Read, Level::One | Level::Exactly(0 | 1)) if may_be_alone => (Demand::Copies(1), 1),
+            (RequestKind::Read, Level::Quorum) if may_be_alone && r + w <= copies => (Demand::Copies(1), 1),
+            (RequestKind::Read | RequestKind::Check, _) => commit,
+            (_, Level::All) => (Demand::Applied, copies),
+            (RequestKind::Blind, _) if need < commit.1 && may_be_alone => (Demand::Copies(need as u8), need),
+            _ if need > commit.1 => (Demand::Copies(need as u8), need),
+            _ => commit,
+        }
+    }
+
+    #[inline]
+    fn start(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        route: &mut RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+        seen: LogPosition,
+    ) {
+        let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
+        let may_be_old = is_read && demand != Demand::Commit;
+        if may_be_old && can_read_alone(cx, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
+            return self.read_here(cx, route.copy, runner);
+        }
+        if route.reachable < need && (is_read || self.attempts == 0) {
+            let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
+            return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+        }
+        let after = if is_read { seen.index } else { pass.last_write };
+        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes: &self.bytes };
+        if let Some(primary) = &mut route.primary {
+            if primary.serve(cx, route.copy, runner, (cx.view.me, Some(self.token)), &request) {
+                self.on_left(cx, RequestProgress::Running);
+            }
+            return;
+        }
+        let link = route.link.filter(|&link| cx.core.links[link].is_alive);
+        let Some(link) = link.or_else(|| may_be_old.then(|| other_replica(cx)).flatten()) else { return };
+        if is_read && !may_be_old && !self.forwards && route.follows && route.copy.is_whole() {
+            if !std::mem::replace(&mut pass.has_asked, true) {
+                cx.send(link, &Section::Where);
+            }
+            return self.on_left(cx, RequestProgress::Asked);
+        }
+        if self.bytes.len() > cx.core.limits.message_bytes {
+            // It has run here, before this node ceased to be the primary.
+            let has_run = self.attempts > 0 && !is_read;
+            self.reply.clear();
+            runner.refuse_as_too_large(&mut self.reply);
+            self.progress = RequestProgress::Ended(if has_run { Err(RequestError::Unknown) } else { Ok(()) });
+        } else if cx.core.links.has_room(link) {
+            let term = if may_be_old { seen.term } else { cx.term };
+            cx.core.links.send(link, cx.shard, term, &Section::Forward(request));
+            cx.core.stats.forwarded += 1;
+            self.on_left(cx, RequestProgress::Sent);
+        }
+    }
+
+    #[inline]
+    fn on_left(&mut self, cx: &mut ShardContext<'_>, progress: RequestProgress) {
+        cx.core.stats.retried += u64::from(self.attempts > 0);
+        // A long request takes a while to be copied to the replicas, too.
+        let pause = (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis;
+        (self.progress, self.attempts) = (progress, self.attempts.saturating_add(1));
+        (self.round, self.retry_at) = (cx.core.links.round(), cx.now.mono + pause);
+    }
+}
+
+/// A complete replica in reach, while the primary is not.
+#[cold]
+fn other_replica(cx: &ShardContext<'_>) -> Option<LinkIndex> {
+    let complete = cx.placement().replicas.iter().filter(|replica| !replica.filling);
+    complete.filter_map(|replica| cx.core.links.find(replica.node, cx.shard)).find(|&link| cx.core.links[link].is_alive)
+}

@@ -1,0 +1,346 @@
+//! The hub of one shard: gives it the role that the map names, and each input to the machine of that role.
+//!
+//! ```text
+//!   Outside ◀──▶ Replica ◀──▶ Promoting ──▶ Primary ──▶ any other, in the next term
+//! ```
+
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::ShardRole;
+
+use super::api::{CopyState, RequestRunner};
+use super::context::{LogUsage, ShardContext};
+use super::copy::ShardCopy;
+use super::incoming::IncomingRequests;
+use super::links::LinkIndex;
+use super::primary::{Primary, record_upkeep};
+use super::promotion::Promotion;
+use super::replica::LogReplica;
+use super::requests::{OwnRequests, RequestRoute};
+use super::sync::WantedPage;
+use super::wire::{BatchHead, Section, unpack_versions};
+use crate::ids::{LogPosition, NodeNo};
+use crate::map::Stage;
+use crate::outbox::{DoubtReason, PrimaryDoubt};
+use crate::planted::Bug;
+
+#[derive(Clone, Debug)]
+enum LogRole {
+    /// This node has no copy.
+    Outside,
+    Replica(LogReplica),
+    Promoting(Box<Promotion>),
+    Primary(Primary),
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct LoggedShard {
+    pub(super) id: ShardId,
+    /// What this core has adopted of its placement.
+    pub(super) term: u64,
+    primary: NodeNo,
+    losses: u32,
+    /// The link to the primary, if that is another node.
+    link: Option<LinkIndex>,
+    /// Complete replicas in reach.
+    reachable: usize,
+    role: LogRole,
+    pub(super) copy: ShardCopy,
+    pub(super) requests: OwnRequests,
+    incoming: IncomingRequests,
+    /// The shard epoch whose next step it has reported as possible.
+    pub(super) filled_epoch: u64,
+    /// Its part of the core's usage.
+    counted: LogUsage,
+    /// It is in the hub's queue for the next turn.
+    pub(super) is_due: bool,
+}
+
+impl LoggedShard {
+    pub(super) fn new(id: ShardId) -> LoggedShard {
+        LoggedShard {
+            id,
+            term: 0,
+            primary: NodeNo(0),
+            losses: 0,
+            link: None,
+            reachable: 0,
+            role: LogRole::Outside,
+            copy: ShardCopy::default(),
+            requests: OwnRequests::default(),
+            incoming: IncomingRequests::default(),
+            filled_epoch: 0,
+            counted: LogUsage::default(),
+            is_due: false,
+        }
+    }
+
+    #[inline]
+    pub(super) fn as_primary(&self) -> Option<&Primary> {
+        if let LogRole::Primary(primary) = &self.role { Some(primary) } else { None }
+    }
+
+    pub(super) fn state(&self) -> CopyState {
+        let ShardCopy { log, applied, .. } = &self.copy;
+        let is_serving = self.as_primary().is_some_and(|primary| primary.is_serving(&self.copy));
+        CopyState {
+            commit: log.committed(),
+            last: log.last(),
+            applied: *applied,
+            is_whole: self.copy.is_whole(),
+            is_serving,
+        }
+    }
+
+    /// Whether requests wait here, or a promotion does.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.requests.is_empty()
+            || !self.incoming.is_empty()
+            || matches!(self.role, LogRole::Promoting(_))
+            || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
+    }
+
+    /// Ends the present role. The copy stays.
+    fn end_role(&mut self, cx: &mut ShardContext<'_>) {
+        if let LogRole::Primary(mut primary) = std::mem::replace(&mut self.role, LogRole::Outside) {
+            primary.waiters.expire(cx, u64::MAX);
+            self.copy.step_down(cx);
+        }
+        self.copy.log.drop_part();
+        self.copy.sync.iter_mut().for_each(|sync| sync.forget_question());
+        self.requests.on_term();
+    }
+
+    /// This node's life has ended, or its copy has left the set.
+    pub(super) fn drop_copy(&mut self, cx: &mut ShardContext<'_>) {
+        self.end_role(cx);
+        self.copy = ShardCopy::default();
+        // What a failing backend keeps is replaced by the next full sync.
+        let _ = cx.store.drop_shard(self.id, 0);
+    }
+
+    /// Adopts the placement; `cx.term` is its term.
+    pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>) {
+        let (placement, me) = (cx.placement(), cx.view.me);
+        let former = std::mem::replace(&mut self.primary, placement.primary);
+        if std::mem::replace(&mut self.term, cx.term) != cx.term {
+            self.end_role(cx);
+            if cx.core.planted.has(Bug::CutsTailEarly) {
+                self.copy.log.cut(self.copy.log.commit());
+            }
+        }
+        if std::mem::replace(&mut self.losses, placement.losses) != placement.losses && self.copy.sync.is_some() {
+            // It counts as it is.
+            self.copy = ShardCopy::default();
+        }
+        self.link = cx.core.links.find(self.primary, self.id);
+        self.copy.log.origins.prune(|origin| cx.view.map.member(origin).is_none());
+        if cx.store.role(self.id) == ShardRole::Unlogged && !cx.core.is_solo {
+            cx.store.set_role(self.id, ShardRole::Closed);
+        }
+        match &mut self.role {
+            _ if !placement.names(me) => {
+                if !self.copy.log.is_void() || cx.store.digest(self.id).count > 0 {
+                    self.drop_copy(cx);
+                }
+                self.role = LogRole::Outside;
+            }
+            LogRole::Outside if self.primary == me => {
+                self.role = LogRole::Promoting(Promotion::new(cx.now.mono, former))
+            }
+            LogRole::Outside => self.role = LogRole::Replica(LogReplica::new()),
+            LogRole::Primary(primary) => primary.on_map(cx, &mut self.copy),
+            LogRole::Replica(_) | LogRole::Promoting(_) => {}
+        }
+        self.on_alive(cx);
+    }
+
+    pub(super) fn on_alive(&mut self, cx: &ShardContext<'_>) {
+        let is_there = |node| node == cx.view.me || cx.view.is_alive(node);
+        self.reachable = cx.placement().replicas.iter().filter(|r| !r.filling && is_there(r.node)).count();
+    }
+
+    /// Handles a section that `from` has sent in `term`, on that link.
+    #[inline]
+    pub(super) fn on_section(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        (from, link, head): (NodeNo, LinkIndex, &BatchHead),
+        term: u64,
+        section: &Section<'_>,
+    ) {
+        let is_old_allowed = cx.core.planted.has(Bug::TakesOlderTerm) && matches!(section, Section::Append(_));
+        match (&mut self.role, *section) {
+            (_, Section::Forward(request)) => self.incoming.add(cx, from, term, Ok(request)),
+            (_, Section::Where) => self.incoming.add(cx, from, term, Err(head.round)),
+            (_, Section::Reply { id, index, kind, bytes }) => {
+                let reply = cx.core.copy_of(bytes);
+                self.requests.on_reply(id, LogPosition { term, index }, term == self.term, kind, reply);
+            }
+            (LogRole::Replica(replica), _) if is_old_allowed && term < self.term => {
+                let mut old = LogReplica::new();
+                old.on_section(cx, &mut self.copy, link, section);
+                cx.term = term;
+                old.turn(cx, &mut self.copy, Some(link));
+                *replica = LogReplica::new();
+            }
+            _ if term != self.term => {}
+            (LogRole::Replica(_), Section::At { round, index }) if from == self.primary => {
+                self.requests.on_at(round, index)
+            }
+            (LogRole::Replica(replica), _) if from == self.primary => {
+                replica.on_section(cx, &mut self.copy, link, section)
+            }
+            (LogRole::Promoting(promotion), Section::Standing(standing)) if cx.placement().names(from) => {
+                promotion.on_standing(from, standing);
+            }
+            (LogRole::Promoting(promotion), Section::Append(append)) => {
+                promotion.on_append(cx, &mut self.copy, from, &append)
+            }
+            (LogRole::Primary(primary), section) => {
+                let Some(follower) = primary.followers.get(from) else { return };
+                match section {
+                    Section::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
+                    Section::Standing(standing) => {
+                        follower.on_standing(cx, &mut self.copy.log, &standing, head.echo_round)
+                    }
+                    Section::PageWanted { number, from, until, versions } if cx.view.shard(from) == self.id => {
+                        let versions = unpack_versions(versions);
+                        follower.page = Some(Box::new(WantedPage { number, range: (from, until), versions }));
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes a record of what expiry and eviction have changed.
+    pub(super) fn on_upkeep(&mut self, cx: &mut ShardContext<'_>) {
+        assert!(self.as_primary().is_some(), "only a primary opens its shard");
+        record_upkeep(cx, &mut self.copy);
+    }
+
+    /// Goes as far with its role as it can without running a request.
+    #[inline]
+    pub(super) fn settle(&mut self, cx: &mut ShardContext<'_>) {
+        if let LogRole::Promoting(promotion) = &mut self.role {
+            self.copy.apply_until(cx, u64::MAX);
+            if promotion.turn(cx, &mut self.copy) {
+                self.role = LogRole::Primary(Primary::new(cx, &mut self.copy, &promotion.answers));
+            }
+        }
+        match &mut self.role {
+            LogRole::Replica(replica) => replica.turn(cx, &mut self.copy, self.link),
+            LogRole::Primary(primary) => primary.commit(cx, &mut self.copy),
+            LogRole::Outside | LogRole::Promoting(_) => {}
+        }
+        if self.as_primary().is_some() && !self.copy.is_whole() {
+            // Its store has failed. The promotion finds a better replica.
+            self.end_role(cx);
+            self.role = LogRole::Promoting(Promotion::new(cx.now.mono, NodeNo(0)));
+        }
+    }
+
+    /// Does all that can be done now. Returns how many of this core's requests have ended, and their bytes.
+    #[inline]
+    pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner) -> (usize, usize) {
+        let (mut ended, mut is_first) = ((0, 0), true);
+        // Replies that need no other replica are ready after one pass, and a `Clear` may then let more requests run.
+        loop {
+            let before = (self.copy.log.commit(), self.copy.applied);
+            self.settle(cx);
+            let follows = matches!(&self.role, LogRole::Replica(replica) if replica.is_following());
+            let mut primary = if let LogRole::Primary(primary) = &mut self.role { Some(primary) } else { None };
+            let mut has_replies = false;
+            if let Some(Primary { waiters, followers, .. }) = &mut primary {
+                let term = self.term;
+                waiters.release(cx, followers, self.copy.log.commit(), &mut |id, index, kind, reply| {
+                    self.requests.on_reply(id, LogPosition { term, index }, true, kind, reply);
+                    has_replies = true;
+                });
+            }
+            if !std::mem::take(&mut is_first) && !has_replies && before == (self.copy.log.commit(), self.copy.applied) {
+                break;
+            }
+            let has_requests = !self.incoming.is_empty() || !self.requests.is_empty();
+            self.incoming.turn(cx, &mut self.copy, primary.as_deref_mut(), runner);
+            let is_primary = primary.is_some();
+            if !self.requests.is_empty() {
+                let (link, reachable) = (self.link, self.reachable);
+                let route = &mut RequestRoute { copy: &mut self.copy, primary, link, follows, reachable };
+                let (requests, bytes) = self.requests.turn(cx, route, runner);
+                ended = (ended.0 + requests, ended.1 + bytes);
+            }
+            if !is_primary || !has_requests {
+                break;
+            }
+        }
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.send(cx, &self.copy);
+        }
+        if self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
+            self.filled_epoch = cx.placement().epoch;
+            cx.out.filled(self.id, self.filled_epoch);
+        }
+        ended
+    }
+
+    /// Whether this copy has done what the next step of its placement needs from it.
+    #[inline]
+    fn is_filled(&self, cx: &ShardContext<'_>) -> bool {
+        let (placement, me) = (cx.placement(), cx.view.me);
+        if placement.stage == Stage::ReadNew {
+            return self.as_primary().is_some_and(|primary| primary.followers.held_by_new_set() >= primary.epoch_start);
+        }
+        (placement.is_filling(me) || placement.is_merging(me))
+            && (self.copy.is_whole() && self.copy.log.epoch == placement.epoch
+                || cx.core.planted.has(Bug::FilledTooSoon))
+    }
+
+    /// Returns whether the shard needs a turn.
+    pub(super) fn on_tick(&mut self, cx: &mut ShardContext<'_>) -> bool {
+        let is_due = match &mut self.role {
+            LogRole::Primary(primary) => primary.on_tick(cx, &mut self.copy),
+            _ => self.copy.sync.is_some(),
+        };
+        is_due || self.is_waiting()
+    }
+
+    /// Why the shard needs another primary, if this replica thinks so.
+    pub(super) fn doubt(&self, cx: &ShardContext<'_>) -> Option<PrimaryDoubt> {
+        let reason = match &self.role {
+            LogRole::Promoting(promotion) => DoubtReason::Behind { best: promotion.behind? },
+            LogRole::Replica(_) if cx.core.links[self.link?].is_doubted(cx.now.mono) => {
+                cx.placement().replicas.iter().find(|r| r.node == cx.view.me && !r.filling)?;
+                DoubtReason::Silent { last: self.copy.sync.is_none().then(|| self.copy.log.last()) }
+            }
+            _ => return None,
+        };
+        Some(PrimaryDoubt { shard: self.id, term: self.term, reason })
+    }
+
+    /// Brings the core's usage up to date.
+    #[inline]
+    pub(super) fn recount(&mut self, cx: &mut ShardContext<'_>) {
+        let mut usage = LogUsage {
+            backlog_bytes: self.copy.log.bytes(),
+            tail_bytes: 0,
+            incoming_bytes: self.incoming.bytes(),
+            syncs: usize::from(self.copy.sync.as_ref().is_some_and(|sync| sync.is_asking())),
+        };
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.counted_tail = Primary::tail_bytes(cx, &self.copy);
+            usage.tail_bytes = primary.counted_tail;
+        }
+        cx.core.usage.replace(std::mem::replace(&mut self.counted, usage), usage);
+    }
+
+    pub(super) fn invariants(&self) {
+        self.copy.invariants();
+        assert!(
+            self.as_primary().is_some() || self.copy.applied <= self.copy.log.commit(),
+            "only a primary runs ahead"
+        );
+    }
+}

@@ -1,0 +1,478 @@
+//! The hub of a core under the replicated log: which shard gets which input, and which shards get a turn.
+//!
+//! An input marks the shards that it concerns. A turn works on those only, so an idle shard costs nothing but a look
+//! at each tick.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::{ShardRole, Store};
+
+use super::api::{
+    CheckProgress, CopyState, LogLimits, LogRequest, LogStats, ReplicaLag, RequestError, RequestKind, RequestRun,
+    RequestRunner,
+};
+use super::context::{LogCommons, LogUsage, ShardContext};
+use super::links::{CoreLinks, HEARTBEAT_MS};
+use super::shard::LoggedShard;
+use super::wire::{BatchHead, LogWireError, Section};
+use crate::ids::{NodeNo, Now};
+use crate::map::{Map, Replica, Stage};
+use crate::outbox::Outbox;
+use crate::planted::Planted;
+use crate::quorum::Level;
+use crate::view::View;
+
+/// The time between two ticks while something waits.
+const BUSY_TICK_MS: Millis = 20;
+/// How often a doubt is repeated.
+const DOUBT_MS: Millis = 50;
+/// The token of the requests that compare replicas.
+const CHECK_TOKEN: u64 = 1 << 63;
+
+/// The machines of one core.
+#[derive(Clone, Debug)]
+pub struct LogShards {
+    view: View,
+    core: LogCommons,
+    shards: Vec<LoggedShard>,
+    /// The places of the shards that get the next turn.
+    due: VecDeque<u16>,
+    /// Those of primaries whose next reply waits for an echo. It may name one several times.
+    confirming: Vec<u16>,
+    last_id: u64,
+    /// This core's requests that have not ended, and their bytes.
+    under_way: (usize, usize),
+    ticked_at: Millis,
+    /// Something has waited at the last tick, or begun since.
+    is_busy: bool,
+    doubt_at: Millis,
+    check: CheckProgress,
+}
+
+/// The shard at a place, and what it is lent.
+macro_rules! lend {
+    ($self:ident, $at:expr, $now:expr, $store:expr, $out:expr) => {{
+        let shard = &mut $self.shards[$at];
+        let (view, core) = (&$self.view, &mut $self.core);
+        let cx = ShardContext { now: $now, shard: shard.id, term: shard.term, store: $store, view, core, out: $out };
+        (shard, cx)
+    }};
+}
+
+/// Inputs.
+impl LogShards {
+    /// The machines of a core with this view. They hold nothing until [`LogShards::on_map`].
+    pub fn new(view: View, limits: LogLimits, planted: Planted) -> LogShards {
+        let core = LogCommons {
+            links: CoreLinks::new(limits.window_bytes),
+            limits,
+            planted,
+            stats: LogStats::default(),
+            usage: LogUsage::default(),
+            wanted: Vec::new(),
+            is_solo: false,
+            spare: Vec::new(),
+        };
+        LogShards {
+            shards: view.owned.clone().map(|shard| LoggedShard::new(ShardId(shard))).collect(),
+            view: View { me: NodeNo(0), ..view },
+            core,
+            due: VecDeque::new(),
+            confirming: Vec::new(),
+            last_id: 0,
+            under_way: (0, 0),
+            ticked_at: 0,
+            is_busy: false,
+            doubt_at: 0,
+            check: CheckProgress::default(),
+        }
+    }
+
+    #[inline]
+    fn place(&self, shard: ShardId) -> Option<usize> {
+        self.view.owned.contains(&shard.0).then(|| usize::from(shard.0 - self.view.owned.start))
+    }
+
+    #[inline]
+    fn mark(&mut self, at: usize) {
+        if !std::mem::replace(&mut self.shards[at].is_due, true) {
+            self.due.push_back(at as u16);
+        }
+    }
+
+    /// Marks all shards. Another one is first each time, so that none is always last at a full window.
+    fn mark_all(&mut self) {
+        let (first, shards) = (self.core.links.round() as usize * 97, self.shards.len());
+        (0..shards).for_each(|at| self.mark((first + at) % shards));
+    }
+
+    /// Begins a request. It ends in [`RequestRunner::finish`], in a later turn.
+    ///
+    /// # Panics
+    /// If its shard is another core's.
+    #[inline]
+    pub fn begin(&mut self, now: Now, store: &mut Store, request: LogRequest<'_>) {
+        let at = self.place(self.view.shard(request.hash)).expect("a request begins on the core that owns its shard");
+        self.last_id += 1;
+        let shard = &mut self.shards[at];
+        let bytes = shard.requests.begin(&mut self.core, now.mono, self.last_id, &request);
+        if self.view.me == NodeNo(0) {
+            shard.requests.on_life_over();
+        }
+        self.under_way = (self.under_way.0 + 1, self.under_way.1 + bytes);
+        self.is_busy = true;
+        self.core.prefetch(store, request.hash);
+        self.mark(at);
+    }
+
+    /// This core adopts a map. `me` is this node's present life.
+    pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
+        if map.epoch <= self.view.map.epoch && self.view.me == me && self.shards[0].term > 0 {
+            return;
+        }
+        let alone = [Replica { node: me, filling: false }];
+        let is_alone = |shard| {
+            Some(map.placement(ShardId(shard))).is_some_and(|p| p.stage == Stage::Normal && p.replicas == alone)
+        };
+        if !self.view.owned.clone().all(is_alone) {
+            self.set_solo(store, false);
+        }
+        if self.view.me != me && self.view.me != NodeNo(0) {
+            for at in 0..self.shards.len() {
+                let (shard, mut cx) = lend!(self, at, now, store, out);
+                shard.drop_copy(&mut cx);
+                shard.requests.on_life_over();
+            }
+            self.core.links.clear();
+        }
+        (self.view.map, self.view.me, self.is_busy) = (map, me, true);
+        store.set_node(me.0);
+        store.keep_tombstones(false);
+        self.core.links.on_map(now.mono, &self.view);
+        for at in 0..self.shards.len() {
+            let (shard, mut cx) = lend!(self, at, now, store, out);
+            cx.term = cx.placement().primary_epoch;
+            shard.on_map(&mut cx);
+            // A shard that is alone serves when this returns, so that the core can be solo.
+            if cx.placement().replicas.len() == 1 {
+                shard.settle(&mut cx);
+                shard.settle(&mut cx);
+            }
+            shard.recount(&mut cx);
+        }
+        self.mark_all();
+    }
+
+    /// The reachable lives have changed.
+    pub fn on_alive(&mut self, now: Now, store: &mut Store, alive: BTreeSet<NodeNo>, out: &mut Outbox) {
+        (self.view.alive, self.is_busy) = (alive, true);
+        self.core.links.on_alive(now.mono, &self.view);
+        for at in 0..self.shards.len() {
+            let (shard, cx) = lend!(self, at, now, store, out);
+            shard.on_alive(&cx);
+        }
+        self.mark_all();
+    }
+
+    /// A message came from a peer. Its first byte is at a multiple of 8.
+    ///
+    /// # Errors
+    /// It is malformed.
+    pub fn on_message(
+        &mut self,
+        now: Now,
+        store: &mut Store,
+        from: NodeNo,
+        mut bytes: &[u8],
+        out: &mut Outbox,
+    ) -> Result<(), LogWireError> {
+        let head = BatchHead::read(&mut bytes)?;
+        if head.term > self.view.map.epoch {
+            out.want_map(head.term);
+        }
+        let link = self.place(head.shard).and_then(|_| self.core.links.find(from, head.shard));
+        let Some(link) = link.filter(|_| head.to == self.view.me) else { return Ok(()) };
+        let (confirms, opens) = self.core.links.on_head(link, &head, self.view.map.epoch);
+        while let Some(at) = self.confirming.pop_if(|_| confirms) {
+            self.mark(usize::from(at));
+        }
+        if opens {
+            self.mark_all();
+        }
+        while !bytes.is_empty() {
+            let (shard, term, section) = Section::read(&mut bytes)?;
+            let at = self.place(shard).ok_or(LogWireError)?;
+            let (shard, mut cx) = lend!(self, at, now, store, out);
+            // The head of the answer tells a sender that has missed a term.
+            cx.core.links[link].owes_echo |= term < shard.term;
+            shard.on_section(&mut cx, (from, link, &head), term, &section);
+            if let Section::Forward(_) | Section::Where = section {
+                shard.recount(&mut cx);
+            }
+            self.mark(at);
+        }
+        Ok(())
+    }
+
+    /// Bytes of a long message are arriving from the core of that node which owns this shard: it is not silent.
+    pub fn on_link_activity(&mut self, node: NodeNo, shard: ShardId) {
+        if let Some(link) = self.place(shard).and_then(|_| self.core.links.find(node, shard)) {
+            self.core.links[link].on_activity();
+        }
+    }
+
+    /// When to call [`LogShards::on_deadline`].
+    pub fn next_deadline(&self) -> Option<Millis> {
+        let is_needed = self.is_busy || self.core.links.iter().next().is_some();
+        is_needed.then(|| self.ticked_at + if self.is_busy { BUSY_TICK_MS } else { HEARTBEAT_MS })
+    }
+
+    /// Finds the work that is due. The next turn does it.
+    pub fn on_deadline(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        if self.next_deadline().is_none_or(|at| at > now.mono) {
+            return;
+        }
+        // While this core stood still, it could not hear anybody.
+        let ran_ms = (now.mono - std::mem::replace(&mut self.ticked_at, now.mono)).min(HEARTBEAT_MS * 3 / 2);
+        self.core.links.on_tick(now.mono, ran_ms);
+        self.is_busy = self.core.links.iter().any(|link| link.follows && !link.is_alive);
+        let doubts = self.doubt_at <= now.mono;
+        for at in 0..self.shards.len() {
+            let (shard, mut cx) = lend!(self, at, now, store, out);
+            if let Some(doubt) = doubts.then(|| shard.doubt(&cx)).flatten() {
+                cx.out.doubt(doubt);
+                (self.doubt_at, self.is_busy) = (now.mono + DOUBT_MS, true);
+            }
+            self.is_busy |= shard.is_waiting();
+            if shard.on_tick(&mut cx) {
+                self.mark(at);
+            }
+        }
+    }
+
+    /// Whether [`LogShards::turn`] has something to do, besides the store's own changes.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        !self.due.is_empty() || self.core.links.has_output()
+    }
+
+    /// Runs requests, applies records, ends requests, and sends one batch on each link that has something to say.
+    pub fn turn(&mut self, now: Now, store: &mut Store, runner: &mut impl RequestRunner, out: &mut Outbox) {
+        self.core.wanted.drain(..).for_each(|hash| store.prefetch_entry(hash));
+        let before = self.core.usage;
+        loop {
+            while let Some(at) = store.next_changed().and_then(|shard| self.place(shard)) {
+                let (shard, mut cx) = lend!(self, at, now, store, out);
+                shard.on_upkeep(&mut cx);
+                self.mark(at);
+            }
+            let Some(at) = self.due.pop_front() else { break };
+            let runner = &mut CheckingRunner { runner, check: &mut self.check };
+            let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);
+            shard.is_due = false;
+            let (requests, bytes) = shard.turn(&mut cx, runner);
+            shard.recount(&mut cx);
+            self.under_way = (self.under_way.0 - requests, self.under_way.1 - bytes);
+            if let Some(primary) = shard.as_primary().filter(|primary| !primary.waiters.is_empty()) {
+                self.is_busy = true;
+                if primary.waiters.needs_echo() && self.confirming.len() < 4 * self.view.owned.len() {
+                    self.confirming.push(at);
+                }
+            }
+        }
+        self.trim(now, store, out);
+        self.core.links.flush(now.mono, i64::MAX, out);
+        let (usage, limits) = (self.core.usage, self.core.limits);
+        let frees_tail = before.tail_bytes >= limits.core_tail_bytes && usage.tail_bytes < before.tail_bytes;
+        if frees_tail || usage.syncs < before.syncs {
+            self.mark_all();
+        }
+    }
+
+    /// Keeps the backlog within its bound. Records that a replica in reach still needs go last.
+    #[inline]
+    fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        let limit = self.core.limits.backlog_bytes;
+        while self.core.usage.backlog_bytes > limit {
+            let applied = |shard: &LoggedShard| shard.copy.applied.min(shard.copy.log.commit());
+            let spare = |shard: &LoggedShard| {
+                let needed = shard.as_primary().map(|primary| primary.followers.spare(|node| self.view.is_alive(node)));
+                applied(shard).min(needed.unwrap_or(u64::MAX))
+            };
+            // The shard that has most bytes up to its index, if they are worth moving the rest.
+            let largest = |until: &dyn Fn(&LoggedShard) -> u64| {
+                let sizes =
+                    self.shards.iter().enumerate().map(|(at, s)| (s.copy.log.bytes_until(until(s)), at, until(s)));
+                sizes.filter(|&(bytes, at, _)| bytes > self.shards[at].copy.log.bytes() / 8).max()
+            };
+            let must = || {
+                // One long record may be on its way, whatever the bound.
+                let next = |s: &LoggedShard| s.copy.log.bytes_until(spare(s) + 1) - s.copy.log.bytes_until(spare(s));
+                self.core.usage.backlog_bytes - self.shards.iter().map(next).max().unwrap_or(0) > 2 * limit
+            };
+            let Some((_, at, index)) = largest(&spare).or_else(|| must().then(|| largest(&applied)).flatten()) else {
+                return;
+            };
+            let (shard, mut cx) = lend!(self, at, now, store, out);
+            shard.copy.log.trim(index);
+            shard.recount(&mut cx);
+        }
+    }
+
+    /// Sets whether the driver runs requests on the store itself, unrecorded. It may while [`LogShards::is_idle`], if
+    /// no other node holds or gets a copy of any shard of this core.
+    pub fn set_solo(&mut self, store: &mut Store, is_solo: bool) {
+        if std::mem::replace(&mut self.core.is_solo, is_solo) == is_solo {
+            return;
+        }
+        for shard in &mut self.shards {
+            let role = if is_solo { ShardRole::Unlogged } else { ShardRole::Closed };
+            // No record has what is written while the core is solo, nor what has expired since the last turn.
+            shard.copy.skip(shard.term);
+            store.seal_changes(shard.id, 0);
+            store.commit(shard.id, shard.copy.applied);
+            store.set_role(shard.id, role);
+        }
+        self.mark_all();
+    }
+
+    /// Begins to compare the replicas of all shards that have a copy here, or of one. `false`: that is under way.
+    pub fn check_now(&mut self, now: Now, store: &mut Store, only: Option<ShardId>) -> bool {
+        if self.check.done < self.check.shards {
+            return false;
+        }
+        self.check = CheckProgress { only: only.map(|shard| shard.0), ..CheckProgress::default() };
+        for shard in self.view.owned.clone().map(ShardId).filter(|&shard| only.is_none_or(|only| only == shard)) {
+            if self.view.map.placement(shard).names(self.view.me) {
+                let (hash, kind) = (store.keyspace().first_hash(shard), RequestKind::Check);
+                self.begin(now, store, LogRequest { token: CHECK_TOKEN, hash, kind, level: Level::Quorum, bytes: &[] });
+                self.check.shards += 1;
+            }
+        }
+        true
+    }
+
+    /// What the hub of the other mode keeps of the control plane's news, too.
+    pub(crate) fn view_mut(&mut self) -> &mut View {
+        &mut self.view
+    }
+}
+
+/// What the driver may look at.
+impl LogShards {
+    /// What this core knows of the cluster.
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// This core's requests that have not ended.
+    pub fn under_way(&self) -> usize {
+        self.under_way.0
+    }
+
+    /// Their bytes.
+    pub fn request_bytes(&self) -> usize {
+        self.under_way.1
+    }
+
+    /// Whether something waits, so that [`LogShards::on_deadline`] should be called on time.
+    pub fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// Whether no request waits, and every shard is served here with all its records committed.
+    pub fn is_idle(&self) -> bool {
+        let is_at_rest = |state: CopyState| state.is_serving && state.commit == state.last;
+        self.shards.iter().all(|shard| !shard.is_waiting() && is_at_rest(shard.state()))
+    }
+
+    /// The state of this core's copy of a shard.
+    ///
+    /// # Panics
+    /// If the shard is another core's.
+    pub fn copy(&self, shard: ShardId) -> CopyState {
+        self.shards[self.place(shard).expect("a shard of this core")].state()
+    }
+
+    /// The term of a record that this core keeps, or has trimmed last.
+    pub fn term_at(&self, shard: ShardId, index: u64) -> Option<u64> {
+        Some(self.shards[self.place(shard)?].copy.log.position(index)?.term)
+    }
+
+    /// What [`Outbox::take_filled`] has told of the present shard epochs.
+    pub fn filled(&self) -> impl Iterator<Item = (ShardId, u64)> + '_ {
+        let is_current = |shard: &&LoggedShard| shard.filled_epoch == self.view.map.placement(shard.id).epoch;
+        self.shards.iter().filter(is_current).map(|shard| (shard.id, shard.filled_epoch))
+    }
+
+    /// How far [`LogShards::check_now`] is.
+    pub fn check(&self) -> CheckProgress {
+        self.check
+    }
+
+    /// Counters and sizes.
+    pub fn stats(&self) -> LogStats {
+        LogStats {
+            primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
+            syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,
+            tail_bytes: self.core.usage.tail_bytes as u64,
+            backlog_bytes: self.core.usage.backlog_bytes as u64,
+            ..self.core.stats
+        }
+    }
+
+    /// How far each other node is behind.
+    pub fn lags(&self, now: Now) -> BTreeMap<NodeNo, ReplicaLag> {
+        let mut lags: BTreeMap<NodeNo, ReplicaLag> = BTreeMap::new();
+        for shard in &self.shards {
+            let Some(primary) = shard.as_primary() else { continue };
+            primary.followers.add_lags(now.mono, shard.copy.log.last().index, |node, lag| {
+                let sum = lags.entry(node).or_default();
+                (sum.records, sum.syncing) = (sum.records + lag.records, sum.syncing + lag.syncing);
+                sum.ms = sum.ms.max(lag.ms);
+            });
+        }
+        lags
+    }
+
+    /// Checks the invariants.
+    pub fn invariants(&self) {
+        self.shards.iter().for_each(LoggedShard::invariants);
+        assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
+    }
+}
+
+/// Keeps the results of [`LogShards::check_now`] from the driver.
+struct CheckingRunner<'a, R> {
+    runner: &'a mut R,
+    check: &'a mut CheckProgress,
+}
+
+impl<R: RequestRunner> RequestRunner for CheckingRunner<'_, R> {
+    #[inline]
+    fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        self.runner.keys(request, each);
+    }
+
+    #[inline]
+    fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        self.runner.run(run, reply);
+    }
+
+    fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
+        self.runner.refuse_as_too_large(reply);
+    }
+
+    #[inline]
+    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+        if token != CHECK_TOKEN {
+            return self.runner.finish(token, result);
+        }
+        self.check.done += 1;
+        self.check.differed += u64::from(matches!(result, Ok([1, _])));
+        self.check.incomplete += u64::from(!matches!(result, Ok([_, 0])));
+    }
+}

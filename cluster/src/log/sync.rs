@@ -1,0 +1,150 @@
+//! The full sync of a replica that is new, behind the backlog, or different.
+//!
+//! It follows the log all the time, and meanwhile pulls the shard's entries in the order of their hashes:
+//!
+//! ```text
+//!   first hash ──────────────── cursor ──── asked range ──── last hash
+//!    right at `applied`:           anything: changes of these keys are left out, for a page will have them
+//!    records are applied
+//! ```
+//!
+//! A question lists the versions that the replica has in a range, so only entries that differ travel. A page shows the
+//! committed state at one index, and is installed when exactly the records up to it are applied.
+//!
+//! Not here: when it begins (`replica`, `copy`), and how a store makes a page.
+
+use gridkv_engine::Millis;
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hlc::Version;
+use gridkv_engine::store::{HashRange, StoreError};
+
+use super::context::{RETRY_MS, ShardContext};
+use super::links::LinkIndex;
+use super::wire::{Section, pack_version};
+use crate::ids::LogPosition;
+
+/// The longest wait for a page. One entry may have 64 MiB.
+const LONGEST_WAIT_MS: Millis = 12_800;
+
+/// A page that has come.
+#[derive(Clone, Debug)]
+pub(super) struct SyncPage {
+    pub(super) commit: u64,
+    pub(super) next: Option<KeyHash>,
+    pub(super) kept: Vec<u8>,
+    pub(super) changes: Vec<u8>,
+}
+
+/// The question that is under way.
+#[derive(Clone, Debug)]
+struct PageQuestion {
+    /// The round in which it was sent.
+    number: u64,
+    until: Option<KeyHash>,
+    versions: Vec<(KeyHash, Version)>,
+    expires_at: Millis,
+    page: Option<SyncPage>,
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct FullSync {
+    pub(super) cursor: KeyHash,
+    /// The highest position that this replica has confirmed. A promotion needs a whole replica that is as far.
+    pub(super) claim: LogPosition,
+    /// It began because the replica differed from its primary.
+    pub(super) differed: bool,
+    question: Option<PageQuestion>,
+    wait_ms: Millis,
+}
+
+impl FullSync {
+    pub(super) fn new(cx: &ShardContext<'_>, claim: LogPosition, differed: bool) -> Box<FullSync> {
+        let cursor = cx.store.keyspace().first_hash(cx.shard);
+        Box::new(FullSync { cursor, claim, differed, question: None, wait_ms: 2 * RETRY_MS })
+    }
+
+    /// Whether a page is expected. No record may be applied meanwhile: the page could be older.
+    pub(super) fn is_asking(&self) -> bool {
+        self.question.is_some()
+    }
+
+    /// The primary has changed.
+    pub(super) fn forget_question(&mut self) {
+        self.question = None;
+    }
+
+    /// Gives up a question that has taken too long.
+    pub(super) fn expire(&mut self, now: Millis) {
+        if self.question.take_if(|question| question.expires_at <= now).is_some() {
+            self.wait_ms = LONGEST_WAIT_MS.min(2 * self.wait_ms);
+        }
+    }
+
+    /// Asks for the page at the cursor.
+    pub(super) fn ask(&mut self, cx: &mut ShardContext<'_>, primary: LinkIndex) {
+        let (mut versions, mut packed) = (Vec::new(), Vec::new());
+        let until = cx.store.versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut |hash, version| {
+            versions.push((hash, version));
+        });
+        versions.sort_unstable();
+        versions.iter().for_each(|&(hash, version)| pack_version(&mut packed, hash, version));
+        let number = cx.core.links.round();
+        cx.send(primary, &Section::PageWanted { number, from: self.cursor, until, versions: &packed });
+        let expires_at = cx.now.mono + self.wait_ms;
+        self.question = Some(PageQuestion { number, until, versions, expires_at, page: None });
+    }
+
+    /// Keeps the answer to the question with that number, if it is within the range that was asked for.
+    pub(super) fn on_page(&mut self, number: u64, page: SyncPage) {
+        let Some(question) = self.question.as_mut().filter(|question| question.number == number) else { return };
+        let is_within = match (page.next, question.until) {
+            (Some(next), until) => next > self.cursor && until.is_none_or(|until| next <= until),
+            (None, until) => until.is_none(),
+        };
+        if is_within {
+            question.page = Some(page);
+        }
+    }
+
+    /// The index up to which records must be applied for the page that has come.
+    pub(super) fn page_commit(&self) -> Option<u64> {
+        Some(self.question.as_ref()?.page.as_ref()?.commit)
+    }
+
+    /// Installs the page that has come. Returns whether it was the last.
+    pub(super) fn install(&mut self, cx: &mut ShardContext<'_>) -> Result<bool, StoreError> {
+        let Some(PageQuestion { versions, page: Some(page), .. }) = self.question.take() else { return Ok(false) };
+        for (at, (hash, version)) in versions.into_iter().enumerate() {
+            let is_kept = page.kept.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 != 0);
+            if !is_kept && page.next.is_none_or(|next| hash < next) {
+                cx.store.drop_version(cx.shard, hash, version)?;
+            }
+        }
+        cx.core.stats.synced_entries += cx.store.replay(cx.shard, &page.changes, page.next)? as u64;
+        cx.core.stats.synced_bytes += page.changes.len() as u64;
+        (self.cursor, self.wait_ms) = (page.next.unwrap_or(self.cursor), 2 * RETRY_MS);
+        Ok(page.next.is_none())
+    }
+}
+
+/// A replica's question, at the primary.
+#[derive(Clone, Debug)]
+pub(super) struct WantedPage {
+    pub(super) number: u64,
+    pub(super) range: HashRange,
+    pub(super) versions: Vec<(KeyHash, Version)>,
+}
+
+impl WantedPage {
+    /// Sends the page, which shows the state at `commit`.
+    pub(super) fn answer(self, cx: &mut ShardContext<'_>, to: LinkIndex, commit: u64) {
+        let (mut kept, mut changes) = (vec![0u8; self.versions.len().div_ceil(8)], Vec::new());
+        let mut has = |hash, version| {
+            self.versions.binary_search(&(hash, version)).map(|at| kept[at / 8] |= 1 << (at % 8)).is_ok()
+        };
+        let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries);
+        let next = cx.store.committed_page(cx.shard, self.range, size, &mut has, &mut changes);
+        cx.send(to, &Section::Page { number: self.number, commit, next, kept: &kept, changes: &changes });
+    }
+}

@@ -1,0 +1,203 @@
+//! Replies at a primary, and when each may leave.
+//!
+//! | a reply of | waits until |
+//! |---|---|
+//! | a write | its record is committed, or on as many replicas as its level asks |
+//! | a read | all that it may have seen is committed; if it is linearizable, also until a quorum has echoed its round |
+//!
+//! The echo proves that no later primary had been promoted when the read ran. The replies of one shard wait for no
+//! other shard. They end with the term: their senders then ask the next primary.
+
+use std::collections::VecDeque;
+
+use gridkv_engine::Millis;
+
+use super::context::{ShardContext, majority};
+use super::followers::Followers;
+use super::wire::{Demand, ReplyKind, Section};
+use crate::ids::NodeNo;
+use crate::planted::Bug;
+
+/// What is said when the wait is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WaiterAnswer {
+    /// A `Reply` of this kind.
+    Reply(ReplyKind),
+    /// An `At`; the id is its round.
+    At,
+    /// A `Reply` of two bytes: whether a replica has differed, and whether one was not compared.
+    Check,
+}
+
+/// A reply that waits.
+#[derive(Clone, Debug)]
+pub(super) struct WaitingReply {
+    pub(super) origin: NodeNo,
+    pub(super) id: u64,
+    pub(super) index: u64,
+    pub(super) answer: WaiterAnswer,
+    pub(super) bytes: Vec<u8>,
+    /// Its sender has given up by then.
+    pub(super) expires_at: Millis,
+}
+
+impl WaitingReply {
+    /// Sends it to its origin, or passes it to `own` if that is this core.
+    #[inline]
+    pub(super) fn deliver(self, cx: &mut ShardContext<'_>, own: &mut impl FnMut(u64, u64, ReplyKind, Vec<u8>)) {
+        let WaitingReply { origin, id, index, answer, bytes, .. } = self;
+        let kind = if let WaiterAnswer::Reply(kind) = answer { kind } else { ReplyKind::Final };
+        if origin == cx.view.me {
+            return own(id, index, kind, bytes);
+        }
+        if let Some(link) = cx.core.links.find(origin, cx.shard) {
+            match answer {
+                WaiterAnswer::At => cx.send(link, &Section::At { round: id, index }),
+                _ => cx.send(link, &Section::Reply { id, index, kind, bytes: &bytes }),
+            }
+        }
+        cx.core.recycle(bytes);
+    }
+
+    /// Counts it on its link, or ends that.
+    #[inline]
+    fn reserve(&self, cx: &mut ShardContext<'_>, begins: bool) {
+        if let Some(link) =
+            Some(self.origin).filter(|&no| no != cx.view.me).and_then(|no| cx.core.links.find(no, cx.shard))
+        {
+            let (reserved, bytes) = (&mut cx.core.links[link].reserved, self.bytes.len() + size_of::<WaitingReply>());
+            *reserved = if begins { *reserved + bytes } else { reserved.saturating_sub(bytes) };
+        }
+    }
+}
+
+/// See the file's head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct WaitingReplies {
+    /// Each with the round that must be echoed, or 0. Indexes and rounds rise, but for retries.
+    committing: VecDeque<(u64, WaitingReply)>,
+    /// Those with another demand than the commit.
+    others: VecDeque<(Demand, WaitingReply)>,
+}
+
+impl WaitingReplies {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.committing.is_empty() && self.others.is_empty()
+    }
+
+    /// Whether the reply to that request waits.
+    pub(super) fn has(&self, origin: NodeNo, id: u64) -> bool {
+        let replies = self.committing.iter().map(|waiter| &waiter.1).chain(self.others.iter().map(|waiter| &waiter.1));
+        replies.filter(|reply| reply.answer != WaiterAnswer::At).any(|reply| (reply.origin, reply.id) == (origin, id))
+    }
+
+    /// Whether a reply waits for replicas to apply its record.
+    #[inline]
+    pub(super) fn needs_applied(&self) -> bool {
+        self.others.iter().any(|(demand, _)| *demand == Demand::Applied)
+    }
+
+    /// Whether the next reply waits for an echo.
+    #[inline]
+    pub(super) fn needs_echo(&self) -> bool {
+        self.committing.front().is_some_and(|(round, _)| *round > 0)
+    }
+
+    #[inline]
+    pub(super) fn add_write(&mut self, cx: &mut ShardContext<'_>, demand: Demand, reply: WaitingReply) {
+        reply.reserve(cx, true);
+        match demand {
+            Demand::Commit => self.committing.push_back((0, reply)),
+            _ => self.others.push_back((demand, reply)),
+        }
+    }
+
+    /// Adds a read. With `confirms`, the followers are asked for an echo.
+    #[inline]
+    pub(super) fn add_read(&mut self, cx: &mut ShardContext<'_>, confirms: Option<&Followers>, reply: WaitingReply) {
+        reply.reserve(cx, true);
+        let confirms = confirms.filter(|_| !cx.core.planted.has(Bug::UnconfirmedRead));
+        confirms.inspect(|followers| ask_for_echo(cx, followers));
+        self.committing.push_back((confirms.map_or(0, |_| cx.core.links.round()), reply));
+    }
+
+    /// Delivers the replies whose wait is over.
+    #[inline]
+    pub(super) fn release(
+        &mut self,
+        cx: &mut ShardContext<'_>,
+        followers: &Followers,
+        commit: u64,
+        own: &mut impl FnMut(u64, u64, ReplyKind, Vec<u8>),
+    ) {
+        let mut confirmed = None;
+        while let Some((round, reply)) = self.committing.front() {
+            let echoed = || followers.reached(|follower| cx.core.links[follower.link].confirmed_round);
+            let is_hasty = *round > 0 && cx.core.planted.has(Bug::UncommittedRead);
+            if reply.index > commit && !is_hasty || *round > 0 && *round > *confirmed.get_or_insert_with(echoed) {
+                break;
+            }
+            let (_, reply) = self.committing.pop_front().expect("seen just now");
+            reply.reserve(cx, false);
+            reply.deliver(cx, own);
+        }
+        for _ in 0..self.others.len() {
+            let (demand, mut reply) = self.others.pop_front().expect("counted just now");
+            if !is_met(cx, followers, commit, demand, &reply) {
+                self.others.push_back((demand, reply));
+                continue;
+            }
+            reply.reserve(cx, false);
+            if reply.answer == WaiterAnswer::Check {
+                let differed = followers.all.iter().any(|follower| follower.differed_at >= reply.index);
+                let compared = followers.all.iter().filter(|follower| {
+                    follower.differed_at >= reply.index || follower.is_whole && follower.applied >= reply.index
+                });
+                reply.bytes =
+                    vec![u8::from(differed), u8::from(compared.count() + 1 < cx.placement().written().count())];
+            }
+            reply.deliver(cx, own);
+        }
+    }
+
+    /// Drops the replies that expire up to that time.
+    pub(super) fn expire(&mut self, cx: &mut ShardContext<'_>, until: Millis) {
+        let mut stays = |reply: &WaitingReply| {
+            if reply.expires_at <= until {
+                reply.reserve(cx, false);
+            }
+            reply.expires_at > until
+        };
+        self.committing.retain(|(_, reply)| stays(reply));
+        self.others.retain(|(_, reply)| stays(reply));
+    }
+}
+
+#[inline]
+pub(super) fn ask_for_echo(cx: &mut ShardContext<'_>, followers: &Followers) {
+    for follower in followers.all.iter().filter(|follower| follower.counts()) {
+        let link = &mut cx.core.links[follower.link];
+        link.wants_echo |= link.is_alive;
+    }
+}
+
+fn is_met(cx: &ShardContext<'_>, followers: &Followers, commit: u64, demand: Demand, reply: &WaitingReply) -> bool {
+    let (copies, index) = (cx.placement().replicas.len(), reply.index);
+    let is_alive = |link| cx.core.links[link].is_alive;
+    match demand {
+        Demand::Commit => index <= commit,
+        Demand::Copies(need) => {
+            let need = usize::from(need).clamp(1, copies);
+            followers.held_by(need) >= index && (need < majority(copies) || index <= commit)
+        }
+        Demand::Applied if reply.answer == WaiterAnswer::Check => {
+            index <= commit && followers.all.iter().all(|f| f.applied >= index || !f.is_whole || !is_alive(f.link))
+        }
+        // A replica that is whole may count in the next map, and answer reads alone.
+        Demand::Applied => {
+            let mut needed = followers.all.iter().filter(|f| f.counts() || f.is_whole && is_alive(f.link));
+            index <= commit && followers.held_by(copies) >= index && needed.all(|f| f.is_whole && f.applied >= index)
+        }
+    }
+}

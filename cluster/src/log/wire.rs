@@ -1,0 +1,430 @@
+//! What cores say to each other under the replicated log: one head, then sections about shards. All is read in place.
+//!
+//! ```text
+//!   head      round | echo_round | to:u16 shard:u16 0:u16 128:u8 flags:u8 | bytes | echo_bytes | term | room
+//!   section   len:u32 shard:u16 kind:u8 flags:u8 | the words of its kind | `len` bytes | zeros up to a multiple of 8
+//! ```
+//!
+//! Words are rkyv archives of `u64`. Byte 22 is the kind of a leaderless message, too, which is never 128.
+//!
+//! | section | says | answered by |
+//! |---|---|---|
+//! | `Probe` | where does your log stand? | `Standing` |
+//! | `Append` | these records follow that position | `Ack`, or `Standing` after a gap |
+//! | `Fetch` | a new primary lacks records | `Append`, or `Standing` if they are gone |
+//! | `Restart` | you are behind the backlog: follow from here, and sync | `Standing` |
+//! | `PageWanted` | I have these versions in this range | `Page` |
+//! | `Forward` | run this request | `Reply` |
+//! | `Where` | how far must I be for a linearizable read? | `At` |
+//!
+//! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
+
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hlc::{Hlc, Version};
+use rkyv::Archived;
+use rkyv::rancor::Failure;
+
+use super::api::RequestKind;
+use super::backlog::OriginTable;
+use super::record::MAX_ID;
+use crate::ids::{LogPosition, NodeNo};
+
+const KIND_AT: usize = 22;
+const KIND: u8 = 128;
+/// No index or term is higher, so that none overflows.
+const MAX_NUMBER: u64 = 1 << 62;
+
+/// Whether a message between nodes belongs to the replicated log.
+#[inline]
+pub fn is_log_message(bytes: &[u8]) -> bool {
+    bytes.get(KIND_AT) == Some(&KIND)
+}
+
+/// A message that breaks the format. Its earlier sections were used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a message of the replicated log is malformed: a newer or a broken sender")]
+pub struct LogWireError;
+
+#[inline]
+fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u64; N], LogWireError> {
+    let (raw, rest) = bytes.split_at_checked(8 * N).ok_or(LogWireError)?;
+    *bytes = rest;
+    Ok(rkyv::access::<Archived<[u64; N]>, Failure>(raw).map_err(|_| LogWireError)?.map(|word| word.to_native()))
+}
+
+#[inline]
+fn put<const N: usize>(to: &mut Vec<u8>, words: [u64; N]) {
+    to.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
+}
+
+/// What a message says about its link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BatchHead {
+    /// The life that it is for. Another one may have its address by now.
+    pub(super) to: NodeNo,
+    /// A shard that both cores own.
+    pub(super) shard: ShardId,
+    /// The sender's turn, and the latest one of the receiver that it has heard of.
+    pub(super) round: u64,
+    pub(super) echo_round: u64,
+    /// Bytes sent on this link with this message, and the highest such number that the sender has got.
+    pub(super) bytes: u64,
+    pub(super) echo_bytes: u64,
+    /// The newest term that the sender has adopted for any of its shards.
+    pub(super) term: u64,
+    /// Bytes below the sender's memory limit; negative above it, `i64::MAX` without one.
+    pub(super) room: i64,
+    /// The receiver is to answer, even if it has nothing to say.
+    pub(super) wants_echo: bool,
+}
+
+impl BatchHead {
+    pub(super) const LEN: usize = 56;
+
+    pub(super) fn write(&self, to: &mut Vec<u8>) {
+        let small = u64::from(self.to.0) | u64::from(self.shard.0) << 16;
+        let small = small | u64::from(KIND) << 48 | u64::from(self.wants_echo) << 56;
+        put(to, [self.round, self.echo_round, small, self.bytes, self.echo_bytes, self.term, self.room as u64]);
+    }
+
+    pub(super) fn read(message: &mut &[u8]) -> Result<BatchHead, LogWireError> {
+        let is_ours = is_log_message(message);
+        let [round, echo_round, small, bytes, echo_bytes, term, room] = take(message)?;
+        let (to, shard, wants_echo) = (NodeNo(small as u16), ShardId((small >> 16) as u16), small >> 56 & 1 != 0);
+        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: room as i64, wants_echo };
+        is_ours.then_some(head).ok_or(LogWireError)
+    }
+}
+
+/// Where a replica's log stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LogStanding {
+    /// The last index that it has trimmed.
+    pub(super) base: u64,
+    pub(super) commit: LogPosition,
+    pub(super) last: LogPosition,
+    /// During a full sync: the highest position that it has ever confirmed.
+    pub(super) claim: Option<LogPosition>,
+}
+
+/// Records, or a part of one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Append<'a> {
+    pub(super) prev: LogPosition,
+    pub(super) offset: usize,
+    pub(super) commit: u64,
+    /// The sender and the receiver are a quorum: what a whole receiver holds of these records is committed.
+    pub(super) commits: bool,
+    /// It is to be confirmed even without records.
+    pub(super) asks: bool,
+    pub(super) bytes: &'a [u8],
+}
+
+/// A replica's answer to an [`Append`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ack {
+    /// Its log is the primary's up to here.
+    pub(super) index: u64,
+    pub(super) applied: u64,
+    /// It is in no full sync. Only then does it confirm the records.
+    pub(super) is_whole: bool,
+    /// Its full sync began because it differed.
+    pub(super) differed: bool,
+}
+
+/// What a request waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// A write waits for its commit. A read is linearizable.
+    Commit,
+    /// A write waits for so many copies, and from a majority on for its commit. With 1, a read may be old.
+    Copies(u8),
+    /// A write waits until all replicas have applied it.
+    Applied,
+}
+
+/// A request, wherever it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Forward<'a> {
+    /// It rises with each request of the sender's core.
+    pub(super) id: u64,
+    /// Of a write: the id of the write that must run before it, or 0. Of a read that may be old: the index of the last
+    /// write that its core has seen, in the section's term.
+    pub(super) after: u64,
+    pub(super) hash: KeyHash,
+    pub(super) kind: RequestKind,
+    pub(super) demand: Demand,
+    pub(super) bytes: &'a [u8],
+}
+
+/// What a `Reply` says of its request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum ReplyKind {
+    /// This is the reply.
+    Final = 0,
+    /// This is the reply once the receiver has committed that index, in this term.
+    AtCommit = 1,
+    /// It was done; the reply is not known any more.
+    Lost = 2,
+    /// The records that would tell are gone.
+    Unknown = 3,
+    /// A later write of its core has run without it, so it never will.
+    Skipped = 4,
+}
+
+/// One thing that is said about a shard; see the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Section<'a> {
+    Append(Append<'a>),
+    Ack(Ack),
+    Probe,
+    Standing(LogStanding),
+    /// `answers` is the commit of the `Standing` that it answers. See [`pack_origins`].
+    Restart {
+        base: LogPosition,
+        answers: LogPosition,
+        epoch: u64,
+        origins: &'a [u8],
+    },
+    Fetch {
+        after: u64,
+        offset: usize,
+    },
+    /// See [`pack_version`].
+    PageWanted {
+        number: u64,
+        from: KeyHash,
+        until: Option<KeyHash>,
+        versions: &'a [u8],
+    },
+    /// The committed state at `commit`, up to `next`. `kept` has a bit for each version of the question that is right.
+    Page {
+        number: u64,
+        commit: u64,
+        next: Option<KeyHash>,
+        kept: &'a [u8],
+        changes: &'a [u8],
+    },
+    Forward(Forward<'a>),
+    Reply {
+        id: u64,
+        index: u64,
+        kind: ReplyKind,
+        bytes: &'a [u8],
+    },
+    Where,
+    /// `round` is that of the message with the `Where`.
+    At {
+        round: u64,
+        index: u64,
+    },
+}
+
+const APPLIED: u8 = 15;
+
+impl<'a> Section<'a> {
+    /// Appends it to the sections of a message.
+    #[inline]
+    pub(super) fn write(&self, shard: ShardId, term: u64, to: &mut Vec<u8>) {
+        let head = |to: &mut Vec<u8>, kind: u8, flags: u8, len: usize| {
+            put(to, [len as u64 | u64::from(shard.0) << 32 | u64::from(kind) << 48 | u64::from(flags) << 56, term]);
+        };
+        let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
+        let payload: &[u8] = match *self {
+            Section::Append(Append { prev, offset, commit, commits, asks, bytes }) => {
+                head(to, 1, bits(commits, asks), bytes.len());
+                put(to, [prev.term, prev.index, offset as u64, commit]);
+                bytes
+            }
+            Section::Ack(Ack { index, applied, is_whole, differed }) => {
+                head(to, 2, bits(is_whole, differed), 0);
+                return put(to, [index, applied]);
+            }
+            Section::Probe => return head(to, 3, 0, 0),
+            Section::Standing(LogStanding { base, commit, last, claim }) => {
+                head(to, 4, u8::from(claim.is_some()), 0);
+                let claim = claim.unwrap_or_default();
+                return put(to, [base, commit.term, commit.index, last.term, last.index, claim.term, claim.index]);
+            }
+            Section::Restart { base, answers, epoch, origins } => {
+                head(to, 5, 0, origins.len());
+                put(to, [base.term, base.index, answers.term, answers.index, epoch]);
+                origins
+            }
+            Section::Fetch { after, offset } => {
+                head(to, 6, 0, 0);
+                return put(to, [after, offset as u64]);
+            }
+            Section::PageWanted { number, from, until, versions } => {
+                head(to, 7, u8::from(until.is_some()), versions.len());
+                put(to, [number, from.0, until.map_or(0, |until| until.0)]);
+                versions
+            }
+            Section::Page { number, commit, next, kept, changes } => {
+                head(to, 8, u8::from(next.is_some()), kept.len() + changes.len());
+                put(to, [number, commit, next.map_or(0, |next| next.0), kept.len() as u64]);
+                to.extend_from_slice(kept);
+                changes
+            }
+            Section::Forward(Forward { id, after, hash, kind, demand, bytes }) => {
+                let demand = match demand {
+                    Demand::Commit => 0,
+                    Demand::Copies(copies) => copies,
+                    Demand::Applied => APPLIED,
+                };
+                head(to, 9, kind as u8 | demand << 4, bytes.len());
+                put(to, [id, after, hash.0]);
+                bytes
+            }
+            Section::Reply { id, index, kind, bytes } => {
+                head(to, 10, kind as u8, bytes.len());
+                put(to, [id, index]);
+                bytes
+            }
+            Section::Where => return head(to, 11, 0, 0),
+            Section::At { round, index } => {
+                head(to, 12, 0, 0);
+                return put(to, [round, index]);
+            }
+        };
+        to.extend_from_slice(payload);
+        to.resize(to.len().next_multiple_of(8), 0);
+    }
+
+    /// Reads the next section, with its shard and its term.
+    #[inline]
+    pub(super) fn read(message: &mut &'a [u8]) -> Result<(ShardId, u64, Section<'a>), LogWireError> {
+        let [head, term] = take(message)?;
+        let (len, shard, flags) = (head as u32 as usize, ShardId((head >> 32) as u16), (head >> 56) as u8);
+        let payload = |message: &mut &'a [u8]| {
+            let (padded, rest) = message.split_at_checked(len.next_multiple_of(8)).ok_or(LogWireError)?;
+            *message = rest;
+            Ok(&padded[..len])
+        };
+        let at = |term: u64, index: u64| {
+            (term.max(index) <= MAX_NUMBER).then_some(LogPosition { term, index }).ok_or(LogWireError)
+        };
+        let (first, second) = (flags & 1 != 0, flags & 2 != 0);
+        let section = match (head >> 48) as u8 {
+            1 => {
+                let [prev_term, prev_index, offset, commit] = take(message)?;
+                let (prev, offset, bytes) = (at(prev_term, prev_index)?, offset as u32 as usize, payload(message)?);
+                Section::Append(Append { prev, offset, commit, commits: first, asks: second, bytes })
+            }
+            2 => {
+                let [index, applied] = take(message)?;
+                Section::Ack(Ack { index, applied, is_whole: first, differed: second })
+            }
+            3 => Section::Probe,
+            4 => {
+                let [base, a, b, c, d, e, f] = take(message)?;
+                let claim = first.then_some(at(e, f)?);
+                Section::Standing(LogStanding { base, commit: at(a, b)?, last: at(c, d)?, claim })
+            }
+            5 => {
+                let [a, b, c, d, epoch] = take(message)?;
+                Section::Restart { base: at(a, b)?, answers: at(c, d)?, epoch, origins: payload(message)? }
+            }
+            6 => {
+                let [after, offset] = take(message)?;
+                Section::Fetch { after, offset: offset as u32 as usize }
+            }
+            7 => {
+                let [number, from, until] = take(message)?;
+                let (from, until) = (KeyHash(from), first.then_some(KeyHash(until)));
+                Section::PageWanted { number, from, until, versions: payload(message)? }
+            }
+            8 => {
+                let [number, commit, next, kept] = take(message)?;
+                let (kept, changes) = payload(message)?.split_at_checked(kept as u32 as usize).ok_or(LogWireError)?;
+                Section::Page { number, commit, next: first.then_some(KeyHash(next)), kept, changes }
+            }
+            9 => {
+                use RequestKind::{Blind, Check, Clear, Conditional, Read};
+                let [id, after, hash] = take(message)?;
+                let kind = [Read, Blind, Conditional, Clear, Check].get(usize::from(flags & 15));
+                let kind = *kind.filter(|_| id <= MAX_ID).ok_or(LogWireError)?;
+                let demand = match flags >> 4 {
+                    0 => Demand::Commit,
+                    APPLIED => Demand::Applied,
+                    copies => Demand::Copies(copies),
+                };
+                Section::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, bytes: payload(message)? })
+            }
+            10 => {
+                use ReplyKind::{AtCommit, Final, Lost, Skipped, Unknown};
+                let [id, index] = take(message)?;
+                let kind = *[Final, AtCommit, Lost, Unknown, Skipped].get(usize::from(flags)).ok_or(LogWireError)?;
+                Section::Reply { id, index, kind, bytes: payload(message)? }
+            }
+            11 => Section::Where,
+            12 => {
+                let [round, index] = take(message)?;
+                Section::At { round, index }
+            }
+            _ => return Err(LogWireError),
+        };
+        Ok((shard, term, section))
+    }
+}
+
+/// The payload of a `Restart`: the highest forgotten life, then a life and an id for each origin.
+pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for &(origin, id) in std::iter::once(&(origins.forgotten, 0)).chain(&origins.last) {
+        put(&mut bytes, [u64::from(origin.0), id]);
+    }
+    bytes
+}
+
+pub(super) fn unpack_origins(mut bytes: &[u8]) -> OriginTable {
+    let mut pairs = std::iter::from_fn(|| take(&mut bytes).ok()).map(|[origin, id]| (NodeNo(origin as u16), id));
+    let mut origins = OriginTable { last: Vec::new(), forgotten: pairs.next().unwrap_or_default().0 };
+    pairs.for_each(|(origin, id)| origins.note(origin, id));
+    origins
+}
+
+/// Adds an entry to the payload of a `PageWanted`.
+pub(super) fn pack_version(to: &mut Vec<u8>, hash: KeyHash, version: Version) {
+    put(to, [hash.0, version.hlc.0, u64::from(version.node)]);
+}
+
+pub(super) fn unpack_versions(mut bytes: &[u8]) -> Vec<(KeyHash, Version)> {
+    let version = |[hash, hlc, node]: [u64; 3]| (KeyHash(hash), Version { hlc: Hlc(hlc), node: node as u16 });
+    std::iter::from_fn(|| take(&mut bytes).ok()).map(version).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use rkyv::util::AlignedVec;
+
+    use super::*;
+
+    #[test]
+    fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
+        let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
+        let (hash, demand) = (KeyHash(7), Demand::Copies(2));
+        for section in [
+            Section::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
+            Section::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
+            Section::Probe,
+            Section::Standing(LogStanding { base: 1, commit: at, last: LogPosition::default(), claim: Some(at) }),
+            Section::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
+            Section::Fetch { after: 1, offset: 2 },
+            Section::PageWanted { number: 1, from: hash, until: None, versions: bytes },
+            Section::Page { number: 1, commit: 2, next: Some(hash), kept: b"k", changes: bytes },
+            Section::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
+            Section::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
+            Section::Where,
+            Section::At { round: 1, index: 2 },
+        ] {
+            let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
+            section.write(ShardId(200), 6, &mut written);
+            aligned.extend_from_slice(&written);
+            let mut rest = &aligned[..];
+            assert_eq!((Section::read(&mut rest), rest.len()), (Ok((ShardId(200), 6, section)), 0));
+            assert!((0..aligned.len()).all(|cut| Section::read(&mut &aligned[..cut]).is_err()), "{section:?}");
+        }
+    }
+}
