@@ -12,8 +12,8 @@
 //!
 //! Each client also increments a counter of its own: the only conditional command on its keys ([`super::counter`]).
 //!
-//! With `--linearizable`, the clients also race on shared keys ([`super::contention`]), and record every command
-//! ([`super::histories`]).
+//! Under the log or with `--linearizable`, the clients also race on shared keys ([`super::contention`]), and record
+//! every command ([`super::histories`]).
 //!
 //! While nodes are paused ([`ChaosClients::set_aside`]), every second client avoids them, so that the load
 //! continues. The others keep asking them and wait, however long it takes: after the pause the node answers with
@@ -42,6 +42,7 @@ use crate::figures::units;
 use crate::load::options::count;
 use crate::load::random::seeded;
 use crate::servers::link::{ServerAnswer, ServerLink};
+use crate::servers::mode::ClusterMode;
 
 /// How long a client waits for a reply before it considers the connection dead. It is longer than any pause of a
 /// node, because a node still runs an abandoned request after its pause.
@@ -72,8 +73,8 @@ pub(super) struct ClientArgs {
     /// Seed of the random choices
     #[arg(long, default_value = "1", value_name = "NUMBER", help_heading = "Load")]
     pub(super) seed: u64,
-    /// Let the clients also race on shared keys, and demand that the history of each key is linearizable. Leaderless
-    /// replication does not promise that
+    /// Let the clients also race on shared keys, and demand that the history of each key is linearizable. Always on
+    /// under the log; leaderless replication does not promise it
     #[arg(long, help_heading = "Load")]
     linearizable: bool,
 }
@@ -86,6 +87,7 @@ impl ClientArgs {
 
 #[derive(Debug)]
 struct SharedByClients {
+    mode: ClusterMode,
     addresses: Vec<SocketAddr>,
     /// How many of the nodes are in use, counted from the first.
     used: AtomicU64,
@@ -113,12 +115,13 @@ pub(super) struct RestedClients {
 
 impl ChaosClients {
     /// Starts the clients, each in a thread, with the first `used` nodes.
-    pub(super) fn start(args: &ClientArgs, addresses: Vec<SocketAddr>, used: usize) -> ChaosClients {
+    pub(super) fn start(args: &ClientArgs, mode: ClusterMode, addresses: Vec<SocketAddr>, used: usize) -> ChaosClients {
         let seen = (0..args.clients).map(|_| Mutex::new(Observations::new(addresses.len()))).collect();
         let used = AtomicU64::new(used as u64);
         let [insist, stop] = [false; 2].map(AtomicBool::new);
         let aside = addresses.iter().map(|_| AtomicU64::new(0)).collect();
-        let shared = Arc::new(SharedByClients { addresses, used, aside, insist, stop, start: Instant::now(), seen });
+        let shared =
+            Arc::new(SharedByClients { mode, addresses, used, aside, insist, stop, start: Instant::now(), seen });
         let spawn = |number: usize| {
             let mut client = ChaosClient::new(number, args, shared.clone());
             std::thread::spawn(move || {
@@ -204,7 +207,7 @@ struct ChaosClient {
     keys: Vec<KeyLedger>,
     counter: CounterLedger,
     contender: Contender,
-    /// `None` without `--linearizable`; the client then uses no shared key.
+    /// `None` if linearizability is not demanded; the client then uses no shared key.
     histories: Option<KeyHistories>,
     /// The refused operation that is being repeated, and when it began.
     refused: Option<(ClientOperation, Instant)>,
@@ -239,10 +242,10 @@ impl ChaosClient {
         ChaosClient {
             number,
             random: seeded(args.seed, number as u64),
-            keys: vec![KeyLedger::new(); args.keys],
+            keys: vec![KeyLedger::new(shared.mode); args.keys],
             counter: CounterLedger::default(),
             contender: Contender::new(number, args.clients),
-            histories: args.linearizable.then(|| KeyHistories::new(args.clients)),
+            histories: (args.linearizable || shared.mode == ClusterMode::Log).then(|| KeyHistories::new(args.clients)),
             refused: None,
             links: (0..nodes).map(|_| None).collect(),
             away_until: vec![shared.start; nodes],
@@ -384,6 +387,7 @@ impl ChaosClient {
         let answer = self.call(node, &command.iter().map(String::as_bytes).collect::<Vec<_>>());
         let (took, held) = (start.elapsed(), self.was_aside(node, aside));
         let ending = self.seen().ended(node, took, held, &answer);
+        self.seen().counts[node].shared[usize::from(ending != WriteEnding::Acknowledged)] += 1;
         if ending == WriteEnding::Acknowledged {
             self.contender.answered(request, answer.ok().and_then(found).flatten());
             let counts = &mut self.seen().counts[node];
@@ -618,6 +622,7 @@ mod tests {
     /// Two clients of two nodes, without their threads.
     fn unstarted(addresses: Vec<SocketAddr>) -> (ClientArgs, ChaosClients) {
         let shared = SharedByClients {
+            mode: ClusterMode::Leaderless,
             addresses,
             used: AtomicU64::new(2),
             aside: vec![AtomicU64::new(0), AtomicU64::new(0)],

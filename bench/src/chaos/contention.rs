@@ -1,4 +1,4 @@
-//! Chooses requests on the few keys that all clients share, for `--linearizable`.
+//! Chooses requests on the few keys that all clients share, if linearizability is demanded.
 //!
 //! A key with one writer hides races between writers. No ledger can follow these keys: only [`super::histories`]
 //! judges them. No two writes have the same value, and only increments change the counter.

@@ -14,15 +14,19 @@ use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 
 use super::clients::ChaosClients;
+use super::copies::MapSide;
 use super::fault::{ChaosFault, Damage, Scene};
 use super::fills::{FillRole, SecondKill};
 use super::histories::KeyHistories;
 use super::network::SplitNetwork;
 use super::observations::{Observations, OperationCounts};
+use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
+use super::saturation::{self, Saturation};
 use super::schedule::PlannedFault;
-use super::{ChaosArgs, WHOLE, copies};
+use super::{ChaosArgs, WHOLE, copies, mismatches};
 use crate::figures::failure::RunFailure;
 use crate::figures::{interrupt, units};
+use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::NodeProcesses;
 
 /// How long the clients are watched without faults: at the beginning, and after copies have moved.
@@ -30,6 +34,8 @@ const REST: Duration = Duration::from_secs(4);
 /// Time limit for the others to notice a death.
 const NOTICED: Duration = Duration::from_secs(60);
 const GLANCE: Duration = Duration::from_millis(20);
+/// How often the acknowledged writes are counted while a fault waits for them.
+const TALLY: Duration = Duration::from_millis(100);
 
 /// A period in which clients were watched.
 #[derive(Clone, Debug, Default)]
@@ -68,6 +74,12 @@ pub(super) struct Incident {
     /// How often it was repeated.
     pub(super) times: usize,
     pub(super) second: Option<SecondKill>,
+    /// Whether it affected the leader of the control plane.
+    pub(super) hit_leader: bool,
+    /// Some of the shards whose primary it affected.
+    pub(super) probed: Vec<ProbedShard>,
+    /// Only of [`ChaosFault::Load`].
+    pub(super) saturation: Option<Saturation>,
     /// The share of shards for which the other nodes have a quorum, and that for the affected nodes.
     pub(super) shards: [f64; 2],
     /// The part of the affected nodes' share that a move holds up: [`copies::QuorumShare::held_up`].
@@ -110,10 +122,20 @@ impl Incident {
 
     /// The share of successful operations at the affected nodes.
     pub(super) fn share_of_hit(&self) -> f64 {
+        self.counts_of_hit().share()
+    }
+
+    /// The longest time for which a probed shard took no writes, in seconds.
+    pub(super) fn longest_gap(&self) -> Option<f64> {
+        self.probed.iter().map(|shard| shard.gap_s).reduce(f64::max)
+    }
+
+    /// The operations at the affected nodes in the tested period.
+    pub(super) fn counts_of_hit(&self) -> OperationCounts {
         let seen = &self.tested().seen;
         let mut counts = OperationCounts::default();
         self.hit.iter().filter_map(|&node| seen.counts.get(node)).for_each(|of| counts.add(of));
-        counts.share()
+        counts
     }
 
     /// The longest time until a request succeeded, in seconds: for plain requests, and for increments. `None` for
@@ -128,6 +150,7 @@ impl Incident {
                    "took": self.all.took.percentiles(), "took_at_rest": moved.rest.took.percentiles()})
         });
         json!({"fault": self.fault, "nodes": self.hit, "times": self.times, "second": self.second,
+               "leader": self.hit_leader, "probed": self.probed, "full_load": self.saturation,
                "noticed_s": self.noticed, "lasted_s": self.during.seconds, "rejoined_s": self.rejoined, "whole_s": self.whole,
                "shards": self.shards, "held_up": self.held_up, "done": [self.share_of_others(), self.share_of_hit()],
                "given_up": self.given_up, "copies": self.copies.0, "copies_wanted": self.copies.1, "moved": moved,
@@ -138,7 +161,14 @@ impl Incident {
 
 impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of {:?}", self.fault, self.hit)?;
+        if let Some(Saturation { per_second, failovers, .. }) = self.saturation {
+            let (rate, clients) = (units::rate(per_second), self.all.in_words());
+            return write!(
+                f,
+                "Load of {rate}; {failovers} shards got another primary; the clients beside it: {clients}"
+            );
+        }
+        write!(f, "{:?} of {:?}{}", self.fault, self.hit, if self.hit_leader { " (leader)" } else { "" })?;
         if let Some(SecondKill { node, role, hit }) = self.second {
             let role = if role == FillRole::Target { "which was being filled" } else { "a source" };
             write!(f, ", then of {node}, {role}, {} copies were filled", if hit { "while" } else { "just after" })?;
@@ -146,7 +176,7 @@ impl fmt::Display for Incident {
         if let Some([first, last]) = self.noticed {
             write!(f, "; noticed after {first:.2} s by one and {last:.2} s by all")?;
         }
-        if !matches!(self.fault.damage(), Damage::Move | Damage::Handover) {
+        if self.fault.is_sudden() {
             let [done, shards] = [self.share_of_others(), self.shards[0]].map(|share| share * 100.0);
             write!(f, "; the others served {done:.1} % of operations with a quorum for {shards:.0} % of shards")?;
         }
@@ -163,6 +193,9 @@ impl fmt::Display for Incident {
             let [plain, depending] = self.all.unserved.map(|time| time.as_secs_f64());
             write!(f, "; longest time without service: {plain:.2} s for a key, {depending:.2} s for a counter")?;
         }
+        if let Some(gap) = self.longest_gap() {
+            write!(f, "; its shards took writes again within {gap:.2} s")?;
+        }
         if self.given_up > 0 {
             write!(f, "; {} nodes given up", self.given_up)?;
         }
@@ -177,13 +210,16 @@ impl fmt::Display for Incident {
 
 /// The record of a whole run.
 pub(super) struct ChaosRecord {
+    pub(super) mode: ClusterMode,
+    /// Under the log: the most mismatches that the nodes reported at a time, and the shards that differ at the end.
+    pub(super) mismatches: Option<[u64; 2]>,
     pub(super) incidents: Vec<Incident>,
     /// Observations without faults: at the beginning, and after copies have moved.
     pub(super) calm: Observations,
     /// Observations of the whole run, and of the final read of every key.
     pub(super) all: Observations,
     pub(super) last: Observations,
-    /// Every operation of the clients, with `--linearizable`.
+    /// Every operation of the clients, if linearizability is demanded.
     pub(super) histories: Option<KeyHistories>,
 }
 
@@ -197,21 +233,39 @@ pub(super) fn run(
     random: SmallRng,
 ) -> Result<ChaosRecord, RunFailure> {
     nodes.found(args.nodes, WHOLE)?;
-    eprintln!("{} nodes are up, and every shard has all its copies", args.nodes);
+    let mode = nodes.mode()?;
+    if mode == ClusterMode::Log {
+        nodes.wait_until_settled(WHOLE)?;
+    }
+    eprintln!("{} nodes are up, and every shard has all its copies; replication: {}", args.nodes, mode.name());
     args.entries.write(nodes)?;
-    let clients = ChaosClients::start(&args.load, nodes.clients(), args.nodes);
+    let clients = ChaosClients::start(&args.load, mode, nodes.clients(), args.nodes);
     std::thread::sleep(REST);
     let all = clients.take();
     eprintln!("before: {}", all.in_words());
-    let mut record =
-        ChaosRecord { incidents: Vec::new(), calm: all.clone(), all, last: Observations::default(), histories: None };
-    let mut course = Course { args, scene: Scene { nodes, network, clients, random }, drained: BTreeSet::new() };
+    let mut record = ChaosRecord {
+        mode,
+        mismatches: None,
+        incidents: Vec::new(),
+        calm: all.clone(),
+        all,
+        last: Observations::default(),
+        histories: None,
+    };
+    let mut course = Course {
+        args,
+        mode,
+        mismatches: 0,
+        scene: Scene { nodes, network, clients, random },
+        drained: BTreeSet::new(),
+    };
     for (at, fault) in planned.iter().enumerate() {
         if interrupt::requested() {
             break;
         }
-        record.all.add(&course.scene.clients.take());
-        let incident = course.strike(fault)?;
+        course.wait_for_writes(args.writes * (at as u64 + 1) / planned.len() as u64, &mut record.all)?;
+        let nth = record.incidents.iter().filter(|one| one.fault == fault.fault).count();
+        let incident = course.strike(fault, nth)?;
         eprintln!("{:>2}: {incident}", at + 1);
         incident.all.told.iter().for_each(|told| eprintln!("  {told}"));
         record.all.add(&incident.all);
@@ -230,29 +284,61 @@ pub(super) fn run(
     record.all.add(&rest);
     nodes.wait_until_whole(WHOLE)?;
     (record.last, record.histories) = rested.check(&nodes.live());
+    if mode == ClusterMode::Log {
+        let differ = mismatches::compared(nodes)?;
+        record.mismatches = Some([course.mismatches.max(mismatches::counted(nodes)?), differ]);
+    }
     Ok(record)
 }
 
 /// Clients at work while faults happen.
 struct Course<'a> {
     args: &'a ChaosArgs,
+    mode: ClusterMode,
+    /// The most mismatches that the nodes have reported at a time.
+    mismatches: u64,
     scene: Scene<'a>,
     /// Nodes that were drained.
     drained: BTreeSet<usize>,
 }
 
 impl Course<'_> {
-    /// Causes a fault, and waits until everything is complete again.
-    fn strike(&mut self, planned: &PlannedFault) -> Result<Incident, RunFailure> {
+    /// Adds the clients' observations to `all` until that has so many acknowledged writes, or a contradiction.
+    fn wait_for_writes(&self, writes: u64, all: &mut Observations) -> Result<(), RunFailure> {
+        let (nodes, mut deadline) = (&*self.scene.nodes, Instant::now() + WHOLE);
+        loop {
+            let seen = self.scene.clients.take();
+            all.add(&seen);
+            if all.total().written() >= writes || !all.is_clean() {
+                return Ok(());
+            }
+            if seen.total().written() > 0 {
+                deadline = Instant::now() + WHOLE;
+            }
+            nodes.pause(deadline, nodes.live()[0], "acknowledges no writes")?;
+            nap(TALLY);
+        }
+    }
+
+    /// Causes the `nth` fault of its kind, and waits until everything is complete again.
+    fn strike(&mut self, planned: &PlannedFault, nth: usize) -> Result<Incident, RunFailure> {
         let (fault, damage, live) = (planned.fault, planned.fault.damage(), self.scene.nodes.live());
-        let mut hit = self.choose(planned, &live)?;
+        let mut hit = self.choose(planned, &live, nth)?;
         let others: Vec<usize> = live.iter().copied().filter(|at| !hit.contains(at)).collect();
         let (mut shares, mut lives, mut placed) = (None, Vec::new(), None);
         if damage == Damage::Move {
-            placed = Some((copies::lives_and_shards(self.scene.nodes)?, copies::sent_bytes(self.scene.nodes)?));
-        } else if damage != Damage::Handover {
+            placed =
+                Some((copies::lives_and_shards(self.scene.nodes)?, copies::sent_bytes(self.scene.nodes, self.mode)?));
+        } else if fault.is_sudden() {
             lives = self.lives(others[0], &hit)?;
             shares = Some(self.shares(&others, &hit)?);
+        }
+
+        let (mut hit_leader, mut probes, mut saturation) = (false, None, None);
+        if fault.is_sudden() || damage == Damage::Handover {
+            let side = MapSide::ask(self.scene.nodes, &hit)?;
+            hit_leader = (0..hit.len()).any(|nth| side.is_leader(nth));
+            probes = self.probe(&others)?;
         }
 
         let (mut all, mut during) = (self.scene.clients.take(), Stretch::default());
@@ -260,6 +346,9 @@ impl Course<'_> {
         let mut victims = hit.clone();
         self.scene.clients.insist(fault.spares_a_majority());
         for (at, &[lasts, rest]) in planned.beats.iter().enumerate() {
+            if self.mode == ClusterMode::Log {
+                self.mismatches = self.mismatches.max(mismatches::counted(self.scene.nodes)?);
+            }
             fault.begin(&hit, &mut self.scene)?;
             let mut start = Instant::now();
             let end = start + lasts;
@@ -274,7 +363,10 @@ impl Course<'_> {
                 all.add(&self.scene.clients.take());
                 start = Instant::now();
             }
-            nap(end.saturating_duration_since(start));
+            match damage {
+                Damage::Strain => saturation = Some(saturation::run(self.scene.nodes, lasts)?),
+                _ => nap(end.saturating_duration_since(start)),
+            }
             during.add(Stretch { seconds: start.elapsed().as_secs_f64(), seen: self.scene.clients.take() });
             ended = Instant::now();
             second = fault.end(&hit, &mut self.scene)?;
@@ -282,7 +374,7 @@ impl Course<'_> {
                 nap(rest);
                 all.add(&self.scene.clients.take());
                 if damage == Damage::Handover {
-                    hit = self.choose(planned, &live)?;
+                    hit = self.choose(planned, &live, nth + at + 1)?;
                     victims.extend(&hit);
                 }
             }
@@ -297,6 +389,7 @@ impl Course<'_> {
         self.scene.clients.insist(false);
         let whole = ended.elapsed().as_secs_f64();
         let healing = Stretch { seconds: whole, seen: self.scene.clients.take() };
+        let probed = probes.map(ShardProbes::stop).unwrap_or_default();
         all.add(&during.seen);
         all.add(&healing.seen);
         let given_up = match rejoined {
@@ -313,6 +406,9 @@ impl Course<'_> {
             nodes: live.len(),
             times,
             second,
+            hit_leader,
+            probed,
+            saturation,
             shards: shares.map_or([1.0, 0.0], |shares| shares.map(|share| share.held)),
             held_up: shares.map_or(0.0, |[_, hit]| hit.held_up),
             noticed,
@@ -327,14 +423,39 @@ impl Course<'_> {
         })
     }
 
-    /// Chooses the nodes for a fault: random ones, or for a join the next ones that do not run yet.
-    fn choose(&mut self, planned: &PlannedFault, live: &[usize]) -> Result<Vec<usize>, RunFailure> {
+    /// Starts probes at the nodes `others`, on shards that these are to take over.
+    fn probe(&mut self, others: &[usize]) -> Result<Option<ShardProbes>, RunFailure> {
+        if others.is_empty() {
+            return Ok(None);
+        }
+        let nodes = &*self.scene.nodes;
+        let all = MapSide::ask(nodes, others)?.can_take_over();
+        let shards: Vec<usize> = all.iter().copied().step_by(all.len().div_ceil(MOST_PROBES).max(1)).collect();
+        let addresses: Vec<_> = others.iter().map(|&at| nodes.clients()[at]).collect();
+        Ok(Some(ShardProbes::start(&shards, self.args.each.shards() as usize, &addresses)))
+    }
+
+    /// Chooses the nodes for the `nth` fault of its kind: random ones, or for a join the next ones that do not run yet.
+    ///
+    /// Under the log, the first of each four faults affects the leader, and the next two a primary: a node that has
+    /// just come back is neither, and its loss needs no failover.
+    fn choose(&mut self, planned: &PlannedFault, live: &[usize], nth: usize) -> Result<Vec<usize>, RunFailure> {
         let mut hit: Vec<usize> = match planned.fault {
             ChaosFault::Join => (0..self.scene.nodes.count()).filter(|at| !live.contains(at)).collect(),
             _ => live.iter().copied().filter(|at| !self.drained.contains(at)).collect(),
         };
         if planned.fault != ChaosFault::Join {
             hit.shuffle(&mut self.scene.random);
+        }
+        if self.mode == ClusterMode::Log && planned.fault.is_sudden() && !hit.is_empty() {
+            let side = MapSide::ask(self.scene.nodes, &hit)?;
+            let is_wanted = |&at: &usize| match nth % 4 {
+                0 => side.is_leader(at),
+                1 | 2 => side.is_primary(at),
+                _ => true,
+            };
+            let first = (0..hit.len()).find(is_wanted).unwrap_or(0);
+            hit.swap(0, first);
         }
         if hit.len() < planned.hit {
             return Err(RunFailure::Usage(format!(
@@ -352,7 +473,8 @@ impl Course<'_> {
 
     /// The shards for which each side has a quorum.
     fn shares(&self, others: &[usize], hit: &[usize]) -> Result<[copies::QuorumShare; 2], RunFailure> {
-        Ok([copies::share_with_quorum(self.scene.nodes, others)?, copies::share_with_quorum(self.scene.nodes, hit)?])
+        let share = |side| MapSide::ask(self.scene.nodes, side).map(|side| side.share(self.mode));
+        Ok([share(others)?, share(hit)?])
     }
 
     /// The numbers of these nodes' current lives.
@@ -392,7 +514,7 @@ impl Course<'_> {
     fn moved(&self, before: &BTreeSet<(u64, u64)>, sent: u64) -> Result<MovedCopies, RunFailure> {
         let nodes = &*self.scene.nodes;
         let copies = copies::lives_and_shards(nodes)?.difference(before).count();
-        let bytes = copies::sent_bytes(nodes)? - sent;
+        let bytes = copies::sent_bytes(nodes, self.mode)? - sent;
         let ideal = copies as u64 * self.args.entries.bytes() / u64::from(self.args.each.shards());
         let per_node = nodes.wait(WHOLE, nodes.live()[0], "does not list its members", || copies::per_node(nodes))?;
         std::thread::sleep(REST);

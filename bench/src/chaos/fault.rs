@@ -47,6 +47,8 @@ pub(super) enum ChaosFault {
     Join,
     /// Drain a node: move all its copies away
     Drain,
+    /// No fault: keep all CPUs busy with pipelined requests, and count failovers
+    Load,
 }
 
 /// The effect of a fault on the cluster.
@@ -62,6 +64,8 @@ pub(super) enum Damage {
     Cut,
     /// No loss: copies move because the members change.
     Move,
+    /// None: the nodes only compete for the CPUs.
+    Strain,
 }
 
 /// Everything that a fault can use.
@@ -74,6 +78,11 @@ pub(super) struct Scene<'a> {
 }
 
 impl ChaosFault {
+    /// Its word in a schedule.
+    pub(super) fn name(self) -> String {
+        clap::ValueEnum::to_possible_value(&self).expect("every fault has a name").get_name().to_owned()
+    }
+
     pub(super) fn damage(self) -> Damage {
         match self {
             ChaosFault::Kill | ChaosFault::KillInFill => Damage::Death,
@@ -81,12 +90,18 @@ impl ChaosFault {
             ChaosFault::Blink | ChaosFault::Pause => Damage::Stillness,
             ChaosFault::Partition => Damage::Cut,
             ChaosFault::Join | ChaosFault::Drain => Damage::Move,
+            ChaosFault::Load => Damage::Strain,
         }
+    }
+
+    /// Whether it takes nodes away without warning.
+    pub(super) fn is_sudden(self) -> bool {
+        matches!(self.damage(), Damage::Death | Damage::Stillness | Damage::Cut)
     }
 
     /// Whether the other nodes must notice the fault before it ends.
     pub(super) fn is_noticed(self) -> bool {
-        !matches!(self.damage(), Damage::Move | Damage::Handover) && self != ChaosFault::Blink
+        self.is_sudden() && self != ChaosFault::Blink
     }
 
     /// Whether more than half of the complete copies of each shard stay available, so that all keys must soon be
@@ -105,7 +120,7 @@ impl ChaosFault {
             ChaosFault::Pause if hit * 2 > nodes => [2000, 8000],
             ChaosFault::Pause if hit > 1 => [9000, 15_000],
             ChaosFault::Pause => [6000, 15_000],
-            ChaosFault::Partition => [30_000, 30_000],
+            ChaosFault::Partition | ChaosFault::Load => [30_000, 30_000],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
         }
@@ -146,6 +161,7 @@ impl ChaosFault {
                 Ok(())
             }),
             ChaosFault::Drain => hit.iter().try_for_each(|&node| begin_drain(scene.nodes, node)),
+            ChaosFault::Load => Ok(()),
         }
     }
 
@@ -173,6 +189,7 @@ impl ChaosFault {
                 let what = "does not see the copies spread to the new node";
                 nodes.wait(WHOLE, asked, what, || copies::are_spread(nodes)?.then_some(()))?;
             }
+            ChaosFault::Load => {}
         }
         Ok(None)
     }

@@ -69,13 +69,14 @@ mod tests {
     use super::super::ledger::WriteEnding;
     use super::*;
     use crate::load::random::seeded;
+    use crate::servers::mode::ClusterMode;
 
     #[test]
     fn a_cold_key_is_written_once_and_left_alone() {
         let mut random = seeded(1, 1);
         for key in [3, 7, 11, 15] {
             let KeyHabit::Cold { deleted, read } = KeyHabit::of(key) else { panic!("{key} is cold") };
-            let (mut ledger, mut done) = (KeyLedger::new(), Vec::new());
+            let (mut ledger, mut done) = (KeyLedger::new(ClusterMode::Leaderless), Vec::new());
             for _ in 0..4000 {
                 let Some(op) = KeyHabit::of(key).next(&ledger, &mut random) else { continue };
                 // The first attempt of each has an unknown outcome, so it is repeated.

@@ -1,4 +1,4 @@
-//! Records each command of the clients with its reply, for `--linearizable`, and has the history of each key judged.
+//! Records each command of the clients with its reply, and has the history of each key judged.
 //!
 //! A run that could not be judged in full breaks the promise, like one with a violation.
 

@@ -7,6 +7,9 @@
 //!   found          it becomes the floor: quorum reads do not go back
 //! ```
 //!
+//! Under the log, writes take effect in the order in which they reach the primary, not in that of their versions. So
+//! an unknown write stays possible after later ones, until it is found.
+//!
 //! A deletion first reads, and reports whether there was a value, so it counts as a read too. If there was none,
 //! it has written nothing and sets no floor: an earlier unknown write may still appear.
 //!
@@ -15,6 +18,8 @@
 
 use std::collections::VecDeque;
 use std::time::Duration;
+
+use crate::servers::mode::ClusterMode;
 
 /// Number of operations kept.
 const REMEMBERED: usize = 6;
@@ -57,9 +62,10 @@ pub(super) enum SureWrite {
 
 #[derive(Clone, Debug)]
 pub(super) struct KeyLedger {
+    mode: ClusterMode,
     last: u64,
     floor: NumberedWrite,
-    /// Unknown writes after the floor, in order.
+    /// Unknown writes that may still be found, in order.
     unknown: Vec<NumberedWrite>,
     past: VecDeque<PastOperation>,
 }
@@ -76,8 +82,9 @@ struct PastOperation {
 
 impl KeyLedger {
     /// A key that was never written.
-    pub(super) fn new() -> KeyLedger {
+    pub(super) fn new(mode: ClusterMode) -> KeyLedger {
         KeyLedger {
+            mode,
             last: 0,
             floor: NumberedWrite { number: 0, deletes: true },
             unknown: Vec::new(),
@@ -97,7 +104,7 @@ impl KeyLedger {
         match ending {
             WriteEnding::Acknowledged => {
                 self.floor = write;
-                self.unknown.retain(|other| other.number > number);
+                self.unknown.retain(|other| other.number > number || self.mode == ClusterMode::Log);
             }
             WriteEnding::Unknown => self.unknown.push(write),
             WriteEnding::Refused => {}
@@ -116,7 +123,7 @@ impl KeyLedger {
         if let Some(at) = self.unknown.iter().position(is_it) {
             // Of several deletions, take the earliest one, because later ones may still be unfinished.
             self.floor = self.unknown[at];
-            self.unknown.drain(..=at);
+            self.unknown.drain(if self.mode == ClusterMode::Log { at } else { 0 }..=at);
             return Ok(());
         }
         Err(match found {
@@ -147,9 +154,9 @@ impl KeyLedger {
         }
     }
 
-    /// Whether a read may find something other than the floor.
+    /// Whether a write after the floor has an unknown outcome.
     pub(super) fn is_open(&self) -> bool {
-        !self.unknown.is_empty()
+        self.unknown.iter().any(|write| write.number > self.floor.number)
     }
 
     /// Keeps an operation for error messages.
@@ -190,7 +197,7 @@ mod tests {
     use super::*;
 
     fn written(endings: &[(bool, WriteEnding)]) -> KeyLedger {
-        let mut ledger = KeyLedger::new();
+        let mut ledger = KeyLedger::new(ClusterMode::Leaderless);
         for &(deletes, ending) in endings {
             let number = ledger.next();
             ledger.ended(number, deletes, ending);
@@ -225,6 +232,18 @@ mod tests {
     }
 
     #[test]
+    fn under_the_log_an_unknown_write_may_arrive_after_later_ones_but_only_once() {
+        let mut ledger = KeyLedger::new(ClusterMode::Log);
+        for ending in [WriteEnding::Unknown, WriteEnding::Unknown, WriteEnding::Acknowledged] {
+            let number = ledger.next();
+            ledger.ended(number, SET, ending);
+        }
+        assert!(!ledger.is_open());
+        assert_eq!([3, 2, 1].map(|number| ledger.found(Some(number))), [Ok(()); 3]);
+        assert!(ledger.found(Some(2)).is_err() && ledger.found(Some(3)).is_err());
+    }
+
+    #[test]
     fn what_was_deleted_stays_deleted() {
         let mut ledger = written(&[(SET, WriteEnding::Acknowledged), (DELETE, WriteEnding::Acknowledged)]);
         assert_eq!(ledger.found(None), Ok(()));
@@ -246,8 +265,8 @@ mod tests {
         assert_eq!(ledger.clone().deleted(number, false), Ok(()));
         assert_eq!(ledger.deleted(number, true), Err(Contradiction::Resurrected));
         assert_eq!(ledger.found(None), Ok(()), "it is told once");
-        assert_eq!(KeyLedger::new().deleted(1, false), Ok(()));
-        assert_eq!(KeyLedger::new().deleted(1, true), Err(Contradiction::Unmade));
+        assert_eq!(KeyLedger::new(ClusterMode::Leaderless).deleted(1, false), Ok(()));
+        assert_eq!(KeyLedger::new(ClusterMode::Leaderless).deleted(1, true), Err(Contradiction::Unmade));
     }
 
     #[test]
@@ -268,7 +287,7 @@ mod tests {
         let mut ledger = written(&[(SET, WriteEnding::Acknowledged), (SET, WriteEnding::Refused)]);
         assert_eq!(ledger.found(Some(1)), Ok(()));
         assert_eq!(ledger.found(Some(2)), Err(Contradiction::Unmade));
-        assert_eq!(KeyLedger::new().found(None), Ok(()));
-        assert_eq!(KeyLedger::new().found(Some(1)), Err(Contradiction::Unmade));
+        assert_eq!(KeyLedger::new(ClusterMode::Leaderless).found(None), Ok(()));
+        assert_eq!(KeyLedger::new(ClusterMode::Leaderless).found(Some(1)), Err(Contradiction::Unmade));
     }
 }

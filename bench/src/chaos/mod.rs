@@ -11,6 +11,8 @@
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
+//! | [`probes`], [`outages`] | for how long a shard takes no writes |
+//! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
 //! | [`copies`], [`fills`], [`network`] | what nodes tell about copies; a network that can be cut |
 //!
 //! The exit code is 1 if a promise was broken; the logs are then kept.
@@ -27,8 +29,12 @@ mod fills;
 mod habits;
 mod histories;
 mod ledger;
+mod mismatches;
 mod network;
 mod observations;
+mod outages;
+mod probes;
+mod saturation;
 mod schedule;
 mod verdict;
 
@@ -42,11 +48,13 @@ use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
 use self::fault::ChaosFault;
 use self::network::SplitNetwork;
+use self::outages::Outages;
 use self::verdict::{AskedLoad, Quantiles, Verdict};
 use crate::figures::failure::RunFailure;
 use crate::figures::units;
 use crate::load::options::count;
 use crate::load::random::seeded;
+use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
 
 /// Time limit until all copies are complete again. After that the run is aborted.
@@ -64,10 +72,16 @@ pub(crate) struct ChaosArgs {
     /// Copies of each shard
     #[arg(long, default_value = "3", value_parser = count, value_name = "COUNT")]
     replicas: usize,
+    /// Replication mode. Under the log, every history must be linearizable [default: that of the nodes]
+    #[arg(long, value_enum, value_name = "MODE")]
+    replication: Option<ClusterMode>,
+    /// Spread the faults over at least this many acknowledged writes
+    #[arg(long, default_value = "0", value_parser = units::number, value_name = "COUNT")]
+    writes: u64,
     /// Shuffle the faults; the last one stays the last
     #[arg(long)]
     shuffle: bool,
-    /// Length of each pause and partition [default: random for pauses, 30 s for partitions]
+    /// Length of each pause, partition and load [default: random for pauses, otherwise 30 s]
     #[arg(long = "for", value_parser = units::duration, value_name = "TIME")]
     lasts: Option<Duration>,
     /// How long a killed node stays dead. A quick restart spares the others the wait for gossip
@@ -105,12 +119,13 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     nodes.set("--replicas", args.replicas);
     nodes.set("--write-quorum", args.replicas / 2 + 1);
     nodes.set("--read-quorum", args.replicas / 2 + 1);
+    args.replication.into_iter().for_each(|mode| nodes.ask_for_mode(mode));
     if let Some(time) = args.replace_after {
         nodes.set("--replace-after", format!("{}ms", time.as_millis()));
     }
     let result = course::run(&args, &planned, network.as_ref(), &mut nodes, random).and_then(|record| {
         let mut verdict = Verdict::default();
-        let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate };
+        let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate, mode: record.mode };
         verdict.judge(&record, planned.len(), load);
         args.entries.check(&nodes, &mut verdict)?;
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
@@ -139,9 +154,12 @@ fn tell(args: &ChaosArgs, record: &ChaosRecord, verdict: &Verdict) {
             seconds(&|one| one.until_success().map(|[_, counter]| counter)),
         ),
     ];
+    let outages = Outages::of(&record.incidents);
     if args.json {
         let mut report = json!({
             "nodes": args.nodes,
+            "replication": record.mode.name(),
+            "outages": outages.iter().map(Outages::json).collect::<Vec<_>>(),
             "faults": record.incidents.iter().map(Incident::json).collect::<Vec<_>>(),
             "total": record.all.total(),
             "errors": record.all.errors,
@@ -159,6 +177,9 @@ fn tell(args: &ChaosArgs, record: &ChaosRecord, verdict: &Verdict) {
     println!("The longest operation is one attempt, which may have ended with an error.");
     if record.incidents.iter().any(|one| one.until_success().is_some()) {
         println!("Until success: the longest time in a fault from a request's first attempt until one succeeded.");
+    }
+    if !outages.is_empty() {
+        print!("\n{}\n", Outages::text(&outages));
     }
     println!("all: {}", record.all.in_words());
     record.all.examples.values().for_each(|example| println!("  {example}"));

@@ -27,6 +27,8 @@ pub(super) struct OperationCounts {
     pub(super) cut: u64,
     /// Refused connections. No operation began on them.
     pub(super) unreached: u64,
+    /// How many of all these operations were on shared keys: successful ones, and others.
+    pub(super) shared: [u64; 2],
 }
 
 impl OperationCounts {
@@ -34,10 +36,19 @@ impl OperationCounts {
         self.writes + self.deletes + self.reads + self.increments
     }
 
-    /// The share of successful operations; 0 if there were none.
+    /// Acknowledged operations that are no reads.
+    pub(super) fn written(&self) -> u64 {
+        self.done() - self.reads
+    }
+
+    /// Operations on the clients' own keys. Only these are spread evenly over the shards.
+    pub(super) fn sample(&self) -> u64 {
+        (self.done() + self.refused + self.unknown + self.cut).saturating_sub(self.shared[0] + self.shared[1])
+    }
+
+    /// The share of successful operations among those; 0 if there were none.
     pub(super) fn share(&self) -> f64 {
-        let all = self.done() + self.refused + self.unknown + self.cut;
-        self.done() as f64 / all.max(1) as f64
+        self.done().saturating_sub(self.shared[0]) as f64 / self.sample().max(1) as f64
     }
 
     pub(super) fn add(&mut self, other: &OperationCounts) {
@@ -49,6 +60,7 @@ impl OperationCounts {
         self.unknown += other.unknown;
         self.cut += other.cut;
         self.unreached += other.unreached;
+        self.shared = [0, 1].map(|at| self.shared[at] + other.shared[at]);
     }
 }
 
@@ -249,6 +261,10 @@ mod tests {
         assert_eq!(seen.without(&[0, 1]).share(), 0.0);
         assert_eq!(seen.total().share(), 0.625);
         assert_eq!(OperationCounts::default().share(), 0.0);
+        seen.counts[0].shared = [3, 1];
+        assert_eq!(seen.without(&[1]).share(), 0.75);
+        seen.counts[1].shared = [0, 10];
+        assert_eq!(seen.without(&[0]).share(), 1.0, "a few shared keys say nothing about all shards");
     }
 
     #[test]

@@ -97,13 +97,12 @@ pub(super) fn plan(
             Damage::Death => (replicas - 1) / 2,
             // The nodes wait for each other.
             Damage::Handover => nodes,
-            Damage::Stillness | Damage::Cut | Damage::Move => nodes - 1,
+            Damage::Stillness | Damage::Cut | Damage::Move | Damage::Strain => nodes - 1,
         };
         if hit > most {
-            let name = word.fault.to_possible_value().expect("every fault has a name");
             return Err(RunFailure::Usage(format!(
                 "{}/{hit}: at most {most} of {nodes} nodes with {replicas} copies of each shard",
-                name.get_name()
+                word.fault.name()
             )));
         }
         for _ in 0..word.times {
@@ -136,7 +135,9 @@ impl PlannedFault {
         let times = random.random_range(1..=fault.most_times());
         let mut beat = |_| {
             let drawn = between(fault.lasts_ms(hit, nodes), random);
-            let lasts = lasts.filter(|_| matches!(fault, ChaosFault::Pause | ChaosFault::Partition)).unwrap_or(drawn);
+            let lasts = lasts
+                .filter(|_| matches!(fault, ChaosFault::Pause | ChaosFault::Partition | ChaosFault::Load))
+                .unwrap_or(drawn);
             [lasts, between(BETWEEN, random)]
         };
         PlannedFault { fault, hit, beats: (0..times).map(&mut beat).collect() }

@@ -3,10 +3,13 @@
 //! | promise | for which faults |
 //! |---|---|
 //! | nothing that was acknowledged is lost, undone, or done twice; nothing that was refused is found | all |
-//! | the history of each key is linearizable ([`super::histories`]) | all, with `--linearizable` |
+//! | the history of each key is linearizable ([`super::histories`]) | all, under the log or with `--linearizable` |
+//! | no replica differs from its primary ([`super::mismatches`]) | all, under the log |
 //! | a cluster that calls itself whole serves every key, and has all copies of the entries | all |
 //! | no operation takes longer than its deadline and a second, unless a node is paused | all |
-//! | all keys are served again within 2 s, value-dependent commands within 5 s | those that leave a majority of complete copies |
+//! | all keys are served again within 2 s, leaderless counters within 5 s | those that leave a majority of complete copies |
+//! | a shard whose primary is gone takes writes again within 5 s | all, under the log |
+//! | no failover and no error | [`Damage::Strain`] |
 //! | unaffected nodes accept all connections and answer all requests | all |
 //! | the others notice the fault soon | those that last long enough |
 //! | the others serve the shards for which they have a quorum, at nearly the full rate | [`Damage::Death`], [`Damage::Stillness`], [`Damage::Cut`] |
@@ -23,8 +26,9 @@ use super::course::{ChaosRecord, Incident};
 use super::fault::{ChaosFault, Damage};
 use super::fills::FillRole;
 use super::observations::Observations;
+use crate::servers::mode::ClusterMode;
 
-/// Largest difference between the share of operations and the share of shards.
+/// Largest difference between the share of operations and the share of shards, beyond chance.
 const SLACK: f64 = 0.05;
 /// Seconds until all other nodes have noticed that one node is gone: the median, and the 99th percentile. A paused
 /// node is noticed later on a busy machine.
@@ -38,6 +42,9 @@ const LONGEST: f64 = 2.0;
 /// Seconds until each key is served again: for plain requests, and for those that depend on the value that they
 /// find.
 const SERVED: [f64; 2] = [2.0, 5.0];
+/// Seconds until a shard takes writes again under the log. It only catches a failover that does not work: a busy
+/// machine misses any tight limit.
+const FAILED_OVER: f64 = 5.0;
 /// Least share of the requested rate.
 const OF_RATE: f64 = 0.5;
 /// Shorter periods, in seconds, are ignored for shares, and for rates: a pause may be noticed just before its end.
@@ -57,12 +64,13 @@ pub(super) struct Verdict {
     pub(super) told: Vec<String>,
 }
 
-/// The load requested from the clients.
+/// The load requested from the clients, and the replication mode that it met.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AskedLoad {
     pub(super) clients: usize,
     /// Operations per second; 0 means as many as possible.
     pub(super) rate: u64,
+    pub(super) mode: ClusterMode,
 }
 
 impl Verdict {
@@ -84,7 +92,15 @@ impl Verdict {
         self.check("faults made", incidents.len() == planned, format!("{} of {planned}", incidents.len()));
         self.clean(&record.all, &record.last);
         self.noticed(incidents);
-        self.served(incidents);
+        self.served(incidents, load.mode);
+        if load.mode == ClusterMode::Log {
+            self.failovers(incidents);
+        }
+        self.full_load(incidents);
+        if let Some([counted, differ]) = record.mismatches {
+            let figure = format!("{counted} mismatches were counted; {differ} shards differ at the end");
+            self.check("replicas are equal", counted + differ == 0, figure);
+        }
         self.others_serve(incidents, load);
         self.undisturbed(incidents);
         self.whole(incidents);
@@ -97,7 +113,8 @@ impl Verdict {
     /// the final read of every key in a complete cluster, which had to answer at once.
     fn clean(&mut self, all: &Observations, last: &Observations) {
         let figure = |of: fn(&Observations) -> u64| format!("{} during the run, {} at the end", of(all), of(last));
-        self.check("lost writes", all.lost + last.lost == 0, figure(|seen| seen.lost));
+        let lost = format!("{}; {} acknowledged", figure(|seen| seen.lost), all.total().written());
+        self.check("lost writes", all.lost + last.lost == 0, lost);
         let resurrected = all.resurrected + last.resurrected;
         self.check("deletions undone", resurrected == 0, figure(|seen| seen.resurrected));
         self.check("refused writes found", all.unmade + last.unmade == 0, figure(|seen| seen.unmade));
@@ -138,15 +155,41 @@ impl Verdict {
     }
 
     /// Checks that each key was served again soon if more than half of its complete copies were left.
-    fn served(&mut self, incidents: &[Incident]) {
+    fn served(&mut self, incidents: &[Incident], mode: ClusterMode) {
         let spared: Vec<&Incident> = incidents.iter().filter(|one| one.fault.spares_a_majority()).collect();
         for (class, name) in ["keys served again", "counters served again"].into_iter().enumerate() {
             let longest = spared.iter().map(|one| one.all.unserved[class].as_secs_f64()).reduce(f64::max);
             if let Some(longest) = longest {
-                let bar = SERVED[class];
+                let bar = SERVED[if mode == ClusterMode::Log { 0 } else { class }];
                 self.check(name, longest <= bar, format!("{longest:.2} s, at most {bar} s"));
             }
         }
+    }
+
+    /// Checks that shards got a new primary, and that the leader was among the killed nodes.
+    fn failovers(&mut self, incidents: &[Incident]) {
+        if let Some(gap) = incidents.iter().filter_map(Incident::longest_gap).reduce(f64::max) {
+            self.check("writes taken again", gap <= FAILED_OVER, format!("{gap:.2} s, at most {FAILED_OVER} s"));
+        }
+        let kills = incidents.iter().filter(|one| one.fault.damage() == Damage::Death);
+        let (count, leaders) = (kills.clone().count(), kills.filter(|one| one.hit_leader).count());
+        if count > 0 {
+            self.check("leader killed", leaders > 0, format!("in {leaders} of {count} kills"));
+        }
+    }
+
+    /// Checks that load alone caused no failover and no error.
+    fn full_load(&mut self, incidents: &[Incident]) {
+        let loads: Vec<_> = incidents.iter().filter_map(|one| Some((one, one.saturation?))).collect();
+        if loads.is_empty() {
+            return;
+        }
+        let seconds: f64 = loads.iter().map(|(one, _)| one.during.seconds).sum();
+        let failovers: usize = loads.iter().map(|(_, load)| load.failovers).sum();
+        let figure = format!("{failovers} shards got another primary in {seconds:.0} s");
+        self.check("no false failover", failovers == 0, figure);
+        let errors: u64 = loads.iter().map(|(one, load)| load.errors + one.all.errors.values().sum::<u64>()).sum();
+        self.check("errors at full load", errors == 0, errors.to_string());
     }
 
     /// Checks that the others continued to serve the shards for which they have a quorum. If a majority is paused,
@@ -154,17 +197,14 @@ impl Verdict {
     fn others_serve(&mut self, incidents: &[Incident], load: AskedLoad) {
         let tested: Vec<&Incident> = incidents
             .iter()
-            .filter(|one| {
-                !matches!(one.fault.damage(), Damage::Move | Damage::Handover)
-                    && one.hit.len() * 2 < one.nodes
-                    && one.tested().seconds >= TELLING
-            })
+            .filter(|one| one.fault.is_sudden() && one.hit.len() * 2 < one.nodes && one.tested().seconds >= TELLING)
             .collect();
         if tested.is_empty() {
             return;
         }
         let off = |one: &Incident| one.share_of_others() - one.shards[0];
-        let good = tested.iter().filter(|one| off(one) >= -SLACK).count();
+        let of_others = |one: &Incident| slack(one.shards[0], one.tested().seen.without(&one.victims()).sample());
+        let good = tested.iter().filter(|one| off(one) >= -of_others(one)).count();
         let least = tested.iter().map(|one| off(one)).fold(0.0, f64::min) * 100.0;
         let figure =
             format!("{good} of {} times they served all shards with a quorum; {least:.1} % at worst", tested.len());
@@ -172,8 +212,9 @@ impl Verdict {
 
         let cut: Vec<&&Incident> = tested.iter().filter(|one| one.fault.damage() == Damage::Cut).collect();
         let agrees = |one: &Incident| {
-            let of_hit = one.shards[1] - one.held_up - SLACK..=one.shards[1] + SLACK;
-            off(one).abs() <= SLACK && of_hit.contains(&one.share_of_hit())
+            let slack = slack(one.shards[1], one.counts_of_hit().sample());
+            let of_hit = one.shards[1] - one.held_up - slack..=one.shards[1] + slack;
+            off(one).abs() <= of_others(one) && of_hit.contains(&one.share_of_hit())
         };
         if !cut.is_empty() {
             let good = cut.iter().filter(|one| agrees(one)).count();
@@ -185,7 +226,14 @@ impl Verdict {
         // just died does nothing else.
         let turning = load.clients.div_ceil(2) as f64 / load.clients as f64;
         let of_rate = |one: &&Incident| {
-            let (seconds, damage) = (one.tested().seconds, one.fault.damage());
+            let (mut seconds, damage) = (one.tested().seconds, one.fault.damage());
+            if load.mode == ClusterMode::Log && damage == Damage::Death {
+                // All clients soon wait for a shard that has no primary. That time has a promise of its own.
+                seconds -= (one.longest_gap().unwrap_or(0.0) - one.during.seconds).max(0.0);
+                if seconds < TELLING {
+                    return None;
+                }
+            }
             let share = match damage {
                 Damage::Death if one.second.is_none_or(|second| second.role == FillRole::Target) => 1.0,
                 Damage::Stillness if one.fault.is_noticed() && one.hit.len() == 1 && seconds >= TELLING_RATE => turning,
@@ -276,17 +324,24 @@ impl Verdict {
     /// transfers, and were evenly distributed afterwards.
     fn moves(&mut self, incidents: &[Incident], calm: &Observations) {
         let (mut busy, mut worst, mut fullest) = (Observations::default(), 0.0f64, 0.0f64);
+        let mut ideal = 0;
         let mut moves = incidents.iter().filter_map(|one| Some((one, one.moved.as_ref()?))).peekable();
         if moves.peek().is_none() {
             return;
         }
         for (one, moved) in moves {
             busy.add(&one.all);
+            ideal += moved.ideal;
             worst = worst.max(moved.bytes as f64 / moved.ideal.max(1) as f64);
             let (most, sum) = (moved.per_node.iter().max().copied().unwrap_or(0), moved.per_node.iter().sum::<u64>());
             fullest = fullest.max(most as f64 * moved.per_node.len() as f64 / sum.max(1) as f64);
         }
-        self.check("bytes moved", worst <= MOVED, format!("{worst:.2}x the ideal, at most {MOVED}x"));
+        // Nodes that report no bytes at all prove nothing.
+        self.check(
+            "bytes moved",
+            worst <= MOVED && (worst > 0.0 || ideal == 0),
+            format!("{worst:.2}x the ideal, at most {MOVED}x"),
+        );
         self.check("max/mean shards", fullest <= BALANCE, format!("{fullest:.3}, at most {BALANCE}"));
         self.check("errors while they move", busy.errors.is_empty(), busy.errors_in_words());
         // All moves together, and all calm periods together: a single one is too short for a p99.
@@ -295,6 +350,12 @@ impl Verdict {
         let figure = format!("{busy:.2} ms, without moves {calm:.2} ms: {slower:.2}x, at most {SLOWER}x");
         self.check("p99 while they move", slower <= SLOWER, figure);
     }
+}
+
+/// How far the share of so many random `operations` may be from the share of shards. Chance counts with three standard
+/// deviations: clients that wait for time limits make few operations.
+fn slack(shards: f64, operations: u64) -> f64 {
+    SLACK + 3.0 * (shards * (1.0 - shards) / operations.max(1) as f64).sqrt()
 }
 
 impl fmt::Display for Verdict {
@@ -328,7 +389,7 @@ impl Quantiles {
     }
 
     pub(super) fn json(&self) -> Value {
-        json!({"p50": self.at(0.5), "p99": self.at(0.99), "max": self.at(1.0)})
+        json!({"p50": self.at(0.5), "p95": self.at(0.95), "p99": self.at(0.99), "max": self.at(1.0)})
     }
 }
 
@@ -343,9 +404,12 @@ mod tests {
     use super::super::course::Stretch;
     use super::super::fills::SecondKill;
     use super::super::observations::OperationCounts;
+    use super::super::outages::Outages;
+    use super::super::probes::ProbedShard;
+    use super::super::saturation::Saturation;
     use super::*;
 
-    const LOAD: AskedLoad = AskedLoad { clients: 4, rate: 100 };
+    const LOAD: AskedLoad = AskedLoad { clients: 4, rate: 100, mode: ClusterMode::Leaderless };
 
     /// A fault at the first of three nodes, observed for a second, with these operations at the second node.
     fn incident(fault: ChaosFault, others: OperationCounts) -> Incident {
@@ -360,6 +424,9 @@ mod tests {
             nodes: 3,
             times: 1,
             second: None,
+            hit_leader: true,
+            probed: Vec::new(),
+            saturation: None,
             shards: [1.0, 0.0],
             held_up: 0.0,
             noticed: Some([1.0, 2.0]),
@@ -382,7 +449,9 @@ mod tests {
     fn broken(incidents: &[Incident]) -> Vec<&'static str> {
         let mut verdict = Verdict::default();
         verdict.noticed(incidents);
-        verdict.served(incidents);
+        verdict.served(incidents, LOAD.mode);
+        verdict.failovers(incidents);
+        verdict.full_load(incidents);
         verdict.others_serve(incidents, LOAD);
         verdict.undisturbed(incidents);
         verdict.whole(incidents);
@@ -422,6 +491,33 @@ mod tests {
             assert_eq!(broken(&[with(fault, [2100, 0]), with(fault, [0, 0])]), ["keys served again"], "{fault:?}");
             assert_eq!(broken(&[with(fault, [0, 5100])]), ["counters served again"], "{fault:?}");
         }
+    }
+
+    #[test]
+    fn failovers_are_summed_up_by_fault_and_must_come() {
+        let with = |fault, gaps: &[f64]| Incident {
+            probed: gaps.iter().map(|&gap_s| ProbedShard { gap_s, errors: 1 }).collect(),
+            ..incident(fault, OperationCounts { unknown: 2, ..reads(100) })
+        };
+        let all =
+            [with(ChaosFault::Kill, &[0.1, 0.3]), with(ChaosFault::Pause, &[0.7]), with(ChaosFault::Kill, &[0.2])];
+        assert!(broken(&all).is_empty());
+        let text = Outages::text(&Outages::of(&all));
+        let rows: Vec<String> = text.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+        assert_eq!(rows[2..4], ["kill 2 3 200 ms 300 ms 300 ms 3 4", "pause 1 1 700 ms 700 ms 700 ms 1 2"]);
+        assert_eq!(broken(&[with(ChaosFault::Pause, &[0.1, 6.0])]), ["writes taken again"]);
+        assert_eq!(broken(&[Incident { hit_leader: false, ..with(ChaosFault::Kill, &[]) }]), ["leader killed"]);
+    }
+
+    #[test]
+    fn load_alone_causes_no_failover_and_no_error() {
+        let with = |failovers, errors| Incident {
+            saturation: Some(Saturation { per_second: 1.0, errors, failovers }),
+            ..incident(ChaosFault::Load, reads(100))
+        };
+        assert!(broken(&[with(0, 0)]).is_empty());
+        assert_eq!(broken(&[with(0, 0), with(1, 0)]), ["no false failover"]);
+        assert_eq!(broken(&[with(0, 1)]), ["errors at full load"]);
     }
 
     #[test]
@@ -499,6 +595,7 @@ mod tests {
         let mut good = moved(110, [50, 51]);
         good.all.counts[0].refused = 0;
         assert!(broken(&[good.clone()]).is_empty());
+        assert_eq!(broken(&[moved(0, [50, 51])]), ["bytes moved"]);
         assert_eq!(broken(&[moved(130, [50, 51])]), ["bytes moved"]);
         assert_eq!(broken(&[moved(110, [50, 60])]), ["max/mean shards"]);
         good.all.errors.insert("TIMEOUT".into(), 1);
@@ -536,7 +633,7 @@ mod tests {
         let of = |times: &[u32]| Quantiles::of(times.iter().map(|&time| f64::from(time)));
         let forty = of(&(1..=40).rev().collect::<Vec<_>>());
         assert_eq!([0.5, 0.99, 1.0].map(|quantile| forty.at(quantile)), [20.0, 40.0, 40.0]);
-        assert_eq!(forty.json(), json!({"p50": 20.0, "p99": 40.0, "max": 40.0}));
+        assert_eq!(forty.json(), json!({"p50": 20.0, "p95": 38.0, "p99": 40.0, "max": 40.0}));
         assert_eq!((of(&[]).at(0.5), of(&[3]).at(0.0)), (0.0, 3.0));
     }
 }

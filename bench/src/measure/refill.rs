@@ -30,6 +30,7 @@ use crate::load::distribution::SizeDistribution;
 use crate::load::fleet::{LoadFleet, LoadTarget};
 use crate::load::options::{DataArgs, SizeArgs, count};
 use crate::servers::child::cpu_time;
+use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
@@ -58,6 +59,9 @@ pub(crate) struct RefillArgs {
     /// Pause before each run that needs memory
     #[arg(long, default_value = "5", value_parser = units::duration, value_name = "TIME")]
     pause: Duration,
+    /// Replication mode of the cluster
+    #[arg(long, value_enum, default_value = "leaderless", value_name = "MODE")]
+    replication: ClusterMode,
     #[command(flatten)]
     each: NodeArgs,
     /// Show no progress
@@ -105,7 +109,9 @@ fn found(args: &RefillArgs) -> Result<NodeProcesses, RunFailure> {
     let mut nodes = NodeProcesses::new(&args.each, loopback(2, 1)?)?;
     nodes.set("--replicas", 2);
     nodes.set("--shutdown-timeout", "0s");
+    nodes.ask_for_mode(args.replication);
     nodes.found(1, FILLED)?;
+    nodes.mode()?;
     let sizes = SizeArgs { key_size: SizeDistribution::Fixed(16), value_size: args.value_size.clone() };
     let data = DataArgs { keys: args.keys, sizes };
     let (first, requests) = (nodes.clients()[..1].to_vec(), data.requests(ServerProtocol::Resp, data.keys)?);

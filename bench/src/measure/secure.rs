@@ -25,6 +25,7 @@ use crate::load::options::{DataArgs, PlaceArgs, SizeArgs};
 use crate::load::workload::{OperationKind, OperationMix};
 use crate::measure::rounds::{RoundArgs, each_us, in_turn};
 use crate::servers::child::{ChildServer, ServerRecipe, free_port};
+use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::{NodeArgs, NodePlace, NodeProcesses, loopback};
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
@@ -228,6 +229,9 @@ impl SecureRun {
         nodes.set("--spin", "0us");
         secret.into_iter().for_each(|secret| nodes.set("--secret-file", secret));
         nodes.found(3, FOUNDING)?;
+        if nodes.mode()? == ClusterMode::Log {
+            nodes.wait_until_settled(FOUNDING)?;
+        }
         let connections = self.args.rounds.connections;
         let mut fleet =
             LoadFleet::connect(LoadTarget { connections, sleeps: true, ..target(nodes.clients(), SHORT)? })?;

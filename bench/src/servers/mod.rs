@@ -2,6 +2,7 @@
 
 pub(crate) mod child;
 pub(crate) mod link;
+pub(crate) mod mode;
 pub(crate) mod nodes;
 pub(crate) mod pin;
 pub(crate) mod procfs;

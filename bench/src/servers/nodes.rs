@@ -23,6 +23,7 @@ use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::servers::child::{cpu_time, find, ours};
 use crate::servers::link::{ServerAnswer, ServerLink};
+use crate::servers::mode::{ClusterMode, Settling};
 use crate::servers::pin;
 
 /// The first ports for clients and for peers.
@@ -77,12 +78,20 @@ pub(crate) struct NodeArgs {
     /// Number of shards in the cluster
     #[arg(long, default_value = "256", value_name = "COUNT", help_heading = "Nodes")]
     shards: u32,
+    /// The name of this cluster's own folder in `folder`, if several share that.
+    #[arg(skip)]
+    part: Option<&'static str>,
 }
 
 impl NodeArgs {
     /// The usual settings, for one of several clusters.
     pub(crate) fn in_folder(node: Option<PathBuf>, folder: PathBuf) -> NodeArgs {
-        NodeArgs { node, folder: Some(folder), log_level: "warn".into(), shards: 256 }
+        NodeArgs { node, folder: Some(folder), log_level: "warn".into(), shards: 256, part: None }
+    }
+
+    /// The same settings for one of several clusters, each with a folder of its own in the common one.
+    pub(crate) fn part(&self, name: &'static str) -> NodeArgs {
+        NodeArgs { part: Some(name), ..self.clone() }
     }
 
     /// Shards of the cluster.
@@ -119,6 +128,8 @@ pub(crate) struct NodeProcesses {
     args: NodeArgs,
     /// Flags for all nodes, in addition to those that follow from the arguments.
     flags: Vec<String>,
+    /// `None` leaves the choice to the nodes.
+    mode: Option<ClusterMode>,
     program: PathBuf,
     folder: PathBuf,
     places: Vec<NodePlace>,
@@ -131,7 +142,8 @@ impl NodeProcesses {
     pub(crate) fn new(args: &NodeArgs, places: Vec<NodePlace>) -> Result<NodeProcesses, RunFailure> {
         let program = ours(args.node.as_deref())?;
         let unnamed = || std::env::temp_dir().join(format!("gridkv-nodes-{}", std::process::id()));
-        let folder = args.folder.clone().unwrap_or_else(unnamed);
+        let mut folder = args.folder.clone().unwrap_or_else(unnamed);
+        folder.extend(args.part);
         fs::create_dir_all(&folder).map_err(RunFailure::io(format!("making {}", folder.display())))?;
         if folder.join("node-0").exists() {
             // The old nodes would wait for their former cluster.
@@ -139,12 +151,42 @@ impl NodeProcesses {
             return Err(RunFailure::Usage(what));
         }
         let running = places.iter().map(|_| None).collect();
-        Ok(NodeProcesses { args: args.clone(), flags: Vec::new(), program, folder, places, running, keep: false })
+        Ok(NodeProcesses {
+            args: args.clone(),
+            flags: Vec::new(),
+            mode: None,
+            program,
+            folder,
+            places,
+            running,
+            keep: false,
+        })
     }
 
     /// Adds a setting for all nodes that are started from now on.
     pub(crate) fn set(&mut self, flag: &str, value: impl ToString) {
         self.flags.extend([flag.to_owned(), value.to_string()]);
+    }
+
+    /// Asks for a replication mode. A program that has no such setting ignores it: see [`NodeProcesses::mode`].
+    pub(crate) fn ask_for_mode(&mut self, mode: ClusterMode) {
+        self.mode = Some(mode);
+    }
+
+    /// The replication mode of the running cluster. Fails if another one was asked for.
+    pub(crate) fn mode(&self) -> Result<ClusterMode, RunFailure> {
+        let asked = self.live()[0];
+        let status = self.wait(START_PATIENCE, asked, "does not report its status", || self.ask(asked, "STATUS"))?;
+        let mode = if status["replication"] == "log" { ClusterMode::Log } else { ClusterMode::Leaderless };
+        match self.mode {
+            Some(wanted) if wanted != mode => Err(RunFailure::Usage(format!(
+                "{} has no replication mode {}; use a newer gridkv-node, or --replication {}",
+                self.program.display(),
+                wanted.name(),
+                mode.name()
+            ))),
+            _ => Ok(mode),
+        }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -217,6 +259,9 @@ impl NodeProcesses {
         // The networks of `chaos` are closed. A variable and not a flag, because older programs ignore it.
         if !place.client.ip().is_loopback() {
             command.env("GRIDKV_INSECURE", "yes");
+        }
+        if let Some(mode) = self.mode {
+            command.env("GRIDKV_REPLICATION", mode.name());
         }
         let child = command.spawn().map_err(|error| self.failed(at, &error.to_string()))?;
         self.running[at] = Some(child);
@@ -373,6 +418,18 @@ impl NodeProcesses {
         Ok(start.elapsed())
     }
 
+    /// Waits until the primaries are spread over the nodes, and no longer change.
+    pub(crate) fn wait_until_settled(&self, patience: Duration) -> Result<(), RunFailure> {
+        let (asked, mut settling) = (self.live()[0], Settling::default());
+        self.wait(patience, asked, "does not see the primaries spread over the nodes", || {
+            let (status, shards) = (self.ask(asked, "STATUS")?, self.ask(asked, "SHARDS")?);
+            let primaries: Option<Vec<u64>> =
+                shards.as_array()?.iter().map(|shard| shard["orderer"].as_u64()).collect();
+            let staying = status["members"]["present"].as_u64()? - status["members"]["draining"].as_u64()?;
+            settling.is_over(Instant::now(), status["epoch"].as_u64()?, &primaries?, staying as usize).then_some(())
+        })
+    }
+
     /// Waits until all running nodes see each other and have the same map. If that takes too long, the error says
     /// `what` about node `at`.
     pub(crate) fn wait_until_one_cluster(&self, patience: Duration, at: usize, what: &str) -> Result<(), RunFailure> {
@@ -457,6 +514,8 @@ impl Drop for NodeProcesses {
         if !self.keep && !std::thread::panicking() {
             // If the files cannot be removed they stay. The run itself is done.
             let _ = fs::remove_dir_all(&self.folder);
+            // The common folder goes with the last of its clusters.
+            let _ = self.args.part.and(self.folder.parent()).map(fs::remove_dir);
         }
     }
 }
@@ -471,8 +530,9 @@ mod tests {
     fn idle() -> NodeProcesses {
         let child = Command::new("sleep").arg("600").stdin(Stdio::null()).process_group(0).spawn();
         NodeProcesses {
-            args: NodeArgs { node: None, folder: None, log_level: "info".into(), shards: 1 },
+            args: NodeArgs { node: None, folder: None, log_level: "info".into(), shards: 1, part: None },
             flags: Vec::new(),
+            mode: None,
             program: "sleep".into(),
             folder: std::env::temp_dir().join(format!("gridkv-nodes-test-{}", std::process::id())),
             places: Vec::new(),
