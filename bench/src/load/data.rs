@@ -84,6 +84,13 @@ impl KeyNames {
     }
 }
 
+/// Turns the text of a key into that of its counter, which has the same length and is never the key of a value.
+#[inline]
+pub(crate) fn make_counter(key: &mut [u8]) {
+    // A key begins with `k` or a digit. These become `;`, and '`' to `i`.
+    key[0] ^= 0x50;
+}
+
 /// Eight decimal digits of a number below 10^8 as text, the first one in the lowest byte. All eight are computed
 /// at once, by splitting into halves, pairs and digits with multiplications.
 #[inline]

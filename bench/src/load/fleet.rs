@@ -56,6 +56,9 @@ pub(crate) struct LoadTarget {
     pub(crate) check: bool,
     /// Sleep instead of polling when there is nothing to do. For a load that shares cores with the servers.
     pub(crate) sleeps: bool,
+    /// Above 0, each batch ends with a `WAIT` for so many replicas, and its requests count when that is answered. Only
+    /// for closed loops with one kind of write.
+    pub(crate) replicas: u8,
     pub(crate) seed: u64,
 }
 
@@ -76,6 +79,7 @@ impl LoadTarget {
             distribution: KeyDistribution::Uniform,
             check: false,
             sleeps: false,
+            replicas: 0,
             seed: 1,
         }
     }
@@ -135,6 +139,7 @@ impl LoadFleet {
             tls: target.tls,
             check: target.check,
             sleeps: target.sleeps,
+            replicas: target.replicas,
             keys: target.keys,
             newest: AtomicU64::new(target.keys),
         });
@@ -169,9 +174,19 @@ impl LoadFleet {
 
     /// Writes every key once.
     pub(crate) fn load(&mut self, pipeline: usize, progress: ProgressDisplay) -> Result<LoadReport, RunFailure> {
+        self.load_by(OperationKind::Set, pipeline, progress)
+    }
+
+    /// The same with that kind of write.
+    pub(crate) fn load_by(
+        &mut self,
+        kind: OperationKind,
+        pipeline: usize,
+        progress: ProgressDisplay,
+    ) -> Result<LoadReport, RunFailure> {
         let run = LoadRun {
             label: format!("writing {} keys", crate::figures::units::count(self.shared.keys as f64)),
-            mix: OperationMix::only(OperationKind::Set),
+            mix: OperationMix::only(kind),
             pipeline: pipeline.max(LOAD_PIPELINE),
             rate: None,
             limit: RunLimit::Count(self.shared.keys),
@@ -318,6 +333,32 @@ mod tests {
         };
         assert_eq!(servers.into_iter().map(waiting).collect::<Vec<_>>(), [3, 2, 2]);
         drop(fleet);
+    }
+
+    #[test]
+    fn writes_count_only_with_the_wait_behind_their_batch() {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let keys = KeyNames::new(SizeDistribution::Fixed(16), 9).unwrap();
+        let requests = RequestTemplates::new(ServerProtocol::Resp, keys, ValuePool::new(SizeDistribution::Fixed(1)));
+        let target = LoadTarget::new(vec![server.local_addr().unwrap()], requests, 9);
+        let mut fleet = LoadFleet::connect(LoadTarget { replicas: 1, sleeps: true, ..target }).unwrap();
+        let (mut stream, _) = server.accept().unwrap();
+        let serve = std::thread::spawn(move || {
+            for wait in [":1", "-ERR no replicas"] {
+                let (mut batch, mut byte) = (Vec::new(), [0]);
+                while !batch.ends_with(b"WAIT\r\n$1\r\n1\r\n$1\r\n0\r\n") {
+                    std::io::Read::read_exact(&mut stream, &mut byte).unwrap();
+                    batch.extend(byte);
+                }
+                std::io::Write::write_all(&mut stream, format!(":1\r\n:1\r\n:1\r\n{wait}\r\n").as_bytes()).unwrap();
+            }
+            stream
+        });
+        let mix = OperationMix::only(OperationKind::Incr);
+        let run = LoadRun { label: String::new(), mix, pipeline: 3, rate: None, limit: RunLimit::Count(6) };
+        let report = fleet.run(&run, ProgressDisplay::unless(true)).unwrap();
+        assert_eq!((report.of(OperationKind::Incr).count(), report.error_count()), (3, 1));
+        serve.join().unwrap();
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! If all keys have the same length, the part before the key contains it. Otherwise the length is written each
 //! time.
 
-use crate::load::data::{KeyNames, ValuePool};
+use crate::load::data::{KeyNames, ValuePool, make_counter};
 use crate::servers::replies::ServerProtocol;
 
 /// Writes requests of one load.
@@ -20,6 +20,8 @@ pub(crate) struct RequestTemplates {
     get: CommandTemplate,
     set: CommandTemplate,
     del: CommandTemplate,
+    /// Only for RESP.
+    incr: CommandTemplate,
     /// The bytes between key and value of a SET, if all values have one length.
     before_value: Option<Vec<u8>>,
 }
@@ -60,6 +62,7 @@ impl RequestTemplates {
             get: CommandTemplate::new(protocol, get, &keys),
             set: CommandTemplate::new(protocol, set, &keys),
             del: CommandTemplate::new(protocol, del, &keys),
+            incr: CommandTemplate::new(protocol, b"*2\r\n$4\r\nINCR\r\n", &keys),
             protocol,
             keys,
             values,
@@ -80,6 +83,14 @@ impl RequestTemplates {
     #[inline]
     pub(crate) fn del(&self, key: u64, out: &mut Vec<u8>) {
         self.push_key(&self.del, key, out);
+        out.extend_from_slice(b"\r\n");
+    }
+
+    #[inline]
+    pub(crate) fn incr(&self, key: u64, out: &mut Vec<u8>) {
+        self.push_key(&self.incr, key, out);
+        let at = out.len() - self.keys.len(key);
+        make_counter(&mut out[at..]);
         out.extend_from_slice(b"\r\n");
     }
 
@@ -188,6 +199,7 @@ mod tests {
         let set = written(Resp, "8", "64", |r, out| r.set(7, out));
         assert_eq!(set, "*3\r\n$3\r\nSET\r\n$8\r\n00000007\r\n$64\r\nVALUE\r\n");
         assert_eq!(written(Resp, "4", "64", |r, out| r.del(7, out)), "*2\r\n$3\r\nDEL\r\n$4\r\n0007\r\n");
+        assert_eq!(written(Resp, "4", "64", |r, out| r.incr(7, out)), "*2\r\n$4\r\nINCR\r\n$4\r\n`007\r\n");
         assert_eq!(written(Memcached, "4", "64", |r, out| r.get(7, out)), "get 0007\r\n");
         assert_eq!(written(Memcached, "4", "64", |r, out| r.set(7, out)), "set 0007 0 0 64\r\nVALUE\r\n");
     }

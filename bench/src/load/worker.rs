@@ -68,6 +68,8 @@ pub(crate) struct SharedByWorkers {
     pub(crate) check: bool,
     /// Sleep when there is nothing to do. Open loops always poll.
     pub(crate) sleeps: bool,
+    /// See [`LoadTarget::replicas`](super::fleet::LoadTarget::replicas).
+    pub(crate) replicas: u8,
     /// Number of keys before the first insert.
     pub(crate) keys: u64,
     /// The highest key written so far, plus one.
@@ -117,6 +119,10 @@ enum RequestPurpose {
     Op(OperationKind),
     /// The SET of a read-modify-write. Its GET is `Op(Kind::Rmw)`.
     RmwSet,
+    /// A write that counts only with the `WAIT` behind it.
+    Unconfirmed,
+    /// The `WAIT` behind a batch of writes of that kind. Its `key` is their number.
+    Wait(OperationKind),
     /// The password.
     Auth,
 }
@@ -475,6 +481,22 @@ impl WorkerState {
                     }
                     return;
                 }
+                RequestPurpose::Unconfirmed => {
+                    if let (ServerReply::Error(text), true) = (reply, noting) {
+                        report.error(text);
+                    }
+                    return;
+                }
+                RequestPurpose::Wait(kind) => {
+                    ended += asked.key;
+                    // Without a time limit, the only number that it returns is a sufficient one.
+                    match reply {
+                        ServerReply::Error(text) if noting => report.error(text),
+                        _ if noting => report.record(kind, now.saturating_sub(asked.since), asked.key),
+                        _ => {}
+                    }
+                    return;
+                }
                 RequestPurpose::Op(kind) => {
                     reads = matches!(kind, OperationKind::Get | OperationKind::Rmw);
                     kind
@@ -576,9 +598,22 @@ impl WorkerState {
                     self.issue(index, now);
                 }
             }
+            if self.shared.replicas > 0 {
+                self.wait_for_replicas(index, now);
+            }
             self.send(ring, index)?;
         }
         Ok(())
+    }
+
+    /// Ends a batch of equal writes with `WAIT`.
+    fn wait_for_replicas(&mut self, index: usize, since: u64) {
+        let conn = &mut self.conns[index];
+        let Some(RequestPurpose::Op(kind)) = conn.in_flight.front().map(|asked| asked.what) else { return };
+        conn.in_flight.iter_mut().for_each(|asked| asked.what = RequestPurpose::Unconfirmed);
+        command(&[b"WAIT", itoa::Buffer::new().format(self.shared.replicas).as_bytes(), b"0"], &mut conn.buf);
+        let writes = conn.in_flight.len() as u64;
+        self.asked(index, RequestPurpose::Wait(kind), writes, since);
     }
 
     /// Distributes due requests over the connections with room.
@@ -629,6 +664,7 @@ impl WorkerState {
             OperationKind::Get | OperationKind::Rmw => requests.get(key, buf),
             OperationKind::Set | OperationKind::Insert => requests.set(key, buf),
             OperationKind::Del => requests.del(key, buf),
+            OperationKind::Incr => requests.incr(key, buf),
         }
         self.asked(index, RequestPurpose::Op(kind), key, since);
     }

@@ -7,6 +7,7 @@
 //! | `insert` | SET of a new key | write |
 //! | `rmw` | GET, and after its reply SET of the same key; one operation with one latency | read-modify-write |
 //! | `del` | DEL | write |
+//! | `incr` | INCR of a counter beside such a key; only `cluster` sends it | write |
 //!
 //! The YCSB core workloads are such mixes with a distribution. E scans a range of ordered keys, which a hash table
 //! does not have, so it is refused.
@@ -27,11 +28,18 @@ pub(crate) enum OperationKind {
     Insert,
     Rmw,
     Del,
+    Incr,
 }
 
 impl OperationKind {
-    pub(crate) const ALL: [OperationKind; 5] =
-        [OperationKind::Get, OperationKind::Set, OperationKind::Insert, OperationKind::Rmw, OperationKind::Del];
+    pub(crate) const ALL: [OperationKind; 6] = [
+        OperationKind::Get,
+        OperationKind::Set,
+        OperationKind::Insert,
+        OperationKind::Rmw,
+        OperationKind::Del,
+        OperationKind::Incr,
+    ];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -40,6 +48,7 @@ impl OperationKind {
             OperationKind::Insert => "insert",
             OperationKind::Rmw => "rmw",
             OperationKind::Del => "del",
+            OperationKind::Incr => "incr",
         }
     }
 }
@@ -130,7 +139,7 @@ impl FromStr for OperationMix {
                 let (name, weight) = part.split_once(['=', ':']).unwrap_or((part, "1"));
                 let kind = OperationKind::ALL
                     .into_iter()
-                    .find(|kind| kind.name() == name.trim().to_ascii_lowercase())
+                    .find(|&kind| kind != OperationKind::Incr && kind.name() == name.trim().to_ascii_lowercase())
                     .ok_or_else(|| format!("unknown operation '{name}'; use get, set, insert, rmw or del"))?;
                 Ok((kind, weight.parse().map_err(|_| format!("'{weight}' is not a whole number"))?))
             })

@@ -180,6 +180,7 @@ impl RespArgs {
             distribution,
             check: self.check,
             sleeps: false,
+            replicas: 0,
             seed: self.seed,
         })?;
         let loads = self.load || (mix.reads() && !self.no_load);

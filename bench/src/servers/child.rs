@@ -135,6 +135,11 @@ impl ServerRecipe {
         }
     }
 
+    /// A member of an etcd cluster. It does not speak RESP: start it with [`ChildServer::spawn`].
+    pub(crate) fn etcd(args: Vec<String>) -> Result<ServerRecipe, RunFailure> {
+        Ok(ServerRecipe { name: "etcd".into(), protocol: ServerProtocol::Resp, program: find("etcd")?, args })
+    }
+
     /// A server that returns all bytes through plain blocking sockets.
     pub(crate) fn blocking_echo() -> Result<ServerRecipe, RunFailure> {
         ServerRecipe::echo("blocking echo", "echo --blocking --listen 127.0.0.1:{port}")
@@ -268,6 +273,13 @@ impl ChildServer {
         cores: &[usize],
         allowed: &[usize],
     ) -> Result<ChildServer, RunFailure> {
+        let mut server = ChildServer::spawn(recipe, cores, allowed)?;
+        server.wait_until(|addr| answers(addr, recipe.protocol))?;
+        Ok(server)
+    }
+
+    /// The same without a wait, for a server that is ready only together with others.
+    pub(crate) fn spawn(recipe: &ServerRecipe, cores: &[usize], allowed: &[usize]) -> Result<ChildServer, RunFailure> {
         let (port, port2) = (free_port()?, free_port()?);
         let said = unnamed_file().map_err(RunFailure::io("making a file for what a server says"))?;
         let copy = || said.try_clone().map_err(RunFailure::io("sharing a server's file"));
@@ -290,15 +302,14 @@ impl ChildServer {
             what: error.to_string(),
         })?;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let mut server = ChildServer { addr, child, said, name: recipe.name.clone() };
-        server.wait_until_it_answers(recipe.protocol)?;
-        Ok(server)
+        Ok(ChildServer { addr, child, said, name: recipe.name.clone() })
     }
 
-    fn wait_until_it_answers(&mut self, protocol: ServerProtocol) -> Result<(), RunFailure> {
+    /// Waits until the server at that address `is_ready`.
+    pub(crate) fn wait_until(&mut self, is_ready: impl Fn(SocketAddr) -> bool) -> Result<(), RunFailure> {
         let start = Instant::now();
         loop {
-            if answers(self.addr, protocol) {
+            if is_ready(self.addr) {
                 return Ok(());
             }
             let failed = |what: String| RunFailure::Program { program: self.name.clone(), what };

@@ -12,7 +12,12 @@ pub(crate) struct ScratchFolder(PathBuf);
 impl ScratchFolder {
     /// Makes a folder in `below`, for this process.
     pub(crate) fn new(below: &Path) -> Result<ScratchFolder, RunFailure> {
-        let folder = below.join(format!("gridkv-bench-{}", std::process::id()));
+        ScratchFolder::named(below, "bench")
+    }
+
+    /// The same for one of several.
+    pub(crate) fn named(below: &Path, name: &str) -> Result<ScratchFolder, RunFailure> {
+        let folder = below.join(format!("gridkv-{name}-{}", std::process::id()));
         fs::create_dir(&folder).map_err(RunFailure::io(format!("making {}", folder.display())))?;
         Ok(ScratchFolder(folder))
     }

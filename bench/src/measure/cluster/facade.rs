@@ -10,18 +10,21 @@ use async_executor::LocalExecutor;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use gridkv::cluster::ClusterView;
+use gridkv::config::ReplicationMode;
 use gridkv::{Error, GridKv};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt};
 
-use super::{ClusterArgs, ClusterCase, QuorumSizes, WHOLE};
+use super::cases::ClusterCase;
+use super::{ClusterArgs, MeasuredCluster, QuorumSizes, WHOLE};
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::figures::progress::ProgressDisplay;
-use crate::load::data::{KeyNames, ValuePool};
+use crate::load::data::{KeyNames, ValuePool, make_counter};
 use crate::load::random::seeded;
 use crate::load::report::LoadReport;
 use crate::load::workload::OperationKind;
+use crate::servers::mode::{ClusterMode, Settling};
 use crate::servers::pin;
 
 /// Number of keys written with one call before the measurement.
@@ -61,11 +64,22 @@ impl ClusterData {
         self.keys.write(number, &mut key);
         (key, self.values.of(number))
     }
+
+    /// The counter beside that key, at 0.
+    fn counter(&self, number: u64) -> Pair<'_> {
+        let (mut key, _) = self.pair(number);
+        make_counter(&mut key);
+        (key, b"0")
+    }
 }
 
 impl EmbeddedCluster {
     /// Starts the nodes, waits until the cluster is complete, and writes all keys.
-    pub(super) fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<EmbeddedCluster, RunFailure> {
+    pub(super) fn start(
+        args: &ClusterArgs,
+        quorums: QuorumSizes,
+        mode: ClusterMode,
+    ) -> Result<EmbeddedCluster, RunFailure> {
         let (count, sizes) = (args.data.keys, &args.data.sizes);
         if count == 0 {
             return Err(RunFailure::Usage("a load needs at least one key".into()));
@@ -83,6 +97,11 @@ impl EmbeddedCluster {
                     builder
                         .thread_name(&format!("node-{at}"))
                         .replicas(quorums.replicas, quorums.write_quorum, quorums.read_quorum)
+                        .replication(match mode {
+                            ClusterMode::Log => ReplicationMode::Log,
+                            ClusterMode::Leaderless => ReplicationMode::Leaderless,
+                        })
+                        .shutdown_timeout(Duration::ZERO)
                         .peer_listen(any)
                         .seeds(seeds)
                         .start()
@@ -100,6 +119,7 @@ impl EmbeddedCluster {
             random: seeded(1, 0),
         };
         facade.wait_until_whole()?;
+        facade.wait_until_settled()?;
         facade.fill(args.progress())?;
         Ok(facade)
     }
@@ -132,13 +152,31 @@ impl EmbeddedCluster {
         Ok(())
     }
 
+    /// Waits until the primaries are spread over the nodes, and no longer change.
+    fn wait_until_settled(&self) -> Result<(), RunFailure> {
+        let (mut settling, deadline) = (Settling::default(), Instant::now() + WHOLE);
+        while Instant::now() < deadline && !interrupt::requested() {
+            if let Some(ClusterView { map, .. }) = block_on(self.nodes[0].cluster_status())? {
+                let primaries = map.placements.iter().filter_map(|placement| placement.orderer());
+                let primaries: Vec<u64> = primaries.map(|no| no.0.into()).collect();
+                if settling.is_over(Instant::now(), map.epoch, &primaries, self.nodes.len()) {
+                    return Ok(());
+                }
+            }
+            std::thread::sleep(LOOK);
+        }
+        let what = "does not see the primaries spread over the nodes".into();
+        Err(RunFailure::Program { program: "embedded node 0".into(), what })
+    }
+
     fn fill(&self, progress: ProgressDisplay) -> Result<(), RunFailure> {
         let mut phase =
             progress.phase(format!("writing {} keys", crate::figures::units::count(self.data.count as f64)));
         let mut nodes = self.nodes.iter().cycle();
         for from in (0..self.data.count).step_by(TOGETHER as usize) {
             let numbers = from..(from + TOGETHER).min(self.data.count);
-            let pairs: Vec<Pair<'_>> = numbers.map(|number| self.data.pair(number)).collect();
+            let pairs: Vec<Pair<'_>> =
+                numbers.flat_map(|number| [self.data.pair(number), self.data.counter(number)]).collect();
             let node = nodes.next().expect("there is a node").blocking();
             node.set_many(&pairs)?.into_iter().collect::<Result<(), Error>>()?;
             phase.show(from as f64 / self.data.count as f64, from);
@@ -148,16 +186,24 @@ impl EmbeddedCluster {
         }
         Ok(())
     }
+}
 
-    /// Runs all clients for that time, once the cluster is complete.
-    pub(super) fn run(
+impl MeasuredCluster for EmbeddedCluster {
+    fn prepare(&mut self) -> Result<(), RunFailure> {
+        self.wait_until_whole()
+    }
+
+    fn cpu_time(&self) -> Result<Option<Duration>, RunFailure> {
+        Ok(None)
+    }
+
+    fn run(
         &mut self,
         case: &ClusterCase,
         label: String,
         length: Duration,
         progress: ProgressDisplay,
     ) -> Result<LoadReport, RunFailure> {
-        self.wait_until_whole()?;
         let seed = self.random.next_u64();
         let mut phase = progress.phase(label);
         let start = Instant::now();
@@ -184,7 +230,9 @@ impl EmbeddedCluster {
             Ok(sum)
         })
     }
+}
 
+impl EmbeddedCluster {
     /// Runs the clients of one thread until the end.
     fn drive(
         &self,
@@ -221,10 +269,11 @@ impl EmbeddedCluster {
         report: &RefCell<LoadReport>,
     ) -> Result<(), RunFailure> {
         let (db, data) = (&self.nodes[client % self.nodes.len()], &self.data);
+        let entry = if case.kind == OperationKind::Incr { ClusterData::counter } else { ClusterData::pair };
         let mut group = Vec::with_capacity(case.together);
         loop {
             group.clear();
-            group.extend((0..case.together).map(|_| data.pair(random.random_range(..data.count))));
+            group.extend((0..case.together).map(|_| entry(data, random.random_range(..data.count))));
             let start = Instant::now();
             let seen = operation(db, case, &group).await?;
             let now = Instant::now();
@@ -249,6 +298,7 @@ async fn operation(db: &GridKv, case: &ClusterCase, group: &[Pair<'_>]) -> Resul
                 Err(error) => seen.failed(error)?,
             }
         }
+        (OperationKind::Incr, [(key, _)]) => seen.written(db.incr(key, 1).await.map(drop))?,
         (_, [(key, value)]) => seen.written(db.set(key, value).await)?,
         _ => match db.set_many(group).await {
             Ok(written) => written.into_iter().try_for_each(|written| seen.written(written))?,
@@ -319,14 +369,14 @@ fn is_whole(view: &ClusterView, nodes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::cluster::ClientPath;
+    use crate::measure::cluster::cases::ClientPath;
 
     #[test]
     fn two_nodes_are_filled_and_answer_every_case() {
         let args = crate::measure::cluster::tests::args(
             "--ways facade --nodes 2 --clients 6 --threads 2 --keys 1000 --key-size 8-20 --value-size 1-300 --shards 32",
         );
-        let mut facade = EmbeddedCluster::start(&args, args.quorums().unwrap()).unwrap();
+        let mut facade = EmbeddedCluster::start(&args, args.quorums().unwrap(), ClusterMode::Log).unwrap();
         for node in &facade.nodes {
             let view = block_on(node.cluster_status()).unwrap().unwrap();
             assert_eq!((view.map.quorums.n, view.map.quorums.w, view.map.quorums.r), (2, 2, 2));

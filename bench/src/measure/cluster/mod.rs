@@ -1,23 +1,25 @@
-//! `gridkv-bench cluster`: quorum operations of a cluster on this machine, through its facade and through RESP.
+//! `gridkv-bench cluster`: quorum operations of clusters on this machine: both replication modes, Valkey and etcd.
 //!
 //! ```text
 //!   facade   clients are tasks in this process   ──handle──▶    N embedded nodes in this process
-//!   RESP     connections of this process        ──loopback──▶  N processes of gridkv-node
+//!   RESP     connections of this process        ──loopback──▶  N processes of gridkv-node, or the other servers
 //!            in both cases the nodes talk with each other over loopback
 //! ```
 //!
-//! - Clients are assigned to the nodes in turn, and keep their node. A node coordinates requests for data that it
-//!   does not hold.
+//! - Clients are assigned to the nodes in turn, and keep their node, whichever node holds a key.
 //! - Nodes, clients and connections share the cores of this machine. Only nodes are bound to cores, and idle
 //!   threads sleep. So a rate is that of the whole system, including the cost of the clients.
-//! - Both clusters run all the time. The cases run in turn, round after round, each when its cluster is complete.
-//!   The results are medians over the rounds, with the lowest and the highest rate.
+//! - All clusters run all the time. They take turns in each case, round after round. The results are medians over the
+//!   rounds, with the lowest and the highest rate ([`cases`]).
 //! - Every value that is read is compared with the one written.
 //!
-//! Not here: the behaviour of a cluster during faults (`chaos`), and other servers (`compare`).
+//! Not here: the behaviour of a cluster during faults (`chaos`), and standalone servers (`compare`).
 
+mod cases;
+mod etcd;
 #[cfg(feature = "embedded")]
 mod facade;
+mod processes;
 
 use std::time::Duration;
 
@@ -25,19 +27,19 @@ use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::json;
 
+use self::cases::{CaseRounds, ClientPath, ClusterCase, ClusterKind, ClusterRow};
+use self::etcd::EtcdCluster;
+use self::processes::{NodeCluster, ValkeyCluster};
 use crate::figures::failure::RunFailure;
-use crate::figures::latency::{median, spread};
 use crate::figures::progress::ProgressDisplay;
-use crate::figures::table::TextTable;
 use crate::figures::{interrupt, units};
-use crate::load::fleet::{LoadFleet, LoadRun, LoadTarget};
 use crate::load::options::{DataArgs, count};
 use crate::load::report::LoadReport;
-use crate::load::worker::RunLimit;
-use crate::load::workload::{OperationKind, OperationMix};
-use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
+use crate::load::workload::OperationKind;
+use crate::servers::child::find;
+use crate::servers::mode::ClusterMode;
+use crate::servers::nodes::{NodeArgs, loopback};
 use crate::servers::pin;
-use crate::servers::replies::ServerProtocol;
 
 /// Time limit until every shard has all its copies.
 const WHOLE: Duration = Duration::from_secs(180);
@@ -73,6 +75,12 @@ pub(crate) struct ClusterArgs {
     /// How to reach the nodes
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ClientPath::ALL, value_name = "LIST")]
     ways: Vec<ClientPath>,
+    /// Replication modes [default: log,leaderless]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    replication: Vec<ClusterMode>,
+    /// Other replicated servers beside the RESP cases; one that is not installed is skipped
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "valkey", value_name = "LIST")]
+    against: Vec<ClusterRival>,
     /// Keys per get_many or set_many of the facade
     #[arg(long, default_value = "64", value_parser = count, value_name = "COUNT")]
     group: usize,
@@ -100,19 +108,15 @@ pub(crate) struct ClusterArgs {
     json: bool,
 }
 
-/// How clients reach the nodes.
+/// A value of `--against`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum ClientPath {
-    #[cfg(feature = "embedded")]
-    Facade,
-    Resp,
-}
-
-impl ClientPath {
-    #[cfg(feature = "embedded")]
-    const ALL: [ClientPath; 2] = [ClientPath::Facade, ClientPath::Resp];
-    #[cfg(not(feature = "embedded"))]
-    const ALL: [ClientPath; 1] = [ClientPath::Resp];
+enum ClusterRival {
+    /// A primary with replicas; each pipeline ends with WAIT for the write quorum
+    Valkey,
+    /// Through its HTTP gateway; a transaction stands for a pipeline
+    Etcd,
+    /// Only GridKV
+    None,
 }
 
 /// The number of copies, and how many must answer.
@@ -121,82 +125,6 @@ struct QuorumSizes {
     replicas: u8,
     write_quorum: u8,
     read_quorum: u8,
-}
-
-/// A case to measure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ClusterCase {
-    way: ClientPath,
-    kind: OperationKind,
-    /// Keys in a group for the facade, requests in flight per connection for RESP.
-    together: usize,
-}
-
-impl ClusterCase {
-    fn name(&self) -> &'static str {
-        let reads = self.kind == OperationKind::Get;
-        match self.way {
-            #[cfg(feature = "embedded")]
-            ClientPath::Facade if self.together > 1 => ["facade set_many", "facade get_many"][usize::from(reads)],
-            #[cfg(feature = "embedded")]
-            ClientPath::Facade => ["facade set", "facade get"][usize::from(reads)],
-            ClientPath::Resp => ["RESP SET", "RESP GET"][usize::from(reads)],
-        }
-    }
-}
-
-/// The results of a case, one for each round.
-#[derive(Clone, Debug, Default)]
-struct CaseRounds {
-    rates: Vec<f64>,
-    p50_us: Vec<f64>,
-    p99_us: Vec<f64>,
-    /// Errors, and values that were missing or wrong.
-    errors: u64,
-}
-
-impl CaseRounds {
-    fn add(&mut self, report: &LoadReport) {
-        let latencies = report.all();
-        self.rates.push(report.rate);
-        self.p50_us.push(latencies.at_us(0.5));
-        self.p99_us.push(latencies.at_us(0.99));
-        self.errors += report.error_count() + report.misses + report.wrong;
-    }
-}
-
-/// Medians over the rounds.
-#[derive(Debug, Serialize)]
-struct ClusterRow {
-    case: &'static str,
-    together: usize,
-    /// Keys per second.
-    median_per_second: f64,
-    least_per_second: f64,
-    greatest_per_second: f64,
-    rounds: Vec<f64>,
-    /// For a whole group, if there is one.
-    p50_us: f64,
-    p99_us: f64,
-    errors: u64,
-}
-
-impl ClusterRow {
-    fn new(case: &ClusterCase, rounds: &CaseRounds) -> ClusterRow {
-        let middle = median(&rounds.rates);
-        let (least, greatest) = spread(&rounds.rates);
-        ClusterRow {
-            case: case.name(),
-            together: case.together,
-            median_per_second: middle,
-            least_per_second: least,
-            greatest_per_second: greatest,
-            rounds: rounds.rates.clone(),
-            p50_us: median(&rounds.p50_us),
-            p99_us: median(&rounds.p99_us),
-            errors: rounds.errors,
-        }
-    }
 }
 
 impl ClusterArgs {
@@ -237,7 +165,11 @@ impl ClusterArgs {
                 ClientPath::Resp => self.pipelines.clone(),
             };
             for together in together {
-                for kind in [OperationKind::Get, OperationKind::Set] {
+                for kind in [OperationKind::Get, OperationKind::Set, OperationKind::Incr] {
+                    // The facade has no group of increments.
+                    if kind == OperationKind::Incr && way != ClientPath::Resp && together > 1 {
+                        continue;
+                    }
                     let case = ClusterCase { way, kind, together };
                     if !cases.contains(&case) {
                         cases.push(case);
@@ -253,142 +185,99 @@ impl ClusterArgs {
     }
 }
 
-/// Node processes and the connections to them. The fleet is dropped first.
-struct Processes {
-    fleet: LoadFleet,
-    nodes: NodeProcesses,
+/// A running cluster with its clients. It ends when this is dropped.
+trait MeasuredCluster {
+    /// Waits until it is complete.
+    fn prepare(&mut self) -> Result<(), RunFailure> {
+        Ok(())
+    }
+
+    /// The CPU time of all its servers so far, if they are processes of their own.
+    fn cpu_time(&self) -> Result<Option<Duration>, RunFailure>;
+
+    /// Runs all clients for that time.
+    fn run(
+        &mut self,
+        case: &ClusterCase,
+        label: String,
+        length: Duration,
+        progress: ProgressDisplay,
+    ) -> Result<LoadReport, RunFailure>;
 }
 
-impl Processes {
-    /// Founds a cluster and writes all keys.
-    fn start(args: &ClusterArgs, quorums: QuorumSizes, mut nodes: NodeProcesses) -> Result<Processes, RunFailure> {
-        nodes.set("--replicas", quorums.replicas);
-        nodes.set("--write-quorum", quorums.write_quorum);
-        nodes.set("--read-quorum", quorums.read_quorum);
-        let founded = nodes.found(args.nodes, WHOLE).and_then(|()| {
-            let requests = args.data.requests(ServerProtocol::Resp, args.data.keys)?;
-            let mut fleet = LoadFleet::connect(LoadTarget {
-                connections: args.clients,
-                threads: args.threads,
-                check: true,
-                sleeps: true,
-                ..LoadTarget::new(nodes.clients(), requests, args.data.keys)
-            })?;
-            fleet.load(1, args.progress())?;
-            Ok(fleet)
-        });
-        match founded {
-            Ok(fleet) => Ok(Processes { fleet, nodes }),
-            Err(failure) => {
-                nodes.keep_logs();
-                Err(failure)
+type Clusters = Vec<(ClusterKind, Box<dyn MeasuredCluster>)>;
+
+fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<Clusters, RunFailure> {
+    let is_wanted = |mode: &&ClusterMode| args.replication.is_empty() || args.replication.contains(mode);
+    let modes = ClusterMode::value_variants().iter().filter(is_wanted).copied();
+    let mut clusters: Clusters = Vec::new();
+    // Start with the processes: a missing program is then noticed first.
+    if args.ways.contains(&ClientPath::Resp) {
+        let alike = loopback(args.nodes, args.cores)?;
+        for (nth, mode) in modes.clone().enumerate() {
+            let mut places = loopback((nth + 1) * args.nodes, args.cores)?.split_off(nth * args.nodes);
+            places.iter_mut().zip(&alike).for_each(|(place, alike)| place.cores.clone_from(&alike.cores));
+            if let Some(cluster) = NodeCluster::start(args, quorums, mode, places)? {
+                clusters.push((ClusterKind::Gridkv(ClientPath::Resp, mode), Box::new(cluster)));
             }
         }
-    }
-
-    fn run(
-        &mut self,
-        case: &ClusterCase,
-        label: String,
-        length: Duration,
-        progress: ProgressDisplay,
-    ) -> Result<LoadReport, RunFailure> {
-        let mix = OperationMix::only(case.kind);
-        let run = LoadRun { label, mix, pipeline: case.together, rate: None, limit: RunLimit::Time(length) };
-        let report = self.nodes.wait_until_whole(WHOLE).and_then(|_| self.fleet.run(&run, progress));
-        if report.is_err() {
-            self.nodes.keep_logs();
-        }
-        report
-    }
-}
-
-/// The measured clusters. All of them end when this is dropped.
-struct Clusters {
-    #[cfg(feature = "embedded")]
-    facade: Option<facade::EmbeddedCluster>,
-    processes: Option<Processes>,
-}
-
-impl Clusters {
-    fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<Clusters, RunFailure> {
-        // Start with the processes: a missing program is then noticed first.
-        let nodes = match args.ways.contains(&ClientPath::Resp) {
-            true => Some(NodeProcesses::new(&args.each, loopback(args.nodes, args.cores)?)?),
-            false => None,
+        let is_there = |rival, program| {
+            let tell =
+                |_: &RunFailure| eprintln!("gridkv-bench: skipped: {program} is not in PATH; install it to compare");
+            args.against.contains(&rival) && find(program).inspect_err(tell).is_ok()
         };
-        Ok(Clusters {
-            #[cfg(feature = "embedded")]
-            facade: match args.ways.contains(&ClientPath::Facade) {
-                true => Some(facade::EmbeddedCluster::start(args, quorums)?),
-                false => None,
-            },
-            processes: nodes.map(|nodes| Processes::start(args, quorums, nodes)).transpose()?,
-        })
-    }
-
-    fn run(
-        &mut self,
-        case: &ClusterCase,
-        label: String,
-        length: Duration,
-        progress: ProgressDisplay,
-    ) -> Result<LoadReport, RunFailure> {
-        const STARTED: &str = "the ways of all cases were started";
-        match case.way {
-            #[cfg(feature = "embedded")]
-            ClientPath::Facade => self.facade.as_mut().expect(STARTED).run(case, label, length, progress),
-            ClientPath::Resp => self.processes.as_mut().expect(STARTED).run(case, label, length, progress),
+        if is_there(ClusterRival::Valkey, "valkey-server") {
+            clusters.push((ClusterKind::Valkey, Box::new(ValkeyCluster::start(args, quorums)?)));
+        }
+        if is_there(ClusterRival::Etcd, "etcd") {
+            clusters.push((ClusterKind::Etcd, Box::new(EtcdCluster::start(args, quorums)?)));
         }
     }
+    #[cfg(feature = "embedded")]
+    for mode in modes.filter(|_| args.ways.contains(&ClientPath::Facade)) {
+        let cluster = facade::EmbeddedCluster::start(args, quorums, mode)?;
+        clusters.push((ClusterKind::Gridkv(ClientPath::Facade, mode), Box::new(cluster)));
+    }
+    Ok(clusters)
 }
 
 /// Runs all rounds of all cases. After an interrupt, returns the finished ones.
-fn measure(args: &ClusterArgs, cases: &[ClusterCase], clusters: &mut Clusters) -> Result<Vec<CaseRounds>, RunFailure> {
-    let mut all = vec![CaseRounds::default(); cases.len()];
-    for round in 0..args.rounds {
+fn measure(args: &ClusterArgs, cases: &[ClusterCase], clusters: &mut Clusters) -> Result<Vec<ClusterRow>, RunFailure> {
+    let mut all = vec![vec![CaseRounds::default(); clusters.len()]; cases.len()];
+    'rounds: for round in 0..args.rounds {
         for (case, rounds) in cases.iter().zip(&mut all) {
-            let label = format!("round {}/{}: {} {}", round + 1, args.rounds, case.name(), case.together);
-            if !args.warmup.is_zero() && !interrupt::requested() {
-                clusters.run(case, String::new(), args.warmup, ProgressDisplay::unless(true))?;
-            }
-            if interrupt::requested() {
-                return Ok(all);
-            }
-            let report = clusters.run(case, label, args.seconds, args.progress())?;
-            if !interrupt::requested() {
-                rounds.add(&report);
+            let mut turns: Vec<usize> = (0..clusters.len()).filter(|&at| clusters[at].0.runs(case)).collect();
+            let first = round % turns.len().max(1);
+            turns.rotate_left(first);
+            for at in turns {
+                let (kind, cluster) = &mut clusters[at];
+                if interrupt::requested() {
+                    break 'rounds;
+                }
+                cluster.prepare()?;
+                if !args.warmup.is_zero() {
+                    cluster.run(case, String::new(), args.warmup, ProgressDisplay::unless(true))?;
+                }
+                let (name, together) = (case.name(), case.together);
+                let label = format!("round {}/{}: {name} {together}, {}", round + 1, args.rounds, kind.name());
+                let before = cluster.cpu_time()?;
+                let report = cluster.run(case, label, args.seconds, args.progress())?;
+                if !interrupt::requested() {
+                    rounds[at].add(&report, cluster.cpu_time()?.zip(before).map(|(after, before)| after - before));
+                }
             }
         }
     }
-    Ok(all)
-}
-
-fn text(rows: &[ClusterRow]) -> String {
-    let mut table = TextTable::new(["case", "at once", "median", "min–max", "p50", "p99", "errors"]);
-    for row in rows {
-        table.row([
-            row.case.to_owned(),
-            row.together.to_string(),
-            units::rate(row.median_per_second),
-            format!("{}–{}", units::count(row.least_per_second), units::count(row.greatest_per_second)),
-            units::latency(row.p50_us),
-            units::latency(row.p99_us),
-            if row.errors > 0 { row.errors.to_string() } else { String::new() },
-        ]);
-    }
-    format!("{table}\nRates count keys; the times of get_many and set_many are those of a whole group.\n")
+    let rows = |(case, rounds): (&ClusterCase, &Vec<CaseRounds>)| {
+        ClusterRow::of(case, &clusters.iter().map(|(kind, _)| *kind).zip(rounds).collect::<Vec<_>>())
+    };
+    Ok(cases.iter().zip(&all).flat_map(rows).collect())
 }
 
 /// Measures and prints.
 pub(crate) fn run(args: ClusterArgs) -> Result<(), RunFailure> {
     let quorums = args.quorums()?;
-    let cases = args.cases();
-    let mut clusters = Clusters::start(&args, quorums)?;
-    let all = measure(&args, &cases, &mut clusters)?;
-    drop(clusters);
-    let measured = cases.iter().zip(&all).filter(|(_, rounds)| !rounds.rates.is_empty());
-    let rows: Vec<ClusterRow> = measured.map(|(case, rounds)| ClusterRow::new(case, rounds)).collect();
+    let rows = measure(&args, &args.cases(), &mut start(&args, quorums)?)?;
     if args.json {
         let document = json!({
             "command": "cluster", "nodes": args.nodes, "cores_per_node": args.cores, "quorums": quorums,
@@ -420,7 +309,7 @@ pub(crate) fn run(args: ClusterArgs) -> Result<(), RunFailure> {
     if interrupt::requested() {
         println!("interrupted; so far:");
     }
-    print!("{}", text(&rows));
+    print!("{}", ClusterRow::text(&rows));
     Ok(())
 }
 
@@ -458,42 +347,25 @@ mod tests {
 
     #[test]
     fn cases_are_reads_and_writes_in_each_way() {
-        let told = |line: &str| -> Vec<(&str, usize)> {
-            args(line).cases().iter().map(|case| (case.name(), case.together)).collect()
+        let told = |line: &str| {
+            let cases = args(line).cases().into_iter();
+            cases.map(|case| format!("{} {}", case.name(), case.together)).collect::<Vec<_>>().join(", ")
         };
         assert_eq!(
             told("--ways resp --pipelines 1,1,8"),
-            [("RESP GET", 1), ("RESP SET", 1), ("RESP GET", 8), ("RESP SET", 8)]
+            "RESP GET 1, RESP SET 1, RESP INCR 1, RESP GET 8, RESP SET 8, RESP INCR 8"
         );
         #[cfg(feature = "embedded")]
         assert_eq!(
-            told("--pipelines 16")[..5],
-            [("facade get", 1), ("facade set", 1), ("facade get_many", 64), ("facade set_many", 64), ("RESP GET", 16)]
+            told("--ways facade"),
+            "facade get 1, facade set 1, facade incr 1, facade get_many 64, facade set_many 64"
         );
-    }
-
-    #[test]
-    fn a_row_is_the_median_of_the_rounds() {
-        let mut rounds = CaseRounds::default();
-        for (rate, us) in [(7.2e3, 100), (3.6e3, 300), (14.4e3, 200)] {
-            let mut report = LoadReport::new();
-            report.record(OperationKind::Get, us * 1000, 10);
-            (report.rate, report.misses) = (rate, 1);
-            rounds.add(&report);
-        }
-        let row =
-            ClusterRow::new(&ClusterCase { way: ClientPath::Resp, kind: OperationKind::Get, together: 16 }, &rounds);
-        assert_eq!((row.median_per_second, row.least_per_second, row.greatest_per_second), (7.2e3, 3.6e3, 14.4e3));
-        assert_eq!(row.errors, 3);
-        assert!((row.p50_us - 200.0).abs() < 1.0 && (row.p99_us - 200.0).abs() < 1.0);
-        let text = text(&[row]);
-        assert!(text.contains("RESP GET") && text.contains("7.20 k/s"), "{text}");
     }
 
     #[test]
     fn a_node_that_is_not_there_is_said_before_anything_starts() {
         let args = args("--node /nowhere/gridkv-node");
-        let failure = Clusters::start(&args, args.quorums().unwrap()).err().unwrap().to_string();
+        let failure = start(&args, args.quorums().unwrap()).err().unwrap().to_string();
         assert!(failure.contains("/nowhere/gridkv-node: there is no such program"), "{failure}");
     }
 }
