@@ -5,13 +5,20 @@
 //! cargo run --release --example 02_strong_consistency
 //! ```
 //!
-//! 64 tasks increment 32 counters, and after two seconds one instance is killed. An increment ends in one of three
-//! ways: with a number; refused, and it is tried again; or nobody knows whether it was done. The nodes find out by
-//! themselves that one is gone, which takes seconds; then the others take over.
+//! 64 tasks increment 32 counters, and after two seconds one instance is killed: the primary of a third of the shards.
+//! Each shard has a replicated log, and an increment is answered when two instances have its record. So another
+//! instance can take over with everything that was answered.
+//!
+//! An increment ends in one of three ways: with a number; refused, and it is tried again; or nobody knows whether it
+//! was done. The cluster itself repeats the increments that the kill interrupted, and runs each at most once. So a
+//! failover within a request's time limit shows as one slow answer.
 //!
 //! Beside it the same with a redis-server and its replica, which is told to take over as soon as the first one is
 //! killed. What the replica did not have yet is lost then. On one machine it is behind by microseconds, so that is
 //! little or nothing; over a network it is more.
+
+#[path = "../shared/primaries.rs"]
+mod primaries;
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -19,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use gridkv::{Builder, GridKv};
+use gridkv::{Builder, GridKv, ReplicationMode};
 use measured::{Instance, RedisServer};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, Client, cmd};
@@ -29,7 +36,7 @@ use tokio::time::sleep;
 const TASKS: usize = 64;
 const COUNTERS: usize = 32;
 const BEFORE: Duration = Duration::from_secs(2);
-const AFTER: Duration = Duration::from_secs(6);
+const AFTER: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(5);
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -162,7 +169,11 @@ async fn judge(
 fn member() -> Result<Builder, gridkv::Error> {
     let any = "127.0.0.1:0".parse().expect("an address");
     // The service ends as a whole: nobody is left to take the data.
-    Ok(GridKv::builder().cores("1")?.peer_listen(any).shutdown_timeout(Duration::ZERO))
+    Ok(GridKv::builder()
+        .cores("1")?
+        .replication(ReplicationMode::Log)
+        .peer_listen(any)
+        .shutdown_timeout(Duration::ZERO))
 }
 
 async fn with_gridkv() -> Outcome<[usize; 3]> {
@@ -170,6 +181,7 @@ async fn with_gridkv() -> Outcome<[usize; 3]> {
     let seed = db.peer_addr().expect("it is in a cluster").to_string();
     let (killed, _other) = (Instance::start([&seed])?, Instance::start([&seed])?);
     db.ready().await?;
+    primaries::spread(&db).await?;
     let kill = async || {
         drop(killed);
         Ok(())

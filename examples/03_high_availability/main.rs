@@ -7,8 +7,12 @@
 //! 32 clients write and read, each a request per millisecond, and try again what failed. The reference are the same
 //! clients in the seconds before. A read must find the write before it, and in the end every write must be there.
 //!
-//! Counters are another matter. One node orders the increments of a key, and when it is killed they wait for seconds
-//! until another one does: see `02_strong_consistency`.
+//! The killed instance is the primary of a third of the shards. Requests for these wait inside the cluster until
+//! another instance has taken over, so the longest wait is the time of that failover. The instance comes back without
+//! data, and gets a full sync while the others serve.
+
+#[path = "../shared/primaries.rs"]
+mod primaries;
 
 use std::error::Error;
 use std::path::Path;
@@ -16,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use gridkv::{Builder, GridKv};
+use gridkv::{Builder, GridKv, ReplicationMode};
 use measured::{Instance, Latencies, ScratchDir};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -74,7 +78,8 @@ async fn client(db: GridKv, name: usize, phase: Arc<AtomicUsize>) -> Outcome<([N
 fn member(dir: &Path) -> Result<Builder, gridkv::Error> {
     let any = "127.0.0.1:0".parse().expect("an address");
     // The service ends as a whole: nobody is left to take the data.
-    Ok(GridKv::builder().cores("1")?.peer_listen(any).dir(dir).shutdown_timeout(Duration::ZERO))
+    let builder = GridKv::builder().cores("1")?.replication(ReplicationMode::Log);
+    Ok(builder.peer_listen(any).dir(dir).shutdown_timeout(Duration::ZERO))
 }
 
 #[tokio::main]
@@ -93,6 +98,7 @@ async fn main() -> Outcome<()> {
     };
     let (second, _third) = (start("2").await??, start("3").await??);
     db.ready().await?;
+    primaries::spread(&db).await?;
 
     let (phase, mut clients) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     for name in 0..CLIENTS {
