@@ -120,6 +120,11 @@ impl Backplane for CoreBackplane<'_> {
         self.core.flushes.is_shared()
     }
 
+    #[inline]
+    fn orders_writes(&self) -> bool {
+        !self.state.solo && self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged)
+    }
+
     fn in_cluster(&self) -> bool {
         self.state.settings.config.cluster.is_some()
     }

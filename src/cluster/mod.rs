@@ -16,7 +16,7 @@
 //! | `part` | messages between a core and its peers about shards |
 //! | `routes` | which link leads to the copy of a shard on another node |
 //! | `backlog` | questions of peers that wait, because their answers may be long |
-//! | `requests` | how client requests on replicated data become operations, and their results replies |
+//! | `requests` | how client requests on replicated data reach their replication mode, and their results become replies |
 //! | `control` | input and output of the control plane |
 //! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |

@@ -9,29 +9,34 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_channel::oneshot;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::coordinator;
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::leaderless::shards::Limits;
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
-use gridkv_cluster::map::{Replica, Stage};
+use gridkv_cluster::log::{LogLimits, LogShards, is_log_message};
+use gridkv_cluster::map::{Replica, ReplicationMode, Stage};
 use gridkv_cluster::outbox::{Class, Failure, Outbox, Send};
 use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::evict::EvictionPolicy;
-use gridkv_engine::hash::{Keyspace, ShardId};
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
 use gridkv_net::peer::{Hello, LinkConfig, LinkId, Links, PeerIdentity, Priority, SendError};
 use gridkv_net::request::Request;
+use gridkv_net::session::RemoteAnswer;
 
 use crate::Error;
 use crate::clock::{unix_ms, unix_us};
 use crate::cluster::backlog::Backlog;
 use crate::cluster::control::{self, ControlInput, ControlNews};
-use crate::cluster::requests::{self, EndedRequests, Origin, RequestContext, Requests};
+use crate::cluster::requests::{
+    EndedRequests, MAX_MESSAGE, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder,
+};
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
 use crate::cluster::standstill::StandstillWatch;
@@ -68,6 +73,11 @@ pub(crate) struct ClusterPart {
     /// Whether sessions must wait, because the disk is behind.
     is_disk_behind: bool,
     requests: Requests,
+    replies: RequestReplies,
+    /// Under the log: the time of all requests that begin before the next [`ClusterPart::pump`].
+    begin_time: Option<(Now, Duration)>,
+    /// The epoch of a map in which this core is alone, while its log still has work. Then the core becomes solo.
+    solo_after: Option<u64>,
     /// Requests of foreign threads that wait for room.
     waiting: VecDeque<BegunBatch>,
     backlog: Backlog,
@@ -102,6 +112,10 @@ const MAX_WAITING: usize = 16 << 10;
 const ROOM_MS: Millis = 200;
 /// Shortest time between two checks of the operations' deadlines.
 const LOOK_MS: Millis = 5;
+/// Longest time between two of them.
+const IDLE_LOOK_MS: Millis = 50;
+/// Requests of a sibling whose cache misses overlap.
+const PREFETCHED: usize = 32;
 /// Parts of [`Config::memory_for_peers`], as divisors. Beside the hints it holds four queues: one for each of two other
 /// replicas, one for answers, and one for answers that wait for the log.
 const HINTS_PART: usize = 3;
@@ -129,8 +143,10 @@ impl ClusterPart {
             limits.hints.bytes_under_way = link_queue(memory) / 4;
             limits.pages.pushed_bytes = link_queue(memory) / 4;
         }
+        let mut shards = Replication::new(store.owned.clone(), control::no_map(store), limits, Default::default());
+        shards.set_log_limits(log_limits(timeout_ms, config.memory_for_peers));
         Ok(ClusterPart {
-            shards: Replication::new(store.owned.clone(), control::no_map(store), limits, Default::default()),
+            shards,
             out: Outbox::new(),
             unlogged: Unlogged::new(config.memory_for_peers.map(link_queue)),
             waiting_map: None,
@@ -138,6 +154,9 @@ impl ClusterPart {
             look_for_room_at: 0,
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
+            replies: RequestReplies::default(),
+            begin_time: None,
+            solo_after: None,
             waiting: VecDeque::new(),
             backlog: Backlog::default(),
             config,
@@ -161,14 +180,41 @@ impl ClusterPart {
         self.started.elapsed().as_millis() as Millis
     }
 
-    /// Borrows the state that a request needs.
-    fn lend<'a>(&'a mut self, state: &'a mut CoreState) -> (&'a mut Requests, RequestContext<'a>) {
+    /// Whether the cluster's mode is the replicated log.
+    #[inline]
+    pub(crate) fn is_logged(&self) -> bool {
+        self.log().is_some()
+    }
+
+    /// The replicated logs of this core, in that mode.
+    #[inline]
+    pub(crate) fn log(&self) -> Option<&LogShards> {
+        self.shards.log()
+    }
+
+    /// Reads the clocks for requests: [`RequestContext::now`] and [`RequestContext::since`].
+    fn time(&mut self, state: &mut CoreState) -> (Now, Duration) {
         let (us, since) = (unix_us(), self.started.elapsed());
         let now = Now { mono: since.as_millis() as Millis, wall: us / 1000 };
         // Versions start from the microsecond, not the millisecond. Otherwise a client that writes a key twice within a
         // millisecond, through two nodes, could then read its first write. The clock is never too far ahead of itself.
         let _ = state.store.observe(version_at(us), now.wall);
         self.shards.set_isolated(self.standstill.look(now.mono) || self.is_isolated);
+        (now, since)
+    }
+
+    /// Borrows the state that a request needs.
+    fn lend<'a>(&'a mut self, state: &'a mut CoreState) -> (&'a mut Requests, RequestContext<'a>) {
+        let time = self.time(state);
+        self.lend_at(state, time)
+    }
+
+    #[inline]
+    fn lend_at<'a>(
+        &'a mut self,
+        state: &'a mut CoreState,
+        (now, since): (Now, Duration),
+    ) -> (&'a mut Requests, RequestContext<'a>) {
         let (here, (budget, returning)) = (state.mesh.here(), state.mesh.reply_room());
         let lent = RequestContext {
             now,
@@ -178,6 +224,7 @@ impl ClusterPart {
             settings: &state.settings,
             shards: &mut self.shards,
             out: &mut self.out,
+            replies: &mut self.replies,
             room: ReplyRoom { budget, returning, here },
         };
         (&mut self.requests, lent)
@@ -185,7 +232,9 @@ impl ClusterPart {
 
     /// Begins one request, or serves it at once if it needs no replicas.
     pub(crate) fn begin(&mut self, state: &mut CoreState, frame: &Frame<'_>, origin: Origin) {
-        let (requests, mut lent) = self.lend(state);
+        let time = self.begin_time.unwrap_or_else(|| self.time(state));
+        self.begin_time = self.is_logged().then_some(time);
+        let (requests, mut lent) = self.lend_at(state, time);
         if let Err(origin) = requests.begin(&mut lent, frame, origin) {
             let mut replies = Batch::new();
             let from = match origin {
@@ -194,14 +243,10 @@ impl ClusterPart {
                 Origin::Foreign(..) | Origin::Peer(..) => None,
             };
             serve::one(&mut state.serving(from), frame, &mut Vec::new(), &mut replies);
-            let reply = replies.frames().flatten().next();
-            if let Some((status, aux, bytes)) =
-                reply.map(|reply| (reply.status(), reply.head.aux, reply.payload.to_vec()))
-            {
-                let _reserved = std::mem::take(replies.reservation());
-                let (requests, mut lent) = self.lend(state);
-                let reply = requests::RoutedReply { head: frame.head, status, aux, bytes, _reserved };
-                requests.route(&mut lent, origin, reply);
+            let reserved = std::mem::take(replies.reservation());
+            if let Some(reply) = replies.frames().flatten().next() {
+                let answer = RemoteAnswer { status: reply.status(), aux: reply.head.aux, bytes: reply.payload };
+                self.replies.put(origin, &frame.head, answer, reserved);
             }
         }
     }
@@ -209,10 +254,29 @@ impl ClusterPart {
     /// Begins the requests of a batch from `mark` on.
     pub(crate) fn begin_all(&mut self, state: &mut CoreState, batch: Batch, mark: Mark, origin: Origin) {
         let batch = batch.flat(mark);
-        for frame in batch.frames() {
+        let mut ahead = batch.frames().flatten();
+        for (at, frame) in batch.frames().enumerate() {
+            if at % PREFETCHED == 0 && self.is_logged() {
+                ahead.clone().take(PREFETCHED).for_each(|next| state.store.prefetch_place(KeyHash(next.head.hash)));
+                ahead.by_ref().take(PREFETCHED).for_each(|next| state.store.prefetch_entry(KeyHash(next.head.hash)));
+            }
             self.begin(state, &frame.expect("batches inside a node are whole"), origin);
         }
         state.mesh.recycle(batch);
+    }
+
+    /// Begins a write to a whole shard of this core. Without a log to write it to, `reply` is dropped.
+    pub(crate) fn order(
+        &mut self,
+        state: &mut CoreState,
+        shard: ShardId,
+        order: ShardOrder<'_>,
+        reply: oneshot::Sender<OrderReply>,
+    ) {
+        if !state.solo && self.shards.view().owned.contains(&shard.0) {
+            let (requests, mut lent) = self.lend(state);
+            requests.direct.order(&mut lent, shard, order, reply);
+        }
     }
 
     /// Begins the requests of a foreign thread, behind those that wait. Refuses them if too many wait.
@@ -231,7 +295,7 @@ impl ClusterPart {
             to.send(replies);
             return;
         }
-        let group = self.requests.group(batch.len(), to);
+        let group = self.replies.group(batch.len(), to);
         self.waiting.push_back(BegunBatch { batch, at: 0, next: 0, group });
         self.go_on(state);
     }
@@ -270,8 +334,8 @@ impl ClusterPart {
         if clock_due && now.mono >= self.looked_at + LOOK_MS {
             self.looked_at = now.mono;
             let (requests, mut lent) = self.lend(state);
-            requests.follow_budget(&mut lent);
-            requests.try_again(&mut lent);
+            requests.scratch.follow_budget(&mut lent);
+            requests.scratch.try_again(&mut lent);
             if self.shards.next_deadline(now).is_some_and(|at| at <= now.mono) {
                 self.shards.on_deadline(now, &mut state.store, &mut self.out);
                 work = true;
@@ -292,6 +356,9 @@ impl ClusterPart {
                 self.shards.on_unsent(now, &mut state.store, op, &mut self.out);
             }
         }
+        if self.is_logged() {
+            work |= self.turn_log(state);
+        }
         loop {
             self.go_on(state);
             let done = self.out.take_done();
@@ -302,17 +369,50 @@ impl ClusterPart {
             work = true;
             let (requests, mut lent) = self.lend(state);
             for (token, outcome) in done {
-                requests.done(&mut lent, token, outcome);
+                requests.scratch.done(&mut lent, token, outcome);
             }
             for order in orders {
-                requests.order(&mut lent, order.from, order.ask, &order.request);
+                requests.scratch.order(&mut lent, order.from, order.ask, &order.request);
             }
         }
+    }
+
+    /// Lets the log run requests and write its messages. Returns whether it had any work.
+    fn turn_log(&mut self, state: &mut CoreState) -> bool {
+        self.begin_time = None;
+        let has_work = self.log_has_work(&state.store);
+        if has_work {
+            let started = self.started;
+            let (requests, mut lent) = self.lend(state);
+            requests.direct.turn(&mut lent, started);
+        }
+        has_work
+    }
+
+    #[inline]
+    fn log_has_work(&self, store: &Store) -> bool {
+        self.log().is_some_and(|log| log.has_work() || store.has_changes())
+    }
+
+    /// Whether a turn would find requests or replies that have come since the last one.
+    pub(crate) fn has_work(&self, state: &CoreState) -> bool {
+        self.replies.has_any() || self.log_has_work(&state.store)
+    }
+
+    /// Makes the core solo if it is alone and its log has ended all work. Returns the answer to the map then.
+    pub(crate) fn become_solo(&mut self, state: &mut CoreState) -> Option<ControlInput> {
+        let is_through = self.requests.under_way() == 0 && self.waiting.is_empty();
+        let log = self.shards.log_mut().filter(|_| self.solo_after.is_some() && is_through)?;
+        let epoch = self.solo_after.take_if(|_| log.is_idle())?;
+        log.set_solo(&mut state.store, true);
+        state.solo = true;
+        Some(ControlInput::Adopted(epoch))
     }
 
     /// Takes this core's input for the control plane. The log must have got all changes.
     pub(crate) fn take_reports(&mut self, state: &CoreState) -> impl Iterator<Item = ControlInput> + use<> {
         let wanted = Some(self.out.take_wanted()).filter(|epoch| *epoch > 0).map(ControlInput::Wanted);
+        let doubts = Some(self.out.take_doubts()).filter(|doubts| !doubts.is_empty()).map(ControlInput::Doubts);
         let mut filled = self.out.take_filled();
         if let Some(kept) = &state.kept {
             filled = self.unlogged.synced(&mut kept.log.borrow_mut(), filled);
@@ -321,7 +421,7 @@ impl ClusterPart {
             .into_iter()
             .map(|(shard, epoch)| ControlInput::Filled(shard, epoch))
             .chain(wanted)
-            .chain(Some(self.out.take_doubts()).filter(|doubts| !doubts.is_empty()).map(ControlInput::Doubts))
+            .chain(doubts)
             .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
     }
 
@@ -335,14 +435,21 @@ impl ClusterPart {
         store.is_disk_full() || before < self.times_full
     }
 
-    /// Takes the requests that have ended since the last call.
-    pub(crate) fn take_ended(&mut self) -> EndedRequests {
-        std::mem::take(&mut self.requests.ended)
+    /// Passes on the replies since the last call, and returns those for this core.
+    pub(crate) fn take_ended(&mut self, state: &mut CoreState) -> Option<EndedRequests> {
+        self.replies.pass_on(state)
     }
 
     /// Whether deadlines may be near, because requests or walks through shards are running.
     pub(crate) fn is_busy(&self) -> bool {
         self.requests.under_way() > 0 || self.shards.is_walking()
+    }
+
+    /// How long the core may go without a look at its deadlines, if it is not busy.
+    pub(crate) fn idle_time(&self) -> Duration {
+        let now = self.now();
+        let next = self.log().and_then(|_| self.shards.next_deadline(now));
+        Duration::from_millis(next.map_or(IDLE_LOOK_MS, |at| at.saturating_sub(now.mono).clamp(LOOK_MS, IDLE_LOOK_MS)))
     }
 
     /// Checks whether a node that dials may have a link.
@@ -368,13 +475,32 @@ impl ClusterPart {
 
     /// Handles a message of a peer.
     pub(crate) fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
+        // Until both nodes have the same map, their modes may differ. The sender repeats what matters.
+        if is_log_message(bytes) != self.is_logged() {
+            return;
+        }
+        let now = self.now();
+        if let Some(log) = self.shards.log_mut() {
+            if let Err(error) = log.on_message(now, &mut state.store, from, bytes, &mut self.out) {
+                tracing::warn!(from = from.0, %error, "dropped an invalid message from another node");
+            }
+            return;
+        }
         let message = match Message::read(bytes) {
             Ok(message) => message,
             Err(error) => return tracing::warn!(from = from.0, %error, "dropped an invalid message from another node"),
         };
-        let (now, coming) = (self.now(), self.coming_bytes());
+        let coming = self.coming_bytes();
         if !self.backlog.keeps(now.mono, from, &message, |shard| self.routes.has_room(links, from, shard, coming)) {
             self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);
+        }
+    }
+
+    /// A part of a long message has come from a node. Its heartbeats wait behind the rest.
+    pub(crate) fn on_partial_message(&mut self, from: NodeNo) {
+        let owned = self.shards.view().owned.clone();
+        if let Some(log) = self.shards.log_mut() {
+            self.routes.shards_at(from, owned).for_each(|shard| log.on_link_activity(from, shard));
         }
     }
 
@@ -409,7 +535,7 @@ impl ClusterPart {
             return Err(Error::Failed("it read its data without the cluster's map, which it has now: start it again"));
         }
         let config = StoreConfig { keyspace, ..state.store.config().clone() };
-        self.requests.set_scratch(scratch(&config)?);
+        self.requests.scratch.set_scratch(scratch(&config)?);
         let backend = self.config.new_backend(&config)?;
         let mut old = std::mem::replace(&mut state.store, Store::new(config, backend));
         state.store.take_files_of(&mut old);
@@ -458,7 +584,12 @@ impl ClusterPart {
                     self.reseed(state, keyspace)?;
                 }
                 owners.set_seed(map.seed);
-                state.solo = self.adopt(state, links, &map, me);
+                self.adopt(state, links, &map, me);
+                if self.solo_after.is_some() {
+                    // After the answer, sessions may take the node for alone. So it waits until the core is solo.
+                    self.turn_log(state);
+                    return Ok(self.become_solo(state));
+                }
                 return Ok(Some(ControlInput::Adopted(map.epoch)));
             }
             ControlNews::Alive { alive, isolated } => {
@@ -476,8 +607,8 @@ impl ClusterPart {
         Ok(None)
     }
 
-    /// Adopts a map. Returns whether this core is solo now.
-    fn adopt(&mut self, state: &mut CoreState, links: &mut Links, map: &Arc<Map>, me: NodeNo) -> bool {
+    /// Adopts a map, and decides whether this core is solo.
+    fn adopt(&mut self, state: &mut CoreState, links: &mut Links, map: &Arc<Map>, me: NodeNo) {
         let now = self.now();
         if self.shards.view().me != me {
             self.routes.hang_up_all(links);
@@ -487,26 +618,46 @@ impl ClusterPart {
             self.identity.boot = member.about.boot;
         }
         links.set_identity(self.identity);
-        let solo = self.is_solo_in(map, me);
-        // If no other node has a copy, tombstones are not needed.
-        state.store.keep_tombstones(!solo);
-        state.store.set_shared(|shard| !is_alone(map.placement(shard), me));
+        let is_lonely = self.is_solo_in(map, me);
+        if map.replication == ReplicationMode::Log {
+            let stays_solo = is_lonely && state.solo && self.is_logged() && self.shards.view().me == me;
+            if let Some(log) = self.shards.log_mut().filter(|_| state.solo && !stays_solo) {
+                log.set_solo(&mut state.store, false);
+            }
+            state.store.keep_tombstones(false);
+            (state.solo, self.solo_after) = (stays_solo, (is_lonely && !stays_solo).then_some(map.epoch));
+        } else {
+            // If no other node has a copy, tombstones are not needed.
+            state.store.keep_tombstones(!is_lonely);
+            state.store.set_shared(|shard| !is_alone(map.placement(shard), me));
+            state.solo = is_lonely;
+        }
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
         self.shards.on_map(now, &mut state.store, map.clone(), me, &mut self.out);
         self.tell_alive(state);
-        solo
     }
 
     fn tell_alive(&mut self, state: &mut CoreState) {
         let me = self.shards.view().me;
-        let alive: BTreeSet<NodeNo> =
+        let mut alive: BTreeSet<NodeNo> =
             self.alive.iter().copied().filter(|no| *no == me || !self.routes.is_broken(*no)).collect();
+        if self.is_logged() {
+            // A missing primary is replaced within moments. One whose own link is up is not missing, even if gossip
+            // has not found it yet, or this core's link to it is being dialled again.
+            alive.extend(self.routes.callers().filter(|no| self.shards.view().map.present().any(|it| it.no == *no)));
+        }
         if alive != self.shards.view().alive {
             let now = self.now();
             self.shards.on_alive(now, &mut state.store, alive, &mut self.out);
         }
+    }
+
+    /// A node has dialled this core.
+    pub(crate) fn on_accepted(&mut self, state: &mut CoreState, link: LinkId, from: NodeNo) {
+        self.routes.on_accepted(link, from);
+        self.tell_alive(state);
     }
 
     /// A link to a peer has come up or gone down.
@@ -618,6 +769,23 @@ pub(crate) fn link_config(core: usize, config: &Config) -> LinkConfig {
     let most = LinkConfig::default();
     let max_queued_bytes = config.memory_for_peers.map_or(usize::MAX, link_queue).min(most.max_queued_bytes);
     LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, max_queued_bytes, ..most }
+}
+
+/// The limits of a core's replicated logs. `timeout_ms` is for one attempt, and `memory` is
+/// [`Config::memory_for_peers`].
+fn log_limits(timeout_ms: Millis, memory: Option<usize>) -> LogLimits {
+    let (most, queue) = (LogLimits::default(), memory.map_or(usize::MAX, link_queue));
+    LogLimits {
+        timeout_ms: timeout_ms + timeout_ms / 2,
+        // It may grow to twice as much, which is the part of hints in the other mode.
+        backlog_bytes: most.backlog_bytes.min(queue),
+        core_tail_bytes: most.core_tail_bytes.min(queue),
+        shard_tail_bytes: most.shard_tail_bytes.min(queue / 4),
+        // A full link would lose messages, which then have to be sent again.
+        window_bytes: most.window_bytes.min(queue.min(LinkConfig::default().max_queued_bytes) / 2),
+        message_bytes: MAX_MESSAGE,
+        ..most
+    }
 }
 
 /// Bytes of one queue of a core that has so much `memory` for other nodes.

@@ -30,12 +30,14 @@ pub(crate) struct Routes {
     links: BTreeMap<(NodeNo, u16), LinkId>,
     /// Nodes to which a link has failed, until one is up again.
     broken: BTreeSet<NodeNo>,
+    /// The links that other nodes have dialled, while they are up.
+    accepted: BTreeMap<LinkId, NodeNo>,
 }
 
 impl Routes {
     pub(crate) fn new(shards: u16) -> Routes {
-        let (cores, departed, links, broken) = Default::default();
-        Routes { shards: u32::from(shards), cores, departed, links, broken }
+        let (cores, departed, links, broken, accepted) = Default::default();
+        Routes { shards: u32::from(shards), cores, departed, links, broken, accepted }
     }
 
     /// Dials the members of a new map, for a core that owns these shards.
@@ -82,9 +84,28 @@ impl Routes {
         }
     }
 
-    /// A link has come up or gone down. Returns whether [`Routes::is_broken`] has changed for a node.
+    /// A node has dialled this core.
+    pub(crate) fn on_accepted(&mut self, link: LinkId, from: NodeNo) {
+        self.accepted.insert(link, from);
+    }
+
+    /// The nodes that have a link to this core.
+    pub(crate) fn callers(&self) -> impl Iterator<Item = NodeNo> {
+        self.accepted.values().copied().filter(|node| self.knows(*node))
+    }
+
+    /// A shard of each core of a node to which this core has a link.
+    pub(crate) fn shards_at(&self, node: NodeNo, owned: Range<u16>) -> impl Iterator<Item = ShardId> {
+        let cores = usize::from(self.cores.get(&node).copied().unwrap_or(1));
+        self.links.range((node, 0)..=(node, u16::MAX)).map(move |(&(_, core), _)| {
+            ShardId((shards_of(usize::from(core), cores, self.shards).start as u16).max(owned.start))
+        })
+    }
+
+    /// A dialled link has come up, or any has gone down. Returns whether [`Routes::is_broken`] or [`Routes::callers`]
+    /// may have changed.
     pub(crate) fn on_link(&mut self, link: LinkId, up: bool) -> bool {
-        let mut changed = false;
+        let mut changed = !up && self.accepted.remove(&link).is_some();
         for (&(no, _), _) in self.links.iter().filter(|(_, known)| **known == link) {
             changed |= if up { self.broken.remove(&no) } else { self.broken.insert(no) };
         }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
+use gridkv_engine::hash::ShardId;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::signal::Signal;
 
@@ -26,6 +27,7 @@ use crate::clients::CoreParts;
 use crate::clients::connections::Connections;
 use crate::cluster::ClusterPart;
 use crate::cluster::control::ControlDriver;
+use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
@@ -34,6 +36,8 @@ use crate::data::owners::KeysByOwner;
 use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::{Error, executor};
+
+const NO_LOG: &str = "TRYAGAIN this core does not write the log of the shard at present";
 
 /// A core, shared by the tasks of its executor.
 pub(crate) struct Core {
@@ -107,6 +111,20 @@ impl Core {
                 None => true,
             }
         }
+    }
+
+    /// Begins a write to a whole shard of this core, under the replicated log. The core must not be solo.
+    pub(crate) fn order_shard(
+        &self,
+        shard: ShardId,
+        order: ShardOrder<'_>,
+    ) -> impl Future<Output = OrderReply> + use<> {
+        let (tell, told) = oneshot::channel();
+        if let Some(part) = &mut *self.cluster_part.borrow_mut() {
+            part.order(&mut self.state.borrow_mut(), shard, order, tell);
+        }
+        self.kick();
+        async move { told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())) }
     }
 
     /// A copy of the metrics, with the present sizes filled in.

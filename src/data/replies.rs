@@ -1,4 +1,4 @@
-//! Writes the reply to a request: behind earlier replies for a client, into a frame, or into memory of its own.
+//! Writes the reply to a request: for a client, into a frame, for the replicated log, or into memory of its own.
 
 use bytes::Bytes;
 use gridkv_engine::reply::Reply;
@@ -168,6 +168,73 @@ impl ReplySink for FrameReply<'_> {
         }
         let text = Frames::from(self.replies.bytes(), self.start).next()?.ok()?.payload;
         Some(text.strip_prefix(b"-").unwrap_or(text).trim_ascii_end())
+    }
+}
+
+/// A reply whose bytes are appended to a buffer, beside its status and its number.
+pub(crate) struct AppendedReply<'a> {
+    /// As in the head of a `Command` frame.
+    protocol: Option<Protocol>,
+    out: &'a mut Vec<u8>,
+    start: usize,
+    pub(crate) status: ReplyStatus,
+    pub(crate) aux: i64,
+}
+
+impl<'a> AppendedReply<'a> {
+    #[inline]
+    pub(crate) fn new(protocol: Option<Protocol>, out: &'a mut Vec<u8>) -> AppendedReply<'a> {
+        AppendedReply { protocol, start: out.len(), out, status: ReplyStatus::Nil, aux: 0 }
+    }
+}
+
+impl ReplySink for AppendedReply<'_> {
+    #[inline]
+    fn put_value(&mut self, value: Option<&[u8]>) {
+        if let Some(value) = value {
+            self.status = ReplyStatus::Value;
+            self.out.extend_from_slice(value);
+        }
+    }
+    #[inline]
+    fn put_done(&mut self) {
+        self.status = ReplyStatus::Done;
+    }
+    fn put_integer(&mut self, value: i64) {
+        (self.status, self.aux) = (ReplyStatus::Integer, value);
+    }
+    #[cold]
+    fn put_error(&mut self, text: &str) {
+        self.status = ReplyStatus::Error;
+        self.out.extend_from_slice(text.as_bytes());
+    }
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64 {
+        if let Some(protocol) = self.protocol {
+            (self.status, self.aux) = (ReplyStatus::Encoded, run(&mut Writer::new(protocol, self.out)));
+            return self.aux;
+        }
+        let mut reply = Scalar::default();
+        let aux = run(&mut reply);
+        (self.status, self.aux) = (reply.status, reply.aux);
+        self.out.extend_from_slice(&reply.bytes);
+        aux
+    }
+    fn put_encoded(
+        &mut self,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
+    ) -> Result<(), MalformedTransaction> {
+        self.status = ReplyStatus::Encoded;
+        write(self.out)
+    }
+    fn take_back(&mut self) {
+        (self.status, self.aux) = (ReplyStatus::Nil, 0);
+        self.out.truncate(self.start);
+    }
+    fn error_text(&self) -> Option<&[u8]> {
+        match (self.status, &self.out[self.start..]) {
+            (ReplyStatus::Error, text) | (ReplyStatus::Encoded, [b'-', text @ ..]) => Some(text.trim_ascii_end()),
+            _ => None,
+        }
     }
 }
 

@@ -30,7 +30,7 @@ use crate::data::cold;
 use crate::data::flush::{Flushes, NO_FLUSH, empties};
 use crate::data::replies::ReplySink;
 use crate::data::room::TransactionRoom;
-use crate::data::transaction;
+use crate::data::transaction::{self, ShardPast};
 use crate::error::PANIC_REPLY;
 use crate::metrics::notes::Notes;
 use crate::metrics::{CoreMetrics, Watch, slowlog};
@@ -57,7 +57,7 @@ pub(crate) struct Runner<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) metrics: &'a mut CoreMetrics,
     pub(crate) now: Millis,
-    /// `None` for a scratch store, which holds none of the node's data. Its user counts the commands.
+    /// `None` for a scratch store and under the replicated log: the node that a client has asked counts the command.
     pub(crate) own: Option<OwnShards<'a>>,
 }
 
@@ -257,18 +257,70 @@ impl Runner<'_> {
         asker: Asker<'_>,
         answer: &mut impl ReplySink,
     ) {
-        let watch = Watch::each();
+        self.exec_after(None, room, packed, protocol, asker, answer);
+    }
+
+    /// Runs a request of the replicated log. Counts nothing but panics and the commands of a transaction.
+    #[inline]
+    pub(crate) fn run_logged(
+        &mut self,
+        hash: KeyHash,
+        request: Request<'_>,
+        past: ShardPast<'_>,
+        room: Option<TransactionRoom<'_>>,
+        answer: &mut impl ReplySink,
+    ) {
+        debug_assert!(self.own.is_none(), "the sender's node counts the request");
+        let (store, now) = (&mut *self.store, self.now);
+        let ((), panicked) = match request {
+            Request::Get(key) => guarded(answer, |answer| {
+                inject_fault(&[key]);
+                store.value(hash, key, now).map(|value| answer.put_value(value))
+            }),
+            Request::Set(key, value, expires_at) => guarded(answer, |answer| {
+                inject_fault(&[key, value]);
+                store.set(hash, key, value, expires_at, now).map(|_| answer.put_done())
+            }),
+            Request::Delete(key) => guarded(answer, |answer| {
+                inject_fault(&[key]);
+                store.delete(hash, key, now).map(|deleted| answer.put_integer(i64::from(deleted)))
+            }),
+            Request::Version(key) => guarded(answer, |answer| {
+                answer.put_value(Some(&past.state_of(store.version(hash, key, now)).to_bytes()));
+                Ok(())
+            }),
+            Request::Command(spec, args, _) => {
+                self.command(spec, args, Asker::APPLICATION, answer);
+                return;
+            }
+            Request::Exec(packed, protocol) => {
+                return self.exec_after(Some(past), room, packed, protocol, Asker::APPLICATION, answer);
+            }
+        };
+        self.metrics.panics += u64::from(panicked);
+    }
+
+    fn exec_after(
+        &mut self,
+        past: Option<ShardPast<'_>>,
+        room: Option<TransactionRoom<'_>>,
+        packed: &[u8],
+        protocol: Protocol,
+        asker: Asker<'_>,
+        answer: &mut impl ReplySink,
+    ) {
+        let watch = self.own.is_some().then(Watch::each);
         let ((), panicked) = guarded(answer, |answer| {
-            let ran = answer.put_encoded(|out| transaction::run(self, room, packed, protocol, asker, out));
+            let ran = answer.put_encoded(|out| transaction::run(self, room, past, packed, protocol, asker, out));
             if let Err(error) = ran {
                 answer.take_back();
                 answer.put_error(&format!("ERR {error}"));
             }
             Ok(())
         });
-        let (id, took) = (self.metrics.exec_id(), watch.elapsed());
+        let id = self.metrics.exec_id();
         self.end(id, panicked, asker, answer);
-        let Some(own) = &mut self.own else { return };
+        let (Some(own), Some(took)) = (&mut self.own, watch.map(|watch| watch.elapsed())) else { return };
         if let (Some(spec), None) = (command::by_id(id), asker.client) {
             self.metrics.record_command(spec, 1);
         }

@@ -1,15 +1,49 @@
 //! Runs a transaction on the core that owns its shard. No other request runs between its commands.
 
+use gridkv_cluster::log::ShardHistory;
 use gridkv_engine::command::Flags;
+use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::StoreError;
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep, discarded};
+use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep, WatchedState, discarded};
 
 use crate::data::replies::RespReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, Runner};
 use crate::data::work::{self, TOO_MUCH_WORK};
+
+/// What a request knows of the replicated log of its shard.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardPast<'a> {
+    pub(crate) history: &'a dyn ShardHistory,
+    /// Another primary may give the same indexes to other records.
+    pub(crate) term: u64,
+    /// Whether the request must change nothing.
+    pub(crate) is_read: bool,
+}
+
+impl ShardPast<'_> {
+    /// The state for a WATCH of a key with this version.
+    pub(crate) fn state_of(&self, version: Option<Version>) -> WatchedState {
+        let absent = || WatchedState::AbsentAt { index: self.history.index(), term: self.term as u16 };
+        version.map_or_else(absent, WatchedState::Present)
+    }
+}
+
+/// Whether a watched key, which has this version now, is known not to have changed.
+fn is_unchanged(past: Option<ShardPast<'_>>, key: &[u8], watched: WatchedState, version: Option<Version>) -> bool {
+    match (watched, past) {
+        (WatchedState::Present(watched), _) => version == Some(watched),
+        (WatchedState::Absent, None) => version.is_none(),
+        (WatchedState::AbsentAt { index, term }, Some(past)) => {
+            let is_known = term == past.term as u16 && index <= past.history.index();
+            version.is_none() && is_known && !past.history.has_changed(key, index)
+        }
+        // The shard has got a log since the WATCH, or has ceased to write one.
+        (WatchedState::Absent, Some(_)) | (WatchedState::AbsentAt { .. }, None) => false,
+    }
+}
 
 /// Runs a packed transaction and writes EXEC's reply. The reply is only a null if a watched key has changed, and an
 /// error if one of the commands may need memory and none is left, or if a client's commands (those with a `room`) are
@@ -20,6 +54,7 @@ use crate::data::work::{self, TOO_MUCH_WORK};
 pub(crate) fn run(
     on: &mut Runner<'_>,
     room: Option<TransactionRoom<'_>>,
+    past: Option<ShardPast<'_>>,
     packed: &[u8],
     protocol: Protocol,
     asker: Asker<'_>,
@@ -28,8 +63,9 @@ pub(crate) fn run(
     let mut transaction = Transaction::new(packed);
     // Check this first: it may evict entries, and a watched key may be among them.
     let full = if on.store.is_disk_full() { Some(StoreError::DiskFull) } else { None };
-    let full = full.or_else(|| on.store.is_full(on.now).then_some(StoreError::OutOfMemory));
-    if !transaction.watched(|hash, key, version| on.store.version(hash, key, on.now) == version)? {
+    let may_evict = past.is_none_or(|past| !past.is_read);
+    let full = full.or_else(|| (may_evict && on.store.is_full(on.now)).then_some(StoreError::OutOfMemory));
+    if !transaction.watched(|hash, key, state| is_unchanged(past, key, state, on.store.version(hash, key, on.now)))? {
         Writer::new(protocol, out).null_array();
         return Ok(());
     }

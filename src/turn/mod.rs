@@ -280,6 +280,7 @@ impl Core {
             || self.signal.has_unhurried()
             || self.ticked.get()
             || self.state.borrow().has_work()
+            || self.clustered && self.cluster_part.borrow().as_ref().is_some_and(|it| it.has_work(&self.state.borrow()))
             || self.connections.borrow_mut().as_mut().is_some_and(|c| c.has_work())
     }
 

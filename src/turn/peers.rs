@@ -3,18 +3,15 @@
 //!
 //! The control plane has its own part, on core 0 ([`control`]).
 
-use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_net::frame::Batch;
 use gridkv_net::peer::{HandOver, Hello, LinkEvent, LinkId, Links, PeerIdentity, Peers, Reason};
 use gridkv_net::ring::{RingEvent, RingPort};
 
 use crate::clients::connections::Connections;
-use crate::cluster::ClusterPart;
 use crate::cluster::control::ControlNews;
 use crate::cluster::requests::EndedRequests;
 use crate::commands;
@@ -22,6 +19,10 @@ use crate::cores::inbox::CoreMessage;
 use crate::cores::{Core, CoreRc};
 use crate::executor;
 use crate::turn::control;
+
+/// The time between two checks of the deadlines while there are operations or walks, and for so many checks after.
+const BUSY_LOOK: Duration = Duration::from_millis(5);
+const BUSY_LOOKS: u32 = 20;
 
 /// Passes events on the links of a core to the rest of the core.
 struct PeerEvents<'a> {
@@ -55,6 +56,12 @@ impl Peers for PeerEvents<'_> {
         }
         let (link, up) = match &event {
             LinkEvent::Up { link, dialled: true, .. } => (*link, true),
+            LinkEvent::Up { link, peer, dialled: false } => {
+                if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
+                    part.on_accepted(&mut self.core.state.borrow_mut(), *link, NodeNo(peer.number));
+                }
+                return;
+            }
             LinkEvent::Down { link, reason } | LinkEvent::Failed { link, reason } => {
                 tracing::debug!(core = self.core.id.0, %reason, "a peer link is down");
                 (*link, false)
@@ -73,6 +80,12 @@ impl Peers for PeerEvents<'_> {
         let Some(from) = links.peer(link).map(|peer| NodeNo(peer.number)).filter(|no| *no != NodeNo(0)) else { return };
         if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
             part.on_message(&mut self.core.state.borrow_mut(), links, from, body);
+        }
+    }
+
+    fn on_partial(&mut self, peer: &PeerIdentity) {
+        if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
+            part.on_partial_message(NodeNo(peer.number));
         }
     }
 
@@ -130,7 +143,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         let due = core.cluster_part.borrow_mut().as_mut().and_then(|part| part.due_news(&mut core.state.borrow_mut()));
         due.into_iter().for_each(|news| apply_news(core, news));
     }
-    let EndedRequests { here, siblings, foreign, slow } = {
+    let (ended, adopted) = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return work };
         if part.holds_reads()
@@ -138,27 +151,19 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         {
             work |= part.answer_reads(&mut core.state.borrow_mut(), links);
         }
-        work |= part.pump(&mut core.state.borrow_mut(), clock_due);
-        part.take_ended()
-    };
-    slow.into_iter().for_each(|slow| commands::note_later(core, slow));
-    foreign.into_iter().for_each(|replies| core.state.borrow_mut().foreign.push(replies));
-    if !siblings.is_empty() {
-        work = true;
         let state = &mut *core.state.borrow_mut();
-        for (to, reply) in siblings {
-            state.mesh.replies(to).push_reply(&reply.head, reply.status, reply.aux, &reply.bytes);
-        }
+        work |= part.pump(state, clock_due);
+        (part.take_ended(state), part.become_solo(state))
+    };
+    if let Some(adopted) = adopted {
+        core.update_for_threads();
+        core.topology.tell_control(adopted);
     }
-    if !here.is_empty() {
-        work = true;
-        let mut batch = Batch::new();
-        for reply in &here {
-            batch.push_reply(&reply.head, reply.status, reply.aux, &reply.bytes);
-        }
-        core.give(&batch);
-    }
-    work
+    let Some(EndedRequests { here, slow, _reserved }) = ended else { return work };
+    slow.into_iter().for_each(|slow| commands::note_later(core, slow));
+    core.give(&here);
+    core.state.borrow_mut().mesh.recycle(here);
+    true
 }
 
 /// Passes the cluster's output to the links and the control plane. Call it when the log has got the turn's changes.
@@ -200,18 +205,18 @@ pub(crate) fn start(core: &CoreRc) {
 /// Starts the task that makes a sleeping core check its deadlines.
 fn start_timer(core: &CoreRc) {
     let weak = Rc::downgrade(core);
-    let idle = Cell::new(0u32);
     executor::spawn(async move {
+        let (mut idle_looks, mut pause) = (0u32, BUSY_LOOK);
         loop {
-            // Check every 5 ms while there are operations, walks or links, otherwise 20 times a second.
-            let busy = idle.get() < 20;
-            executor::sleep(Duration::from_millis(if busy { 5 } else { 50 })).await;
+            executor::sleep(pause).await;
             let Some(core) = weak.upgrade() else { return };
             if core.stopping() {
                 return;
             }
-            let is_busy = core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_busy);
-            idle.set(if is_busy { 0 } else { idle.get() + 1 });
+            if let Some(part) = &*core.cluster_part.borrow() {
+                idle_looks = if part.is_busy() { 0 } else { idle_looks.saturating_add(1) };
+                pause = if idle_looks < BUSY_LOOKS { BUSY_LOOK } else { part.idle_time() };
+            }
             core.ticked();
             core.kick();
         }

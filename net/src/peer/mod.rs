@@ -266,6 +266,10 @@ pub trait Peers {
     fn on_control(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
         self.on_frame(links, link, body);
     }
+    /// A part of a message has come from this peer. Its later messages wait behind the rest.
+    fn on_partial(&mut self, peer: &PeerIdentity) {
+        let _ = peer;
+    }
 }
 
 /// Why a message was not accepted. Nothing of it was sent.
@@ -1018,6 +1022,9 @@ impl Links {
             }
         }
         let link = self.get_mut(id).expect("just found");
+        if let Some(peer) = link.peer.as_ref().filter(|_| reader.held() > 0) {
+            peers.on_partial(peer);
+        }
         match link.stage {
             // Bytes came before the hand-over was complete: the dialer must not send anything after its Hello.
             LinkStage::Leaving(_) if reader.held() > 0 => self.down(port, id, LinkFrameError::Early.into(), peers),

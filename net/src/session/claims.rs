@@ -8,10 +8,11 @@
 //! | earlier | later | waits |
 //! |---|---|---|
 //! | read | read | no |
-//! | blind write | blind write | no: the core gives them ascending versions |
+//! | ordered write | ordered write | no: the core keeps their order |
 //! | any other pair, of one key | | yes |
 //!
-//! A blind write is a SET without conditions that does not reply with the old value.
+//! Under the replicated log all writes are ordered: a core's writes enter the log of their shard in turn. Under
+//! leaderless replication only a SET without options is: the core gives those ascending versions.
 
 use gridkv_engine::hash::{KeyHash, NumberMap};
 
@@ -19,7 +20,7 @@ use gridkv_engine::hash::{KeyHash, NumberMap};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Touch {
     Read,
-    Blind,
+    OrderedWrite,
     Write,
 }
 
@@ -29,11 +30,11 @@ struct Users([u32; 3]);
 
 impl Users {
     fn forbid(self, touch: Touch) -> bool {
-        let Users([reads, blinds, writes]) = self;
+        let Users([reads, ordered, writes]) = self;
         match touch {
-            Touch::Read => blinds + writes > 0,
-            Touch::Blind => reads + writes > 0,
-            Touch::Write => reads + blinds + writes > 0,
+            Touch::Read => ordered + writes > 0,
+            Touch::OrderedWrite => reads + writes > 0,
+            Touch::Write => reads + ordered + writes > 0,
         }
     }
 }
@@ -132,16 +133,16 @@ mod tests {
 
     #[test]
     fn each_pair_waits_that_depends_on_its_order() {
-        use Touch::{Blind, Read, Write};
+        use Touch::{OrderedWrite, Read, Write};
         for (before, behind, waits) in [
             (Read, Read, false),
-            (Read, Blind, true),
+            (Read, OrderedWrite, true),
             (Read, Write, true),
-            (Blind, Read, true),
-            (Blind, Blind, false),
-            (Blind, Write, true),
+            (OrderedWrite, Read, true),
+            (OrderedWrite, OrderedWrite, false),
+            (OrderedWrite, Write, true),
             (Write, Read, true),
-            (Write, Blind, true),
+            (Write, OrderedWrite, true),
             (Write, Write, true),
         ] {
             let mut claims = Claims::default();
@@ -160,7 +161,7 @@ mod tests {
         claims.hold(u32::MAX, [KeyHash(1), KeyHash(1)], Touch::Write);
         claims.hold(0, [KeyHash(1)], Touch::Read);
         claims.release(u32::MAX);
-        assert!(claims.forbid(KeyHash(1), Touch::Blind) && !claims.forbid(KeyHash(1), Touch::Read));
+        assert!(claims.forbid(KeyHash(1), Touch::OrderedWrite) && !claims.forbid(KeyHash(1), Touch::Read));
         claims.release(5);
         claims.release(0);
         assert!(!claims.forbid(KeyHash(1), Touch::Write));

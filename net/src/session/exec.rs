@@ -15,7 +15,7 @@ use super::claims::Touch;
 use super::databases::numbered;
 use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::replies::Loudness;
-use super::transaction::{self, Packer, Watched};
+use super::transaction::{self, Packer, Watched, WatchedState};
 use super::{
     Backplane, Blame, CROSS_SLOT, Client, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel,
     touch_of,
@@ -189,7 +189,7 @@ impl Session {
         for &key in &args[1..] {
             let hash = keyspace.locate(key);
             if !self.watched.iter().any(|watched| watched.hash == hash && watched.key == key) {
-                self.watched.push(Watched { key: key.to_vec(), hash, version: None });
+                self.watched.push(Watched { key: key.to_vec(), hash, state: WatchedState::Absent });
             }
         }
         if !self.watched[known..].iter().all(|key| {
@@ -203,7 +203,7 @@ impl Session {
         let remote = self.watched[known..].iter().filter(|key| !back.runs(back.owner(key.hash))).count() as u32;
         for key in &mut self.watched[known..] {
             if back.runs(back.owner(key.hash)) {
-                key.version = back.version(key.hash, &key.key);
+                key.state = back.version(key.hash, &key.key).into();
             }
         }
         if remote == 0 {
@@ -266,8 +266,8 @@ impl Session {
                 let own = hash.is_none() || back.runs(owner);
                 let keys: Vec<KeyHash> =
                     if back.may_overtake() { self.keys(&multi.queue, back).collect() } else { Vec::new() };
-                let writes = multi.queue.iter().any(|step| touch_of(step.spec) == Touch::Write);
-                let touch = if writes { Touch::Write } else { Touch::Read };
+                let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
+                let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
                 if self.are_claimed(keys.iter().copied(), touch) || !own && !back.has_room(owner) {
                     return CommandOutcome::Later;
                 }

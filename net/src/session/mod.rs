@@ -63,12 +63,12 @@ use crate::resp::{
 };
 
 pub use memory::MemoryVerdict;
-pub use replies::{PART_WRITTEN, RemoteAnswer};
+pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
 
 use claims::{Claims, Touch};
-use replies::{Gathering, Loudness, ReplyQueue};
-use transaction::Watched;
+use replies::{Loudness, ReplyQueue};
+use transaction::{Watched, WatchedState};
 use user::UserChecks;
 
 /// Limits of a connection. Each has its own error, or stops the reading.
@@ -123,6 +123,11 @@ pub trait Backplane {
     /// of the data. SETs of one key always keep their order.
     #[inline]
     fn may_overtake(&self) -> bool {
+        false
+    }
+    /// Whether all writes of one key keep their order even so, as they do in a replicated log.
+    #[inline]
+    fn orders_writes(&self) -> bool {
         false
     }
     /// Whether a command for all cores is passed to [`Backplane::node`] at present.
@@ -652,7 +657,7 @@ impl Session {
                 if answer.is_error() {
                     watching.failed.get_or_insert_with(|| answer.bytes.to_vec());
                 } else if let Some(key) = self.watched.get_mut(index as usize) {
-                    key.version = transaction::version_of(answer.bytes);
+                    key.state = WatchedState::from_bytes(answer.bytes);
                 }
                 watching.missing -= 1;
                 if watching.missing > 0 {
@@ -942,7 +947,7 @@ impl Session {
         if key.len() > back.limits().max_key {
             self.blame = Blame::Refused(self.hot.set);
             self.key_too_long(back, out);
-        } else if self.claims.forbid(hash, Touch::Blind) {
+        } else if self.claims.forbid(hash, Touch::OrderedWrite) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Set(key, value, 0)) {
             self.replies.write(out, |out| back.set(hash, key, value, out));
@@ -955,7 +960,7 @@ impl Session {
                 }
             }
             let slot = self.replies.wait(self.client.protocol, Loudness::Heard);
-            self.claim(slot, [hash], Touch::Blind, back);
+            self.claim(slot, [hash], Touch::OrderedWrite, back);
             back.send(owner, hash, slot, 0, Request::Set(key, value, 0));
         } else {
             return CommandOutcome::Later;
@@ -1167,7 +1172,7 @@ impl Session {
     ) -> CommandOutcome {
         let owner = back.owner(hash);
         let protocol = self.client.protocol;
-        let (touch, keyspace) = (touch_of(spec), back.keyspace());
+        let (touch, keyspace) = (touch_of(spec, back), back.keyspace());
         if self.are_claimed(hashes_of(spec, args, keyspace), touch) {
             return CommandOutcome::Later;
         }
@@ -1217,7 +1222,7 @@ impl Session {
         order.iter().for_each(|&core| involved[usize::from(core)] += 1);
         let here = back.here();
         let cores = || (0..involved.len()).filter(|&core| involved[core] > 0).map(|core| CoreId(core as u16));
-        let touch = touch_of(spec);
+        let touch = touch_of(spec, back);
         if self.are_claimed(hashes_of(spec, args, keyspace), touch)
             || !cores().all(|core| back.runs(core) || back.has_room(core))
         {
@@ -1403,8 +1408,13 @@ fn hashes_of(spec: &'static Spec, args: &[&[u8]], keyspace: Keyspace) -> impl It
 }
 
 /// How a command uses its keys.
-fn touch_of(spec: &Spec) -> Touch {
-    if spec.flags.contains(Flags::WRITE) { Touch::Write } else { Touch::Read }
+#[inline]
+fn touch_of(spec: &Spec, back: &impl Backplane) -> Touch {
+    match spec.flags.contains(Flags::WRITE) {
+        true if back.orders_writes() => Touch::OrderedWrite,
+        true => Touch::Write,
+        false => Touch::Read,
+    }
 }
 
 /// Most outstanding replies before the first has come, and the largest size of a small reply. So a client that

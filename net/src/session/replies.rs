@@ -53,9 +53,9 @@ impl RemoteAnswer<'_> {
     }
 }
 
-/// A reply that is merged from the parts of several cores.
+/// A reply that is merged from the parts of several cores, or of several shards.
 #[derive(Debug)]
-pub(super) struct Gathering {
+pub struct Gathering {
     merge: Merge,
     missing: u32,
     sum: i64,
@@ -72,13 +72,14 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    pub(super) fn new(merge: Merge, missing: u32, cores: usize, order: Vec<u16>, writes: bool) -> Gathering {
+    /// Waits for `missing` parts, whose numbers are below `cores`. `order` has the part of each key.
+    pub fn new(merge: Merge, missing: u32, cores: usize, order: Vec<u16>, writes: bool) -> Gathering {
         let parts = if matches!(merge, Merge::Array | Merge::Concat) { vec![Vec::new(); cores] } else { Vec::new() };
         Gathering { merge, missing, sum: 0, writes, changed: false, error: None, order, parts }
     }
 
     /// Adds the part of one core.
-    pub(super) fn add(&mut self, core: usize, answer: &RemoteAnswer<'_>) {
+    pub fn add(&mut self, core: usize, answer: &RemoteAnswer<'_>) {
         self.missing -= 1;
         if answer.is_error() {
             let mut line = Vec::new();
@@ -88,7 +89,7 @@ impl Gathering {
             }
             return;
         }
-        self.sum += answer.aux;
+        self.sum = self.sum.saturating_add(answer.aux);
         // A deletion that found no key changed nothing.
         self.changed |= self.writes && (self.merge != Merge::Sum || answer.aux != 0);
         if let Some(part) = self.parts.get_mut(core) {
@@ -96,12 +97,17 @@ impl Gathering {
         }
     }
 
+    /// The sum of the parts' numbers.
+    pub fn sum(&self) -> i64 {
+        self.sum
+    }
+
     fn held_bytes(&self) -> usize {
         self.order.len() * size_of::<u16>() + self.parts.iter().map(Vec::len).sum::<usize>()
     }
 
     /// Writes the whole reply.
-    pub(super) fn finish(&self, protocol: Protocol, out: &mut Vec<u8>) {
+    pub fn finish(&self, protocol: Protocol, out: &mut Vec<u8>) {
         if let Some(error) = &self.error {
             if self.changed && !is_unknown(error) {
                 // The error alone would say that nothing was changed.
@@ -158,8 +164,9 @@ fn element_len(bytes: &[u8]) -> usize {
     let digits = bytes.get(1..line.saturating_sub(2)).unwrap_or_default();
     match bytes[0] {
         b'$' if digits != b"-1" => {
-            let len = digits.iter().fold(0usize, |n, digit| n * 10 + usize::from(digit - b'0'));
-            (line + len + 2).min(bytes.len())
+            // Another node may have written the digits.
+            let len = digits.iter().fold(0usize, |n, digit| n.saturating_mul(10).saturating_add((digit & 15).into()));
+            len.saturating_add(line + 2).min(bytes.len())
         }
         _ => line,
     }

@@ -48,6 +48,8 @@ pub struct Cores {
     pub room: usize,
     /// With a seed, a core serves its requests in any order, as if other nodes held copies of the data.
     pub overtaking: Option<u64>,
+    /// Whether all writes to a core keep their order even then, as in a replicated log.
+    pub orders_writes: bool,
     /// The password that clients must give.
     pub password: Option<&'static [u8]>,
     /// The user of all clients, and a number that changes with it. At 0 clients may do everything.
@@ -90,6 +92,7 @@ impl Cores {
             lanes: (0..cores).map(|_| VecDeque::new()).collect(),
             room: 8,
             overtaking: None,
+            orders_writes: false,
             password: None,
             user: (0, None),
             refused: Vec::new(),
@@ -126,7 +129,7 @@ impl Cores {
     fn exec_on(&mut self, core: usize, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
         let mut transaction = Transaction::new(packed);
         let store = &mut self.stores[core];
-        if !transaction.watched(|hash, key, version| store.version(hash, key, NOW) == version).unwrap() {
+        if !transaction.watched(|hash, key, state| state == store.version(hash, key, NOW).into()).unwrap() {
             return Writer::new(protocol, out).null_array();
         }
         let steps = transaction.steps().unwrap();
@@ -143,19 +146,30 @@ impl Cores {
     }
 
     /// The request that a core serves next: the oldest one, or with `overtaking` any, except that SETs of one key
-    /// keep their order.
+    /// keep their order, or with `orders_writes` all writes.
     fn next(&mut self, core: usize) -> Option<(KeyHash, u32, u32, Sent)> {
         let lane = &mut self.lanes[core];
         let Some(state) = &mut self.overtaking else { return lane.pop_front() };
         *state = state.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         let mut at = (*state >> 33) as usize % lane.len().max(1);
-        if let Some((hash, _, _, Sent::Set(..))) = lane.get(at) {
+        let writes = |(_, _, _, sent): &(KeyHash, u32, u32, Sent)| match sent {
+            Sent::Command(spec, ..) => spec.flags.contains(Flags::WRITE),
+            sent => matches!(sent, Sent::Set(..) | Sent::Exec(..)),
+        };
+        if self.orders_writes && lane.get(at).is_some_and(writes) {
+            at = lane.iter().position(writes).unwrap_or(at);
+        } else if let Some((hash, _, _, Sent::Set(..))) = lane.get(at) {
             at = lane
                 .iter()
                 .position(|(other, _, _, sent)| other == hash && matches!(sent, Sent::Set(..)))
                 .unwrap_or(at);
         }
         lane.remove(at)
+    }
+
+    /// Number of requests that no core has served yet.
+    pub fn in_flight(&self) -> usize {
+        self.lanes.iter().map(VecDeque::len).sum()
     }
 
     /// Serves a request of a core. Returns whether there was one.
@@ -246,6 +260,9 @@ impl Backplane for Cores {
     }
     fn may_overtake(&self) -> bool {
         self.overtaking.is_some()
+    }
+    fn orders_writes(&self) -> bool {
+        self.orders_writes
     }
     fn limits(&self) -> &SessionLimits {
         &self.limits

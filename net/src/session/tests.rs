@@ -345,6 +345,19 @@ fn quit_answers_and_reads_no_further() {
     assert_eq!(out, b"+OK\r\n+OK\r\n+OK\r\n+OK\r\n");
 }
 
+#[test]
+fn writes_of_one_key_are_under_way_together_only_where_they_keep_their_order() {
+    let lines = "INCR n\nSET n 5\nDEL n\nMULTI\nINCR n\nEXEC\nGET n\nINCR n";
+    for (orders_writes, sent) in [(false, 1), (true, 4)] {
+        let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
+        (cores.overtaking, cores.orders_writes) = (Some(1), orders_writes);
+        session.feed(&encode(lines), &mut cores, &mut out);
+        assert_eq!(cores.in_flight(), sent);
+        cores.settle(&mut session, &mut out, &mut || 0);
+        assert_eq!(out, b":1\r\n+OK\r\n:1\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n$1\r\n1\r\n:2\r\n");
+    }
+}
+
 fn word() -> impl Strategy<Value = String> {
     prop_oneof![Just("a".to_owned()), Just("b".to_owned()), Just("{a}c".to_owned()), "[d-h]", "[0-9]{1,2}"]
 }
@@ -382,11 +395,12 @@ proptest! {
         pieces in 1usize..40,
         seed in any::<u64>(),
         cores in 1usize..4,
+        orders_writes in any::<bool>(),
     ) {
         let bytes = encode(&lines.join("\n"));
         let alone = talk(&mut Cores::new(1), &bytes, 1, 0);
         let mut cores = Cores::new(cores);
-        cores.overtaking = Some(seed);
+        (cores.overtaking, cores.orders_writes) = (Some(seed), orders_writes);
         prop_assert_eq!(alone, talk(&mut cores, &bytes, pieces, seed));
     }
 }

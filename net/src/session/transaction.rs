@@ -1,11 +1,12 @@
 //! A transaction as bytes: EXEC sends it to the core that owns its shard.
 //!
 //! ```text
-//!   u16 watched │ each: u64 hash, u64 hlc, u16 node, u8 exists, u32 len, key
+//!   u16 watched │ each: u64 hash, u64 hlc, u16 node, u8 state, u32 len, key
 //!   u32 steps   │ each: u16 command, u32 args, each: u32 len, bytes     or     u16 = RAW, u32 len, reply
 //! ```
 //!
 //! All integers are little endian. A raw step is a reply that the session has already made (PING and the like).
+//! The state of a watched key is a [`WatchedState`]: 0 absent, 1 present, 2 absent at that index and term.
 //! Reading checks every length, and reserves no memory for announced numbers.
 
 use gridkv_engine::command::{self, CommandId, Spec};
@@ -14,12 +15,57 @@ use gridkv_engine::hlc::{Hlc, Version};
 
 const RAW: u16 = u16::MAX;
 
-/// A watched key, and its version at that time.
+/// A key at the time of its WATCH.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchedState {
+    /// It did not exist.
+    Absent,
+    /// It had this version.
+    Present(Version),
+    /// It did not exist at this position of its shard's replicated log.
+    AbsentAt {
+        /// The last record.
+        index: u64,
+        /// The low bits of the primary's term.
+        term: u16,
+    },
+}
+
+impl From<Option<Version>> for WatchedState {
+    fn from(version: Option<Version>) -> WatchedState {
+        version.map_or(WatchedState::Absent, WatchedState::Present)
+    }
+}
+
+impl WatchedState {
+    /// Its form in a transaction. The reply to a request for a version may have it, too.
+    pub fn to_bytes(self) -> [u8; 11] {
+        let (version, state) = match self {
+            WatchedState::Absent => (Version::default(), 0),
+            WatchedState::Present(version) => (version, 1),
+            WatchedState::AbsentAt { index, term } => (Version { hlc: Hlc(index), node: term }, 2),
+        };
+        let mut bytes = [state; 11];
+        bytes[..10].copy_from_slice(&version_bytes(version));
+        bytes
+    }
+
+    /// Reads [`WatchedState::to_bytes`], [`version_bytes`], or the empty reply for an absent key.
+    pub(super) fn from_bytes(bytes: &[u8]) -> WatchedState {
+        match (bytes.get(..10).and_then(version_of), bytes.get(10)) {
+            (None, _) | (_, Some(0)) => WatchedState::Absent,
+            (Some(at), Some(2)) => WatchedState::AbsentAt { index: at.hlc.0, term: at.node },
+            (Some(version), _) => WatchedState::Present(version),
+        }
+    }
+}
+
+/// A watched key.
 #[derive(Clone, Debug)]
 pub(super) struct Watched {
     pub(super) key: Vec<u8>,
     pub(super) hash: KeyHash,
-    pub(super) version: Option<Version>,
+    pub(super) state: WatchedState,
 }
 
 /// A version as bytes, for a reply.
@@ -31,7 +77,7 @@ pub fn version_bytes(version: Version) -> [u8; 10] {
 }
 
 /// Reads a version from such bytes.
-pub(super) fn version_of(bytes: &[u8]) -> Option<Version> {
+fn version_of(bytes: &[u8]) -> Option<Version> {
     let (hlc, node) = bytes.split_first_chunk::<8>()?;
     Some(Version { hlc: Hlc(u64::from_le_bytes(*hlc)), node: u16::from_le_bytes(node.try_into().ok()?) })
 }
@@ -53,8 +99,7 @@ impl Packer {
         bytes.extend_from_slice(&(watched.len() as u16).to_le_bytes());
         for key in watched {
             bytes.extend_from_slice(&key.hash.0.to_le_bytes());
-            bytes.extend_from_slice(&version_bytes(key.version.unwrap_or_default()));
-            bytes.push(key.version.is_some().into());
+            bytes.extend_from_slice(&key.state.to_bytes());
             push(&mut bytes, &key.key);
         }
         bytes.extend_from_slice(&(steps as u32).to_le_bytes());
@@ -118,21 +163,20 @@ impl<'a> Transaction<'a> {
         Transaction { rest: bytes }
     }
 
-    /// Calls `check(hash, key, version)` for every watched key. Returns whether it was true for all.
+    /// Calls `check(hash, key, state)` for every watched key. Returns whether it was true for all.
     ///
     /// # Errors
     /// [`MalformedTransaction`].
     pub fn watched(
         &mut self,
-        mut check: impl FnMut(KeyHash, &'a [u8], Option<Version>) -> bool,
+        mut check: impl FnMut(KeyHash, &'a [u8], WatchedState) -> bool,
     ) -> Result<bool, MalformedTransaction> {
         let mut held = true;
         for _ in 0..u16::from_le_bytes(self.take()?) {
             let hash = KeyHash(u64::from_le_bytes(self.take()?));
-            let version = version_of(&self.take::<10>()?).ok_or(MalformedTransaction)?;
-            let [exists] = self.take()?;
+            let state = WatchedState::from_bytes(&self.take::<11>()?);
             let key = self.bytes()?;
-            held &= check(hash, key, (exists != 0).then_some(version));
+            held &= check(hash, key, state);
         }
         Ok(held)
     }
@@ -184,9 +228,12 @@ mod tests {
     #[test]
     fn what_is_packed_is_read_back_and_every_cut_is_noticed() {
         let version = Version { hlc: Hlc(77), node: 3 };
+        let states =
+            [WatchedState::Present(version), WatchedState::Absent, WatchedState::AbsentAt { index: 9, term: 4 }];
         let watched = [
-            Watched { key: b"a".to_vec(), hash: KeyHash(1), version: Some(version) },
-            Watched { key: b"b".to_vec(), hash: KeyHash(2), version: None },
+            Watched { key: b"a".to_vec(), hash: KeyHash(1), state: states[0] },
+            Watched { key: b"b".to_vec(), hash: KeyHash(2), state: states[1] },
+            Watched { key: b"c".to_vec(), hash: KeyHash(3), state: states[2] },
         ];
         let get = command::lookup(b"get").unwrap();
         let mut packer = Packer::new(&watched, 2);
@@ -197,11 +244,11 @@ mod tests {
             let mut args = Vec::new();
             let mut transaction = Transaction::new(bytes);
             let mut seen = Vec::new();
-            transaction.watched(|hash, key, version| {
-                seen.push((hash, key.to_vec(), version));
+            transaction.watched(|hash, key, state| {
+                seen.push((hash.0, key[0], state));
                 true
             })?;
-            assert_eq!(seen, [(KeyHash(1), b"a".to_vec(), Some(version)), (KeyHash(2), b"b".to_vec(), None)]);
+            assert_eq!(seen, [(1, b'a', states[0]), (2, b'b', states[1]), (3, b'c', states[2])]);
             assert_eq!(transaction.steps()?, 2);
             assert!(matches!(transaction.step(&mut args)?, TransactionStep::Command(spec) if spec.name == "get"));
             assert_eq!(args, [&b"GET"[..], b"a"]);

@@ -1,0 +1,291 @@
+//! Requests and replies as the bytes of the replicated log. Pure.
+//!
+//! ```text
+//!   request   u8 tag: form (4 bits), protocol (2), whether it is a client's (1) │ the rest, by its form
+//!               get, delete, version   key
+//!               set                    u16 length of the key, key, value
+//!               expiring set           u64 expiry, then the same
+//!               command                each argument: u32 length, bytes
+//!               transaction            packed, as in a frame
+//!               order                  the bytes of `ShardOrder::Write`
+//!
+//!   reply     bytes │ [number] │ [u32 hits, u32 misses] │ u8 tag: status (3 bits), forms of the two (2 each)
+//! ```
+//!
+//! Integers are little endian. The reply of a write is stored in its record, so `OK` is the tag alone. That comes last,
+//! because it is known last. Whatever is read may come from another node.
+
+use gridkv_engine::command;
+use gridkv_net::frame::{Frame, FrameKind, ReplyStatus};
+use gridkv_net::request::Request;
+use gridkv_net::resp::Protocol;
+use gridkv_net::session::RemoteAnswer;
+
+const GET: u8 = 1;
+const SET: u8 = 2;
+const EXPIRING_SET: u8 = 3;
+const DELETE: u8 = 4;
+const VERSION: u8 = 5;
+const COMMAND: u8 = 6;
+const TRANSACTION: u8 = 7;
+pub(super) const ORDER: u8 = 8;
+const OF_CLIENT: u8 = 1 << 6;
+
+/// The status of the reply `+OK`, without its bytes.
+const ENCODED_OK: u8 = 7;
+const OK: &[u8] = b"+OK\r\n";
+
+/// Arguments that are read without an allocation.
+const FEW_ARGS: usize = 8;
+const MALFORMED: &str = "ERR another node has sent a malformed request";
+
+/// The bytes of a request that come before the payload of its frame.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RequestPrefix {
+    bytes: [u8; 11],
+    len: usize,
+}
+
+impl RequestPrefix {
+    /// `None` if the frame is no single request, or its key is too long.
+    #[inline]
+    pub(super) fn of(frame: &Frame<'_>, is_client: bool) -> Option<RequestPrefix> {
+        let (mut bytes, head) = ([0; 11], &frame.head);
+        let (form, len) = match frame.kind {
+            FrameKind::Get => (GET, 1),
+            FrameKind::Delete => (DELETE, 1),
+            FrameKind::Version => (VERSION, 1),
+            FrameKind::Command => (COMMAND, 1),
+            FrameKind::Exec => (TRANSACTION, 1),
+            FrameKind::Set => {
+                let (form, len) = if head.aux == 0 { (SET, 3) } else { (EXPIRING_SET, 11) };
+                bytes[1..9].copy_from_slice(&head.aux.to_le_bytes());
+                bytes[len - 2..len].copy_from_slice(&u16::try_from(head.a).ok()?.to_le_bytes());
+                (form, len)
+            }
+            FrameKind::Group | FrameKind::Reply => return None,
+        };
+        bytes[0] = form | (head.flag & 3) << 4 | if is_client { OF_CLIENT } else { 0 };
+        Some(RequestPrefix { bytes, len })
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// Appends an argument of a command.
+pub(super) fn push_argument(payload: &mut Vec<u8>, argument: &[u8]) {
+    payload.extend_from_slice(&(argument.len() as u32).to_le_bytes());
+    payload.extend_from_slice(argument);
+}
+
+/// Calls `then` with the arguments of a command; with `None` if there are none, or a length is wrong.
+#[inline]
+pub(super) fn with_arguments<'a, T>(mut payload: &'a [u8], then: impl FnOnce(Option<&[&'a [u8]]>) -> T) -> T {
+    let (mut few, mut many, mut count) = ([&[][..]; FEW_ARGS], Vec::new(), 0);
+    while let Some((len, rest)) = payload.split_first_chunk::<4>()
+        && let Some((argument, rest)) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+    {
+        if count < FEW_ARGS {
+            few[count] = argument;
+        } else {
+            if many.is_empty() {
+                many.extend(few);
+            }
+            many.push(argument);
+        }
+        (payload, count) = (rest, count + 1);
+    }
+    then((payload.is_empty() && count > 0).then(|| few.get(..count).unwrap_or(&many)))
+}
+
+/// A request that was read from the log's bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LoggedRequest<'a> {
+    /// With whether it is a client's, whose memory and work are limited.
+    Keyed(Request<'a>, bool),
+    Order(&'a [u8]),
+}
+
+/// Calls `then` with a request, or with the error for its sender. A command is found by its name, and has the right
+/// number of arguments.
+#[inline]
+pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedRequest<'_>, &str>) -> T) -> T {
+    let Some((&tag, rest)) = bytes.split_first() else { return then(Err(MALFORMED)) };
+    let (flag, is_client) = (tag >> 4 & 3, tag & OF_CLIENT != 0);
+    let request = match tag & 15 {
+        GET => Some(Request::Get(rest)),
+        DELETE => Some(Request::Delete(rest)),
+        VERSION => Some(Request::Version(rest)),
+        SET => read_set(rest, 0),
+        EXPIRING_SET => rest.split_first_chunk().and_then(|(at, rest)| read_set(rest, u64::from_le_bytes(*at))),
+        TRANSACTION => Some(Request::Exec(rest, Protocol::from_flag(flag))),
+        ORDER => return then(Ok(LoggedRequest::Order(rest))),
+        COMMAND => {
+            let protocol = (flag != 0).then(|| Protocol::from_flag(flag));
+            return with_arguments(rest, |args| match args.map(|args| (command::resolve(args), args)) {
+                Some((Ok(spec), args)) => {
+                    then(Ok(LoggedRequest::Keyed(Request::Command(spec, args, protocol), is_client)))
+                }
+                Some((Err(refusal), _)) => then(Err(refusal.text())),
+                None => then(Err(MALFORMED)),
+            });
+        }
+        _ => None,
+    };
+    then(request.map(|request| LoggedRequest::Keyed(request, is_client)).ok_or(MALFORMED))
+}
+
+#[inline]
+fn read_set(bytes: &[u8], expires_at: u64) -> Option<Request<'_>> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    let (key, value) = rest.split_at_checked(u16::from_le_bytes(*len).into())?;
+    Some(Request::Set(key, value, expires_at))
+}
+
+/// Ends the reply whose bytes are those of `out` from `start` on. `reads` are its hits and its misses.
+#[inline]
+pub(super) fn end_reply(out: &mut Vec<u8>, start: usize, status: ReplyStatus, aux: i64, reads: (u64, u64)) {
+    let mut status = status as u8;
+    if status == ReplyStatus::Encoded as u8 && out[start..] == *OK {
+        out.truncate(start);
+        status = ENCODED_OK;
+    }
+    let number = match (aux, i32::try_from(aux)) {
+        (0 | 1, _) => aux as u8,
+        (_, Ok(short)) => {
+            out.extend_from_slice(&short.to_le_bytes());
+            2
+        }
+        (_, Err(_)) => {
+            out.extend_from_slice(&aux.to_le_bytes());
+            3
+        }
+    };
+    let reads = match reads {
+        (0, 0) => 0,
+        (1, 0) => 1,
+        (0, 1) => 2,
+        (hits, misses) => {
+            out.extend([hits, misses].into_iter().flat_map(|count| (count as u32).to_le_bytes()));
+            3
+        }
+    };
+    out.push(status | number << 3 | reads << 5);
+}
+
+/// Appends a whole reply that is an error.
+#[cold]
+pub(super) fn push_error(out: &mut Vec<u8>, text: &str) {
+    let start = out.len();
+    out.extend_from_slice(text.as_bytes());
+    end_reply(out, start, ReplyStatus::Error, 0, (0, 0));
+}
+
+/// Reads a reply, with its hits and its misses.
+#[inline]
+pub(super) fn read_reply(reply: &[u8]) -> Option<(RemoteAnswer<'_>, (u64, u64))> {
+    let (&tag, mut bytes) = reply.split_last()?;
+    let reads = match tag >> 5 & 3 {
+        0 => (0, 0),
+        1 => (1, 0),
+        2 => (0, 1),
+        _ => {
+            let misses = u32::from_le_bytes(take_last(&mut bytes)?);
+            (u32::from_le_bytes(take_last(&mut bytes)?).into(), misses.into())
+        }
+    };
+    let aux = match tag >> 3 & 3 {
+        2 => i32::from_le_bytes(take_last(&mut bytes)?).into(),
+        3 => i64::from_le_bytes(take_last(&mut bytes)?),
+        small => small.into(),
+    };
+    let (status, bytes) = match ReplyStatus::from_u8(tag & 7) {
+        None => (ReplyStatus::Encoded, OK),
+        // Inside a node these two would mean a group and a returned request.
+        Some(ReplyStatus::Values) => return None,
+        Some(ReplyStatus::Nil) if !bytes.is_empty() => return None,
+        Some(status) => (status, bytes),
+    };
+    Some((RemoteAnswer { status, aux, bytes }, reads))
+}
+
+fn take_last<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (rest, last) = bytes.split_last_chunk()?;
+    *bytes = rest;
+    Some(*last)
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_net::frame::{Batch, FrameHead};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn encoded(request: Request<'_>, is_client: bool) -> Vec<u8> {
+        let mut batch = Batch::new();
+        request.write(FrameHead::default(), &mut batch);
+        let frame = batch.frames().next().unwrap().unwrap();
+        [RequestPrefix::of(&frame, is_client).unwrap().bytes(), frame.payload].concat()
+    }
+
+    #[test]
+    fn each_request_is_read_as_it_was_written() {
+        let many: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain([&b"key"[..]; 20]).collect();
+        let mget = command::resolve(&many).unwrap();
+        let requests = [
+            Request::Get(b"key"),
+            Request::Get(b""),
+            Request::Set(b"key", b"value", 0),
+            Request::Set(b"", b"", 1 << 40),
+            Request::Delete(b"key"),
+            Request::Version(b"key"),
+            Request::Command(mget, &many, Some(Protocol::Resp3)),
+            Request::Command(mget, &many[..FEW_ARGS], Some(Protocol::Resp2)),
+            Request::Command(mget, &many[..=FEW_ARGS], None),
+            Request::Exec(b"packed", Protocol::Resp3),
+        ];
+        for (request, is_client) in requests.into_iter().flat_map(|request| [(request, false), (request, true)]) {
+            let read = with_request(&encoded(request, is_client), |read| format!("{:?}", read.unwrap()));
+            assert_eq!(read, format!("{:?}", LoggedRequest::Keyed(request, is_client)));
+        }
+    }
+
+    #[test]
+    fn ok_takes_one_byte_of_a_record() {
+        for (status, bytes) in [(ReplyStatus::Done, &b""[..]), (ReplyStatus::Encoded, OK)] {
+            let mut out = bytes.to_vec();
+            end_reply(&mut out, 0, status, 0, (0, 0));
+            let (read, _) = read_reply(&out).unwrap();
+            assert_eq!((out.len(), read.status, read.bytes), (1, status, bytes));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn each_reply_is_read_as_it_was_written(
+            bytes in prop::collection::vec(any::<u8>(), 0..8),
+            aux in prop_oneof![-2..3i64, any::<i32>().prop_map(i64::from), any::<i64>()],
+            reads in (0..3u64, 0..3u64),
+            status in 1..6u8,
+        ) {
+            let status = ReplyStatus::from_u8(status).unwrap();
+            let mut out = [b"earlier", &bytes[..]].concat();
+            end_reply(&mut out, 7, status, aux, reads);
+            let (read, counted) = read_reply(&out[7..]).unwrap();
+            prop_assert_eq!((read.status, read.aux, read.bytes, counted), (status, aux, &bytes[..], reads));
+        }
+
+        #[test]
+        fn no_reply_looks_like_a_returned_request_or_a_group(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
+            with_request(&bytes, |_| ());
+            if let Some((read, _)) = read_reply(&bytes) {
+                prop_assert!(read.status != ReplyStatus::Values);
+                prop_assert!(read.status != ReplyStatus::Nil || read.bytes.is_empty());
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! What a command or a transaction does to replicated data, and on which keys. Pure.
+
+use std::collections::BTreeSet;
+
+use gridkv_engine::command::{self, CommandId, Flags, Spec};
+use gridkv_net::frame::{Frame, FrameKind};
+use gridkv_net::session::transaction::{Transaction, TransactionStep};
+
+/// Most keys of one command.
+pub(super) const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
+pub(super) const CROSS_SLOT: &str =
+    "CROSSSLOT Keys in request don't hash to the same slot; a hash tag {...} puts them together";
+
+/// How a command depends on the data, and where it therefore runs under leaderless replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommandClass {
+    /// It only reads. It runs on any node, on values from as many replicas as the client wants.
+    Read,
+    /// Its writes do not depend on present values. It runs on any node, without reading.
+    Blind,
+    /// It deletes what it finds, or checks that no watched key has changed, and may run twice without harm. It
+    /// runs on any node, on values from a quorum.
+    Loose,
+    /// Its result depends on the values it finds. It runs at the shard's orderer.
+    Ordered,
+}
+
+/// Decides how a command runs, and on which keys.
+pub(super) fn plan<'f>(frame: &Frame<'f>) -> Result<(CommandClass, Vec<&'f [u8]>), String> {
+    let mut args = Vec::new();
+    if frame.kind == FrameKind::Exec {
+        return transaction(frame.payload, &mut args);
+    }
+    let args = frame.args(&mut args).map_err(|error| format!("ERR {error}"))?;
+    let spec = command::by_id(CommandId(frame.head.spec)).ok_or("ERR unknown command number")?;
+    fits(spec, args)?;
+    Ok((class(spec, args), distinct_keys(spec, args)?))
+}
+
+/// The keys of a command, unless they are too many.
+pub(super) fn distinct_keys<'f>(spec: &Spec, args: &[&'f [u8]]) -> Result<Vec<&'f [u8]>, String> {
+    let keys: BTreeSet<&[u8]> = spec.keys(args).map(|at| args[at]).collect();
+    if keys.len() > MAX_KEYS {
+        return Err(format!(
+            "ERR a command in a cluster may name at most {MAX_KEYS} keys of one core: send it in parts"
+        ));
+    }
+    Ok(keys.into_iter().collect())
+}
+
+/// Checks a command's arguments. Sessions check them first, but a peer may not have.
+pub(super) fn fits(spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+    let refusal = match spec.accepts(args.len()) {
+        true if spec.first_key == 0 => None,
+        true => command::CommandRefusal::keyless(spec, args),
+        false => Some(command::CommandRefusal::arity(spec)),
+    };
+    refusal.map_or(Ok(()), |refusal| Err(refusal.text().to_owned()))
+}
+
+/// As [`plan`], for a packed transaction.
+pub(super) fn transaction<'f>(
+    payload: &'f [u8],
+    args: &mut Vec<&'f [u8]>,
+) -> Result<(CommandClass, Vec<&'f [u8]>), String> {
+    let mut keys: BTreeSet<&[u8]> = BTreeSet::new();
+    let mut packed = Transaction::new(payload);
+    let mut only_reads = true;
+    packed
+        .watched(|_, key, _| {
+            keys.insert(key);
+            true
+        })
+        .map_err(|error| format!("ERR {error}"))?;
+    let watches = !keys.is_empty();
+    let steps = packed.steps().map_err(|error| format!("ERR {error}"))?;
+    for _ in 0..steps {
+        if let TransactionStep::Command(spec) = packed.step(args).map_err(|error| format!("ERR {error}"))? {
+            fits(spec, args)?;
+            keys.extend(spec.keys(args).map(|at| args[at]));
+            only_reads &= class(spec, args) == CommandClass::Read;
+        }
+        if keys.len() > MAX_KEYS {
+            return Err(format!("ERR a transaction in a cluster may name at most {MAX_KEYS} keys: send it in parts"));
+        }
+    }
+    let class = match () {
+        _ if !only_reads => CommandClass::Ordered,
+        _ if watches => CommandClass::Loose,
+        _ => CommandClass::Read,
+    };
+    Ok((class, keys.into_iter().collect()))
+}
+
+pub(super) fn class(spec: &Spec, args: &[&[u8]]) -> CommandClass {
+    if !spec.flags.contains(Flags::WRITE) {
+        return CommandClass::Read;
+    }
+    match spec.name {
+        "setex" | "psetex" | "mset" => CommandClass::Blind,
+        "del" | "unlink" => CommandClass::Loose,
+        // Options that set an expiry read nothing; NX, XX, GET, KEEPTTL and similar ones do.
+        "set" | "msetex" => {
+            let value = spec.keys(args).last().map_or(args.len(), |key| key + 1);
+            let mut rest = args.get(value + 1..).unwrap_or_default().iter();
+            let mut blind = true;
+            while let Some(option) = rest.next() {
+                blind &= gives_expiry(option);
+                rest.next();
+            }
+            if blind { CommandClass::Blind } else { CommandClass::Ordered }
+        }
+        _ => CommandClass::Ordered,
+    }
+}
+
+fn gives_expiry(option: &[u8]) -> bool {
+    ["EX", "PX", "EXAT", "PXAT"].iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// Whether a command may set an expiry, which needs a right clock.
+pub(super) fn sets_expiry(spec: &Spec, args: &[&[u8]]) -> bool {
+    match spec.name {
+        "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" => true,
+        "restore" => args.get(2).is_some_and(|ttl| *ttl != b"0"),
+        "set" => args.iter().skip(3).any(|option| gives_expiry(option)),
+        "getex" | "increx" | "msetex" => args.iter().skip(2).any(|option| gives_expiry(option)),
+        _ => false,
+    }
+}

@@ -1,0 +1,267 @@
+//! Runs requests for the replicated log, on whichever node the log has chosen.
+//!
+//! A request runs on the core's own store, through [`crate::data::run`]. It is not counted here, because a read may
+//! run twice: its hits and misses travel in its reply. A request of another node is checked first.
+//!
+//! Not here: its beginning and its end, on the node of its client (`direct`).
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use gridkv_cluster::log::{RequestError, RequestKind, RequestRun, RequestRunner};
+use gridkv_cluster::map::Map;
+use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
+use gridkv_net::request::Request;
+use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded};
+
+use super::direct::{DirectRequests, RequestEnding};
+use super::encoding::{self, LoggedRequest};
+use super::plan::{self, CROSS_SLOT, CommandClass};
+use super::{LONG_ANSWER, MAX_MESSAGE};
+use crate::data::pace::may_take_long;
+use crate::data::replies::AppendedReply;
+use crate::data::room::{self, TransactionRoom};
+use crate::data::run::Runner;
+use crate::data::transaction::ShardPast;
+
+const TOO_LARGE: &str = "ERR the reply or the changes of this command are too large to be sent to other nodes; \
+                         nothing was done: send it in parts";
+const NO_KEYS: &str = "ERR a command without keys does not run in the log of a shard";
+const WRITING_READ: &str = "ERR another node has sent a write as a read";
+
+/// The driver's side of one turn of the log.
+pub(super) struct LogRunner<'a> {
+    pub(super) requests: &'a mut DirectRequests,
+    pub(super) ending: RequestEnding<'a>,
+    pub(super) map: Arc<Map>,
+    /// Whether this node's clock is wrong.
+    pub(super) is_quarantined: bool,
+    /// The start of [`RequestEnding::since`].
+    pub(super) started: Instant,
+}
+
+impl RequestRunner for LogRunner<'_> {
+    fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        encoding::with_request(request, |request| {
+            if let Ok(LoggedRequest::Keyed(request, _)) = request {
+                each_key(&request, each);
+            }
+        });
+    }
+
+    #[inline]
+    fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        encoding::with_request(run.request, |request| {
+            let ran = match request {
+                Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
+                Ok(LoggedRequest::Order(_)) if run.kind == RequestKind::Read => Err(WRITING_READ.to_owned()),
+                Ok(LoggedRequest::Order(_)) => Err("ERR this node does not know the order".to_owned()),
+                Err(text) => Err(text.to_owned()),
+            };
+            if let Err(text) = ran {
+                encoding::push_error(reply, &text);
+            }
+        });
+    }
+
+    fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
+        encoding::push_error(reply, TOO_LARGE);
+    }
+
+    #[inline]
+    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+        self.requests.finish(&mut self.ending, token, result);
+    }
+}
+
+impl LogRunner<'_> {
+    /// Appends the reply, or returns why the request must not run.
+    #[inline]
+    fn run_keyed(
+        &mut self,
+        run: &mut RequestRun<'_>,
+        request: Request<'_>,
+        is_client: bool,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        let hash = match run.token {
+            Some(token) => self.requests.hash_of(token),
+            None => check(&request, run.kind, run.shard, run.store.keyspace())?,
+        };
+        let (protocol, is_long, need) = match request {
+            Request::Command(spec, args, protocol) => {
+                (protocol, may_take_long(spec, args), self.admit(run, &request, is_client)?)
+            }
+            Request::Exec(_, protocol) => {
+                (Some(protocol), true, self.admit(run, &request, is_client).map_err(|why| discarded(&why))?)
+            }
+            _ => (None, false, MemoryNeed::default()),
+        };
+        let term = self.map.placement(run.shard).primary_epoch;
+        let past = ShardPast { history: run.history, term, is_read: run.kind == RequestKind::Read };
+        let room = is_client.then(|| TransactionRoom::new(self.ending.budget, need.bytes));
+        let (start, (hits, misses)) = (reply.len(), run.store.take_reads());
+        let mut answer = AppendedReply::new(protocol, reply);
+        let mut runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
+        runner.run_logged(hash, request, past, room, &mut answer);
+        let AppendedReply { status, aux, .. } = answer;
+        encoding::end_reply(reply, start, status, aux, run.store.take_reads());
+        run.store.count_reads(hits, misses);
+        if is_long {
+            // It may end in this turn.
+            self.ending.since = self.started.elapsed();
+        }
+        Ok(())
+    }
+
+    /// The memory for the reply to a command or a transaction, if it may run here.
+    fn admit(&self, run: &mut RequestRun<'_>, request: &Request<'_>, is_client: bool) -> Result<MemoryNeed, String> {
+        if self.is_quarantined && sets_expiry(request) {
+            return Err(format!(
+                "CLOCK the clock of the primary of shard {} is too far from those of the others, so it sets no expiry; \
+                 nothing was written: try again, and correct its clock (NTP)",
+                run.shard.0
+            ));
+        }
+        let need = room::need_of(run.store, run.wall, KeyHash::MIN, request);
+        if need.bytes > MAX_MESSAGE {
+            return Err(LONG_ANSWER.to_owned());
+        }
+        // The log bounds the replies that wait. So only one that could never fit is refused.
+        let (budget, nothing) = (self.ending.budget, Reservation::default());
+        if is_client && run.token.is_none() && need.bytes > FREE_BYTES && !budget.could_grant(&nothing, need) {
+            return Err(budget.refusal(&nothing, need));
+        }
+        Ok(need)
+    }
+}
+
+/// Checks a request of another node. Returns the hash of one of its keys.
+#[inline]
+fn check(request: &Request<'_>, kind: RequestKind, shard: ShardId, keyspace: Keyspace) -> Result<KeyHash, String> {
+    let (mut hash, mut is_apart) = (None, false);
+    let writes = match *request {
+        Request::Get(_) | Request::Version(_) => false,
+        Request::Set(..) | Request::Delete(_) => true,
+        Request::Command(spec, args, _) => {
+            plan::fits(spec, args)?;
+            spec.flags.contains(Flags::WRITE)
+        }
+        Request::Exec(packed, _) => {
+            let are_hashed = Transaction::new(packed).watched(|hash, key, _| hash == keyspace.locate(key));
+            is_apart = are_hashed == Ok(false);
+            if any_step(packed, |spec, _| spec.first_key == 0) {
+                return Err(NO_KEYS.to_owned());
+            }
+            plan::transaction(packed, &mut Vec::new())?.0 == CommandClass::Ordered
+        }
+    };
+    each_key(request, &mut |key| is_apart |= keyspace.shard(*hash.insert(keyspace.locate(key))) != shard);
+    match hash {
+        _ if writes && kind == RequestKind::Read => Err(WRITING_READ.to_owned()),
+        _ if is_apart => Err(CROSS_SLOT.to_owned()),
+        Some(hash) => Ok(hash),
+        None => Err(NO_KEYS.to_owned()),
+    }
+}
+
+/// Calls `each` with the keys of a request, watched ones included.
+#[inline]
+fn each_key(request: &Request<'_>, each: &mut (impl FnMut(&[u8]) + ?Sized)) {
+    match *request {
+        Request::Get(key) | Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => each(key),
+        Request::Command(spec, args, _) => spec.keys(args).for_each(|at| each(args[at])),
+        Request::Exec(packed, _) => {
+            // A malformed transaction gets its error before it runs.
+            let _ = Transaction::new(packed).watched(|_, key, _| {
+                each(key);
+                true
+            });
+            any_step(packed, |spec, args| {
+                spec.keys(args).for_each(|at| each(args[at]));
+                false
+            });
+        }
+    }
+}
+
+fn sets_expiry(request: &Request<'_>) -> bool {
+    match *request {
+        Request::Command(spec, args, _) => plan::sets_expiry(spec, args),
+        Request::Exec(packed, _) => any_step(packed, plan::sets_expiry),
+        _ => false,
+    }
+}
+
+/// Whether `is_meant` holds for one of the commands of a transaction, as far as it can be read.
+fn any_step(packed: &[u8], mut is_meant: impl FnMut(&Spec, &[&[u8]]) -> bool) -> bool {
+    let (mut transaction, mut args) = (Transaction::new(packed), Vec::new());
+    for _ in 0..transaction.watched(|_, _, _| true).and_then(|_| transaction.steps()).unwrap_or(0) {
+        match transaction.step(&mut args) {
+            Ok(TransactionStep::Command(spec)) if is_meant(spec, &args) => return true,
+            Ok(_) => {}
+            Err(_) => break,
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::command;
+    use gridkv_net::resp::Protocol;
+    use gridkv_net::session::transaction::packed;
+
+    use super::*;
+
+    fn words(line: &str) -> Vec<&[u8]> {
+        line.split(' ').map(str::as_bytes).collect()
+    }
+
+    /// The result of checking a request that names the shard of the key `a`.
+    fn verdict(request: Request<'_>, kind: RequestKind) -> Result<(), String> {
+        let keyspace = Keyspace { by_slots: true, ..Keyspace::default() };
+        check(&request, kind, keyspace.shard(keyspace.locate(b"a")), keyspace).map(drop)
+    }
+
+    /// The same for a command, and for a transaction of it behind a read.
+    fn verdicts(line: &str, kind: RequestKind) -> [Result<(), String>; 2] {
+        let (args, read) = (words(line), words("GET a"));
+        let [spec, get] = [&args, &read].map(|args| command::resolve(args).unwrap());
+        let packed = packed(&[(get, &read), (spec, &args)]);
+        [Request::Command(spec, &args, None), Request::Exec(&packed, Protocol::Resp2)].map(|it| verdict(it, kind))
+    }
+
+    #[test]
+    fn a_peer_reaches_only_the_shard_that_it_names_and_never_writes_with_a_read() {
+        use RequestKind::{Blind, Conditional, Read};
+        let cases = [
+            ("INCR a", Conditional, Ok(())),
+            ("MGET a {a}1", Read, Ok(())),
+            ("INCR a", Read, Err(WRITING_READ)),
+            ("GETEX a", Read, Err(WRITING_READ)),
+            ("INCR b", Conditional, Err(CROSS_SLOT)),
+            ("MSET a 1 b 2", Blind, Err(CROSS_SLOT)),
+            ("FLUSHALL", Conditional, Err(NO_KEYS)),
+            ("KEYS *", Read, Err(NO_KEYS)),
+        ];
+        for (line, kind, expected) in cases {
+            assert_eq!(verdicts(line, kind), [expected; 2].map(|it| it.map_err(str::to_owned)), "{line}");
+        }
+        assert_eq!(verdict(Request::Set(b"a", b"1", 0), Read), Err(WRITING_READ.to_owned()));
+        assert_eq!(verdict(Request::Delete(b"a"), Read), Err(WRITING_READ.to_owned()));
+        assert_eq!(verdict(Request::Get(b"b"), Read), Err(CROSS_SLOT.to_owned()));
+        assert!(verdict(Request::Exec(b"\0\0\x01", Protocol::Resp2), Conditional).is_err());
+    }
+
+    #[test]
+    fn commands_that_need_a_right_clock_are_known() {
+        let needs = |line: &str| plan::sets_expiry(command::resolve(&words(line)).unwrap(), &words(line));
+        let with =
+            ["SET k v NX ex 5", "SETEX k 5 v", "PEXPIREAT k 5", "GETEX k PX 5", "MSETEX 1 k v EX 5", "RESTORE k 5 v"];
+        let without = ["SET k ex", "SET k v KEEPTTL", "GETEX k PERSIST", "PERSIST k", "INCR k", "RESTORE k 0 v"];
+        assert_eq!((with.map(needs), without.map(needs)), ([true; 6], [false; 6]));
+    }
+}
