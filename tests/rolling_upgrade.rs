@@ -1,4 +1,5 @@
-//! A running cluster of the last release upgrades node by node, under writes, and loses none of them.
+//! A running cluster of the last release upgrades node by node, under writes, and loses none of them. It can go back
+//! until `admin upgrade`; afterwards the release is refused.
 //!
 //! The tests need that release's `gridkv-node`, named by `GRIDKV_RELEASED_NODE`; `scripts/test-long` builds it.
 
@@ -12,9 +13,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use serde_json::Value;
 use support::resp::{Client, Reply};
-use support::{Node, cpus, free_address, free_peer_address, node_binary, until};
+use support::{Node, cpus, free_address, free_peer_address, node_binary, node_command, until};
 
 const KEYS: usize = 1000;
+const TOO_OLD: &str = "the cluster has version 7, and this node's program speaks only version 6";
 
 /// The addresses and the directory that a node has with either program.
 struct Machine {
@@ -24,12 +26,26 @@ struct Machine {
 }
 
 impl Machine {
-    fn start(&self, program: &Path) -> Node {
+    fn new(peer: &str, cores: usize, flags: &[&str]) -> Machine {
+        let cores = cores.min(cpus()).to_string();
+        let common = ["--cores", &cores, "--shards", "32", "--cluster-timeout", "20s", "--peer-listen", peer];
+        let flags = common.iter().chain(flags).map(ToString::to_string).collect();
+        Machine { resp: free_address(), http: free_address(), flags }
+    }
+
+    /// Unless a flag says otherwise, the new program asks for the log. That must not harm a cluster with the release.
+    fn begin(&self, program: &Path) -> Node {
         let mut command = Command::new(program);
         command.env_clear().args(&self.flags).args(["--listen", &self.resp.to_string()]);
         command.args(["--http", &self.http.to_string()]);
+        command.envs((program == node_binary()).then_some(("GRIDKV_REPLICATION", "log")));
         let mut node = Node::spawn(command);
         (node.resp, node.http) = (self.resp, self.http);
+        node
+    }
+
+    fn start(&self, program: &Path) -> Node {
+        let mut node = self.begin(program);
         node.until_ready();
         node
     }
@@ -45,13 +61,37 @@ impl Drop for Cleanup<'_> {
     }
 }
 
+fn status(node: &Node) -> Value {
+    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]).bytes()).expect("the answer is JSON")
+}
+
+/// Runs this program's `admin` at a node. Returns what it prints, as an error if it fails.
+fn admin(node: &Node, words: &[&str]) -> Result<String, String> {
+    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() { Ok(said) } else { Err(said) }
+}
+
+/// Waits for a node that must fail with this reason.
+fn assert_refused(mut node: Node, reason: &str) {
+    assert!(!node.wait().success() && node.output().contains(reason), "{reason:?} is missing");
+}
+
+fn released() -> Option<PathBuf> {
+    let released = std::env::var_os("GRIDKV_RELEASED_NODE").map(PathBuf::from);
+    if released.is_none() {
+        eprintln!("skipped: GRIDKV_RELEASED_NODE does not name the gridkv-node of the last release");
+    }
+    released
+}
+
 fn until_whole(nodes: &[Node]) {
     for node in nodes {
-        until("three copies of every shard, and any node may stop", || {
-            let status = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]);
-            let status: Value = serde_json::from_slice(status.bytes()).expect("the answer is JSON");
+        until("all copies of every shard, and any node may stop", || {
+            let status = status(node);
             let is_whole = ["degraded", "moving", "filling"].iter().all(|what| status["shards"][what] == 0);
-            (is_whole && status["members"]["alive"] == 3 && node.http_get("/safe-to-restart")?.0 == 200).then_some(())
+            (is_whole && status["members"]["alive"] == nodes.len() && node.http_get("/safe-to-restart")?.0 == 200)
+                .then_some(())
         });
     }
 }
@@ -87,48 +127,75 @@ fn count(machine: &Machine, acknowledged: &AtomicI64, is_over: &AtomicBool) {
     }
 }
 
-fn upgrade(has_secret: bool) {
-    let Some(released) = std::env::var_os("GRIDKV_RELEASED_NODE").map(PathBuf::from) else {
-        return eprintln!("skipped: GRIDKV_RELEASED_NODE does not name the gridkv-node of the last release");
-    };
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}-{has_secret}", std::process::id()));
-    let (secret, peers) = (dir.join("secret"), [(); 3].map(|()| free_peer_address().to_string()));
+fn stop(node: &mut Node) {
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+}
+
+fn upgrade(size: usize, has_secret: bool) {
+    let Some(released) = released() else { return };
+    let name = format!("upgrade-{}-{size}-{has_secret}", std::process::id());
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let secret = dir.join("secret");
     fs::create_dir_all(&dir).unwrap();
     fs::write(&secret, Command::new(&released).arg("secret").output().expect("the release runs").stdout).unwrap();
-    let machines = [0, 1, 2].map(|n| {
-        let (own, cores) = (dir.join(n.to_string()), (1 + n % 2).min(cpus()).to_string());
-        let mut flags = vec!["--cores", &cores, "--shards", "32", "--cluster-timeout", "20s"];
-        flags.extend(["--peer-listen", &peers[n], "--dir", own.to_str().unwrap()]);
+    let peers: Vec<String> = (0..=size).map(|_| free_peer_address().to_string()).collect();
+    let machine = |n: usize| {
+        let own = dir.join(n.to_string());
+        let mut flags = vec!["--dir", own.to_str().unwrap()];
         flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
         flags.extend(["--secret-file", secret.to_str().unwrap()].into_iter().filter(|_| has_secret));
-        Machine { resp: free_address(), http: free_address(), flags: flags.into_iter().map(String::from).collect() }
-    });
-    let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    };
+    let machines: Vec<Machine> = (0..size).map(machine).collect();
+    let mut nodes: Vec<Node> = machines.iter().map(|machine| machine.start(&released)).collect();
     until_whole(&nodes);
     let expiry = |key: usize| 4_102_444_800_000 + key as i64;
     let written = for_keys(&nodes[0], |key| format!("SET k{key} v{key} PXAT {}", expiry(key)));
     assert!(written.iter().all(|reply| *reply == Reply::ok()));
 
-    let (counters, is_over) = ([(); 3].map(|()| AtomicI64::new(0)), AtomicBool::new(false));
+    let counters: Vec<AtomicI64> = machines.iter().map(|_| AtomicI64::new(0)).collect();
+    let is_over = AtomicBool::new(false);
+    let assert_nothing_lost = |nodes: &[Node]| {
+        until_whole(nodes);
+        for (node, counter) in nodes.iter().zip(&counters) {
+            let wanted = counter.load(Ordering::Relaxed) + 20;
+            until("each node takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
+            let values = (0..KEYS).map(|key| Reply::bulk(format!("v{key}")));
+            assert!(for_keys(node, |key| format!("GET k{key}")).into_iter().eq(values));
+        }
+    };
     std::thread::scope(|scope| {
         let _cleanup = Cleanup(&dir, &is_over);
         for (machine, counter) in machines.iter().zip(&counters) {
             scope.spawn(|| count(machine, counter, &is_over));
         }
-        // The first node also goes back once, so that the release reads the files and the copies of this version.
-        for (n, program) in
-            [(0, node_binary()), (1, node_binary()), (0, &released), (2, node_binary()), (0, node_binary())]
-        {
-            nodes[n].signal(libc::SIGTERM);
-            assert!(nodes[n].wait().success());
-            nodes[n] = machines[n].start(program);
-            until_whole(&nodes);
-            for (node, counter) in nodes.iter().zip(&counters) {
-                let wanted = counter.load(Ordering::Relaxed) + 20;
-                until("each node takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
-                let values = (0..KEYS).map(|key| Reply::bulk(format!("v{key}")));
-                assert!(for_keys(node, |key| format!("GET k{key}")).into_iter().eq(values));
+        // All nodes also go back once, so that the release reads the files and the copies of this version.
+        for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
+            for n in 0..size {
+                if round == 0 && n == size - 1 {
+                    let refusal = admin(&nodes[0], &["upgrade"]).unwrap_err();
+                    assert!(refusal.contains("an older program runs on member ") && refusal.contains(&peers[n]));
+                    assert!(admin(&nodes[n], &["upgrade"]).unwrap_err().contains("runs an older program"));
+                }
+                stop(&mut nodes[n]);
+                nodes[n] = machines[n].start(program);
+                assert_nothing_lost(&nodes);
             }
+        }
+        assert!(nodes.iter().all(|node| status(node)["version"] == 6));
+        admin(&nodes[size - 1], &["upgrade"]).unwrap();
+        for node in &nodes {
+            until("each node has the version", || (status(node)["version"] == 7).then_some(()));
+            assert_eq!(status(node)["replication"], "leaderless");
+        }
+        assert_refused(machine(size).begin(&released), TOO_OLD);
+        assert_nothing_lost(&nodes);
+        for n in 0..size {
+            stop(&mut nodes[n]);
+            assert_refused(machines[n].begin(&released), "identity");
+            nodes[n] = machines[n].start(node_binary());
+            assert_nothing_lost(&nodes);
         }
         let expiries = (0..KEYS).map(|key| Reply::Integer(expiry(key)));
         assert!(for_keys(&nodes[0], |key| format!("PEXPIRETIME k{key}")).into_iter().eq(expiries));
@@ -137,12 +204,67 @@ fn upgrade(has_secret: bool) {
 
 #[test]
 #[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
-fn a_cluster_upgrades_node_by_node() {
-    upgrade(false);
+fn two_nodes_upgrade_node_by_node() {
+    upgrade(2, false);
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn three_nodes_upgrade_node_by_node() {
+    upgrade(3, false);
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn five_nodes_upgrade_node_by_node() {
+    upgrade(5, false);
 }
 
 #[test]
 #[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
 fn a_cluster_with_a_secret_upgrades_node_by_node() {
-    upgrade(true);
+    upgrade(3, true);
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn a_bootstrap_with_the_release_gives_version_6() {
+    let Some(released) = released() else { return };
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let flags = ["--seed", &peers.join(","), "--expect-nodes", "3"];
+    let programs = [node_binary(), &released, node_binary()];
+    let mut nodes = [0, 1, 2].map(|n| Machine::new(&peers[n], 1, &flags).begin(programs[n]));
+    nodes.iter_mut().for_each(Node::until_ready);
+    until_whole(&nodes);
+    assert_eq!(status(&nodes[0])["version"], 6);
+    assert!(nodes[2].output().contains("this node's setting, log, has no effect"));
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn a_node_that_is_alone_with_the_log_refuses_the_release() {
+    let Some(released) = released() else { return };
+    let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
+    let node = Machine::new(&first, 1, &[]).start(node_binary());
+    assert_refused(Machine::new(&second, 1, &["--seed", &first]).begin(&released), TOO_OLD);
+    assert_refused(Machine::new(&third, 1, &["--seed", &first, "--expect-nodes", "2"]).begin(&released), TOO_OLD);
+    assert_eq!(status(&node)["members"]["present"], 1);
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_reason() {
+    let Some(released) = released() else { return };
+    let peers = [(); 2].map(|()| free_peer_address().to_string());
+    let founder = Machine::new(&peers[0], 1, &["--replication", "leaderless"]).start(node_binary());
+    let nodes = [founder, Machine::new(&peers[1], 1, &["--seed", &peers[0]]).start(&released)];
+    until_whole(&nodes);
+    let [founder, old] = nodes;
+    old.signal(libc::SIGSTOP);
+    let refusal = admin(&founder, &["upgrade"]).unwrap_err();
+    assert!(refusal.contains(&format!("no answer from member 2 ({})", peers[1])), "{refusal}");
+    until("the member is removed", || admin(&founder, &["remove", "2"]).ok());
+    admin(&founder, &["upgrade"]).unwrap();
+    old.signal(libc::SIGCONT);
+    assert_refused(old, TOO_OLD);
 }

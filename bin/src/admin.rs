@@ -586,6 +586,13 @@ mod tests {
     }
 
     #[test]
+    fn the_status_says_whether_the_cluster_can_be_upgraded() {
+        assert_eq!(version(&json!({"version": 6, "highest_version": 7})), "6; this node's program speaks 7");
+        assert_eq!(version(&json!({"version": 7, "highest_version": 7})), "7");
+        assert_eq!(version(&json!({})), "6; this node runs an older program");
+    }
+
+    #[test]
     fn a_node_says_how_far_it_is_with_its_copies() {
         let here =
             |to_fill: f64, left: Option<u64>| json!({"copies": 256, "to_fill": to_fill, "fill_seconds_left": left});

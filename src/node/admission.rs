@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
-use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage};
+use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage, ReplicationMode};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::Ballot;
 use gridkv_net::peer::PeerIdentity;
@@ -64,6 +64,11 @@ pub(crate) fn prepare(
         let there = if storage.lasts() { "in memory" } else { "on disk" };
         let why = format!("its directory belongs to a cluster that keeps its data {there}");
         let hint = format!("start it with a backend {there}, or choose another --dir");
+        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+    }
+    if known.as_ref().is_some_and(|map| map.replication == ReplicationMode::Log) && storage != NodeStorage::Memory {
+        let why = "its directory belongs to a cluster with --replication log, which keeps no values on disk".to_owned();
+        let hint = "start it with a backend in memory, or choose another --dir".to_owned();
         return Err(StartError::Cluster { why, hint: Some(hint) }.into());
     }
     if known.is_none() && remembered.voter.promised != Ballot::default() && cluster.seeds.is_empty() {

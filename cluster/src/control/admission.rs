@@ -137,13 +137,6 @@ pub(super) fn invites(life: &OwnLife) -> bool {
     life.is_member() || life.map().is_some() && life.about().storage.lasts()
 }
 
-/// The answer to a node that is not a member, if its program does not speak the cluster's version.
-pub(super) fn refuse_program(life: &OwnLife, sender: &Sender, highest: u16, body: &Body) -> Option<Body> {
-    let asks = sender.no == NodeNo(0) && !matches!(body, Body::Refused { .. });
-    let why = life.map().filter(|_| asks)?.check_program(highest).err()?;
-    Some(Body::Refused { boot: sender.boot, why })
-}
-
 /// Whether a sender that does not fit this cluster asks to join it, and so gets the reason.
 pub(super) fn asks_to_join(life: &OwnLife, sender: &Sender, body: &Body) -> bool {
     match body {

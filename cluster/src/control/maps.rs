@@ -12,6 +12,7 @@ use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeNo, Now};
+use crate::map::Map;
 
 /// The shortest interval between two maps sent to one peer.
 const SEND_MAP_MS: Millis = 200;
@@ -28,12 +29,28 @@ pub(super) struct MapSender {
 impl MapSender {
     /// Sends the map, unless that address got one a moment ago.
     pub(super) fn send(&mut self, now: Now, life: &OwnLife, to: SocketAddr, out: &mut ControlOutput) {
+        self.send_as(now, life, to, Map::encode, out);
+    }
+
+    /// The same for a former member whose program cannot read the map: [`Map::farewell`].
+    pub(super) fn send_farewell(&mut self, now: Now, life: &OwnLife, to: SocketAddr, out: &mut ControlOutput) {
+        self.send_as(now, life, to, Map::farewell, out);
+    }
+
+    fn send_as(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        to: SocketAddr,
+        encode: fn(&Map) -> Vec<u8>,
+        out: &mut ControlOutput,
+    ) {
         let Some(map) = life.map() else { return };
         let lately = self.sent.get(&to).is_some_and(|&at| at + SEND_MAP_MS > now.mono);
         if !lately {
             self.sent.retain(|_, at| *at + SEND_MAP_MS > now.mono);
             self.sent.insert(to, now.mono);
-            life.send(to, Body::Map(map.encode()), out);
+            life.send(to, Body::Map(encode(map)), out);
         }
     }
 

@@ -290,8 +290,15 @@ impl Control {
                 return;
             }
         }
-        if let Some(refusal) = admission::refuse_program(&self.life, &sender, highest, &body) {
-            return self.life.send(sender.peer, refusal, out);
+        if let Some(why) = self.life.map().and_then(|map| map.check_program(highest).err()) {
+            return match body {
+                Body::Refused { .. } => {}
+                _ if sender.no == NodeNo(0) => {
+                    self.life.send(sender.peer, Body::Refused { boot: sender.boot, why }, out)
+                }
+                // Its life ended before the upgrade. Once it knows that, it asks to join, and gets the reason.
+                _ => self.maps.send_farewell(now, &self.life, sender.peer, out),
+            };
         }
         self.versions.on_heard(now, &self.life, &sender, highest);
         if let Body::Hello(hello) = &body {
@@ -342,6 +349,7 @@ impl Control {
             Body::Map(bytes) => {
                 if let Ok(map) = Map::decode(&bytes)
                     && map.cluster == self.life.cluster()
+                    && !map.is_farewell(highest)
                 {
                     self.learn(now, map, out);
                 }

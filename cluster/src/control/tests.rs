@@ -55,6 +55,10 @@ struct World {
     datagrams_only: bool,
     /// Nodes whose disks have failed, so that they do not vote.
     mute: BTreeSet<SocketAddr>,
+    /// Nodes whose links announce a program of version 6.
+    old: BTreeSet<SocketAddr>,
+    /// The results of operators' orders.
+    results: Vec<Result<(), String>>,
     /// By how much clocks are ahead.
     ahead: BTreeMap<SocketAddr, i64>,
     /// What the cores of each node were told about its clock.
@@ -130,6 +134,7 @@ impl World {
                 self.push(at, to, What::Message(bytes));
             }
         }
+        self.results.extend(out.proposed.drain(..).map(|(_, result)| result));
         self.events.extend(out.events.drain(..).map(|event| (id, event)));
         if let Some(quarantined) = out.quarantined {
             self.quarantined.insert(at, quarantined);
@@ -163,7 +168,10 @@ impl World {
                 let mut out = ControlOutput::default();
                 match what {
                     What::Datagram(from, bytes) => control.on_datagram(now, from, &bytes, &mut out),
-                    What::Message(bytes) => control.on_message(now, &bytes, &mut out),
+                    What::Message(bytes) => {
+                        let is_old = Envelope::decode(&bytes).is_ok_and(|sent| self.old.contains(&sent.sender.peer));
+                        control.on_peer_message(now, if is_old { 6 } else { HIGHEST_VERSION }, &bytes, &mut out);
+                    }
                 }
                 self.act(to, out);
             }
@@ -190,6 +198,26 @@ impl World {
             .iter()
             .all(|p| p.stage == Stage::Normal && p.replicas.len() == copies && p.replicas.iter().all(|r| !r.filling));
         same && alive && full && first.present().count() == nodes && first.next_voters.is_empty()
+    }
+
+    fn order_upgrade(&mut self) {
+        let (at, now, mut out) = (candidate(1, 0).peer, self.clock(), ControlOutput::default());
+        self.nodes.get_mut(&at).unwrap().upgrade(now, 1, &mut out);
+        self.act(at, out);
+    }
+
+    fn result(&mut self) -> Result<(), String> {
+        assert!(self.run_until(10_000, |world| !world.results.is_empty()));
+        self.results.remove(0)
+    }
+
+    fn upgrade(&mut self) -> Result<(), String> {
+        self.order_upgrade();
+        self.result()
+    }
+
+    fn has_version(&self, version: u16) -> bool {
+        self.nodes.values().all(|control| control.map().is_some_and(|map| map.version == version))
     }
 
     fn three(&mut self) {
@@ -297,6 +325,99 @@ fn a_second_process_with_a_nodes_id_is_refused_and_a_node_that_moved_is_not() {
                 !world.events.iter().any(|(_, e)| matches!(e, ClusterEvent::Duplicate { .. } | ClusterEvent::Expelled))
             );
         }
+    }
+}
+
+#[test]
+fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
+    let mut world = World::default();
+    world.old.insert(candidate(3, 0).peer);
+    world.three();
+    let refusal = world.upgrade().unwrap_err();
+    assert!(refusal.contains("an older program runs on member 3 (10.0.0.3:7380)"), "{refusal}");
+    world.old.clear();
+    world.kill(3);
+    let refusal = world.upgrade().unwrap_err();
+    assert!(refusal.contains("no answer from member 3") && world.has_version(6), "{refusal}");
+    world.start(3, 2, seeds());
+    assert!(world.run_until(30_000, |world| world.at_rest(3, 3)));
+    let begun = world.now;
+    assert_eq!(world.upgrade(), Ok(()));
+    assert!(world.run_until(100, |world| world.has_version(7)) && world.now < begun + 100);
+    assert_eq!(world.upgrade(), Ok(()), "once more");
+}
+
+#[test]
+fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
+    let mut upgraded = BTreeSet::new();
+    for lead_ms in 0..10 {
+        let mut world = World::default();
+        world.three();
+        let at = candidate(4, 0).peer;
+        world.old.insert(at);
+        world.order_upgrade();
+        world.run_until(lead_ms, |_| false);
+        world.start(4, 1, Start::Join(vec![candidate(2, 0).peer]));
+        let is_upgraded = world.result().is_ok();
+        let is_refused = |world: &World| {
+            let says_why = |e: &ClusterEvent| matches!(e, ClusterEvent::Refused(why) if why.contains("newer program"));
+            world.events.iter().any(|(_, event)| says_why(event))
+        };
+        assert!(world.run_until(10_000, |world| is_refused(world) || world.nodes[&at].me() != NodeNo(0)));
+        let map = world.nodes[&candidate(2, 0).peer].map().unwrap();
+        assert_eq!((map.version == 7, map.life_of(NodeId(4)).is_none()), (is_upgraded, is_upgraded), "{lead_ms} ms");
+        upgraded.insert(is_upgraded);
+    }
+    assert_eq!(upgraded.len(), 2, "both orders occur");
+}
+
+#[test]
+fn an_old_program_that_returns_to_an_upgraded_cluster_is_refused_at_its_first_message() {
+    let mut world = World::default();
+    world.three();
+    assert_eq!(world.upgrade(), Ok(()));
+    world.old.insert(candidate(3, 0).peer);
+    // Without a majority no admission is even proposed.
+    world.kill(2);
+    world.start(3, 2, seeds());
+    world.mute.insert(candidate(3, 0).peer);
+    assert!(world.run_until(10, |world| matches!(world.events.last(), Some((NodeId(3), ClusterEvent::Refused(_))))));
+}
+
+#[test]
+fn a_former_member_with_an_old_program_gets_a_map_that_it_can_read_and_that_no_member_takes_from_it() {
+    let mut world = World::default();
+    world.three();
+    world.run_until(5000, |_| false);
+    let [first, lagging, old] = [1, 2, 3].map(|n| candidate(n, 0).peer);
+    let (now, before) = (world.clock(), world.nodes[&first].map().unwrap().clone());
+    let without = before.apply(&MapChange::Lose(NodeNo(3))).unwrap();
+    let mut deliver = |from: SocketAddr, highest, body, to: SocketAddr| {
+        let (bytes, mut out) = (world.nodes[&from].life.envelope(body), ControlOutput::default());
+        world.nodes.get_mut(&to).unwrap().on_peer_message(now, highest, &bytes, &mut out);
+        out
+    };
+    assert!(deliver(lagging, 7, Body::Map(without.with_log().encode()), first).adopt.is_some());
+    let answers = deliver(old, 6, Body::ClockAsked { sent: 1 }, first).messages;
+    let Body::Map(farewell) = Envelope::decode(&answers[0].1).unwrap().body else { panic!("no map") };
+    assert_eq!((answers.len(), Map::version_of(&farewell)), (1, 6));
+    assert!(deliver(first, 7, Body::Map(farewell.clone()), old).events.contains(&ClusterEvent::Expelled));
+    assert!(deliver(old, 6, Body::Map(farewell), lagging).adopt.is_none(), "it would lack the primaries");
+}
+
+#[test]
+fn a_cluster_is_founded_with_the_log_unless_an_old_program_takes_part() {
+    use crate::map::ReplicationMode::{Leaderless, Log};
+    for (has_old, expected) in [(false, (7, Log)), (true, (6, Leaderless))] {
+        let mut world = World::default();
+        world.old.extend(has_old.then_some(candidate(3, 0).peer));
+        for n in 1..=3 {
+            let new = NewCluster { cluster: n.into(), seed: 5, shards: 32, quorums: QUORUMS, replication: Log };
+            world.start(n, 1, Start::Agree { seeds: vec![candidate(1, 0).peer], expect: 3, new });
+        }
+        assert!(world.run_until(30_000, |world| world.nodes.values().all(|control| control.me() != NodeNo(0))));
+        let map = world.nodes[&candidate(1, 0).peer].map().unwrap();
+        assert_eq!((map.version, map.replication), expected);
     }
 }
 

@@ -40,6 +40,20 @@ impl Map {
         ))
     }
 
+    /// The bytes of a map that tells a life with an older program that it has ended. That program cannot read this map,
+    /// and would take itself for a member for ever.
+    ///
+    /// They lack what newer versions add, so they are no chosen map. They say so in a way that the older program keeps
+    /// when it passes them on: all numbers for lives are used up.
+    pub(crate) fn farewell(&self) -> Vec<u8> {
+        Map { version: LEADERLESS_VERSION, next_no: u16::MAX, ..self.clone() }.encode()
+    }
+
+    /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`].
+    pub(crate) fn is_farewell(&self, highest: u16) -> bool {
+        highest == LEADERLESS_VERSION && self.next_no == u16::MAX
+    }
+
     /// The map with a new life, whose program speaks versions up to `highest`.
     pub(super) fn admitting(&self, candidate: &Candidate, highest: u16) -> Result<Map, MapRefusal> {
         self.check_program(highest).map_err(invalid)?;

@@ -1,0 +1,61 @@
+//! The bytes of maps and control messages never change within a cluster version.
+//!
+//! An archive of rkyv does not describe its layout: a new field or variant can move all others without a compiler
+//! error. If a test here fails for a released version, mend the types, never the file.
+
+#[path = "golden/samples.rs"]
+mod samples;
+
+use gridkv_cluster::control::message::Envelope;
+use gridkv_cluster::map::{LOG_VERSION, Map};
+use samples::section;
+
+/// The maps of version 7: after an upgrade, and with the log.
+fn newer_maps() -> [(&'static str, Map); 2] {
+    let mut logged = samples::map().with_log();
+    logged.placements[1].primary_epoch = 31;
+    [("upgraded map", Map { version: LOG_VERSION, ..samples::map() }), ("map with the log", logged)]
+}
+
+#[test]
+fn version_6_has_the_bytes_that_the_release_wrote() {
+    let written = samples::version_6();
+    for (ours, theirs) in written.split("\n\n").zip(include_str!("golden/version-6.txt").split("\n\n")) {
+        assert_eq!(ours, theirs);
+    }
+    assert_eq!(written.len(), include_str!("golden/version-6.txt").len());
+    assert_eq!(Map::decode(&samples::map().encode()), Ok(samples::map()));
+    for (_, body) in samples::messages() {
+        let envelope = samples::envelope(body);
+        assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
+    }
+}
+
+#[test]
+fn version_7_has_its_recorded_bytes() {
+    let written: String = newer_maps().iter().map(|(name, map)| section(name, &map.encode())).collect();
+    assert!(written == include_str!("golden/version-7.txt"), "this program writes\n{written}");
+    for (_, map) in newer_maps() {
+        assert_eq!((Map::version_of(&map.encode()), Map::decode(&map.encode())), (7, Ok(map)));
+    }
+}
+
+#[test]
+fn a_map_of_a_later_version_is_refused() {
+    let bytes = Map { version: 8, ..samples::map() }.encode();
+    assert!(Map::decode(&bytes).unwrap_err().contains("version 8"));
+}
+
+#[test]
+fn a_damaged_map_of_version_7_is_read_or_refused() {
+    for (_, map) in newer_maps() {
+        let bytes = map.encode();
+        for at in 0..bytes.len() {
+            // Cut at the end of the first archive, it is a whole map of version 6.
+            assert!(!Map::decode(&bytes[..at]).is_ok_and(|map| map.version == 7), "cut at {at}");
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 0x81;
+            assert_eq!(Map::decode(&damaged).map_or(Ok(()), |map| map.check()), Ok(()), "byte {at}");
+        }
+    }
+}
