@@ -10,7 +10,7 @@ use std::time::Duration;
 use gridkv_cluster::map::Placement;
 
 use crate::cluster::ClusterView;
-use crate::cluster::view::{serves_nothing, shard_counts};
+use crate::cluster::view::{serves_nothing, serving, shard_counts};
 use crate::commands::view;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
@@ -52,6 +52,11 @@ impl Readiness {
 fn readiness(view: &ClusterView, member_for: Duration, going_on: u64) -> Option<Readiness> {
     let member = view.map.member(view.me)?;
     let count = |of: &dyn Fn(&Placement) -> bool| view.map.placements.iter().filter(|placement| of(placement)).count();
+    // Under the log a copy is filled by its primary, which enough complete replicas must have promoted.
+    let has_source =
+        |p: &Placement| view.alive.contains(&p.primary) && serving(p, view) >= view.map.sources(p.replicas.len());
+    let going_on =
+        if view.map.has_log() { count(&|p| p.is_filling(view.me) && has_source(p)) as u64 } else { going_on };
     Some(Readiness {
         held: count(&|placement| placement.names(view.me)),
         filling: count(&|placement| placement.is_filling(view.me)),
@@ -68,8 +73,8 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
     let going_on = each_core(core, filling).await.into_iter().flatten().map(|fill| fill.filling - fill.blocked).sum();
     let seen = |core: &CoreRc| Some((view::seen(core)?, core.control.borrow().as_ref()?.member_for()?));
     let seen = on_core(core, 0, seen).await.flatten();
-    let serving = seen.filter(|(view, _)| !serves_nothing(view));
-    let ready = serving.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
+    let seen = seen.filter(|(view, _)| !serves_nothing(view));
+    let ready = seen.and_then(|(view, member_for)| readiness(&view, member_for, going_on));
     let ready = ready.is_some_and(Readiness::is_ready);
     if ready && core.topology.lifecycle.set_ready() {
         tracing::info!("this node is ready for traffic");
@@ -139,6 +144,18 @@ mod tests {
         let after = |time| readiness(&view, time, 0).is_some_and(Readiness::is_ready);
         assert!(after(LINKED), "there is nothing for it to hold");
         assert!(!after(LINKED / 2), "its links may yet tell of a node whose place it takes");
+    }
+
+    #[test]
+    fn under_the_log_a_copy_is_waited_for_while_it_has_a_primary() {
+        let mut view = three();
+        let mut map = (*view.map).clone().with_log();
+        map.placements[0].replicas.iter_mut().for_each(|replica| replica.filling = replica.node == NodeNo(3));
+        (view.map, view.me) = (Arc::new(map), NodeNo(3));
+        let late = |view: &ClusterView, syncing| readiness(view, READY_PATIENCE, syncing).unwrap().is_ready();
+        assert!(!late(&view, 0));
+        view.alive.remove(&NodeNo(1));
+        assert!(late(&view, 1), "its sync cannot go on");
     }
 
     #[test]

@@ -32,6 +32,8 @@ const PLAN_SOON_MS: Millis = 10;
 const READ_MS: Millis = 5000;
 /// How long the voters stay as they are after new voters did not answer.
 const VOTERS_MS: Millis = 10_000;
+/// How long a member counts as syncing after it has said so. It says so each second.
+const SAID_SYNCING_MS: Millis = 1500;
 
 /// What a round of planning wants from the register.
 #[derive(Debug)]
@@ -47,6 +49,8 @@ pub(super) struct Leading {
     planner: Planner,
     /// The latest report of each member, and when it came.
     statuses: BTreeMap<NodeNo, (MemberStatus, Millis)>,
+    /// When each member has last sent [`Body::Syncing`].
+    syncing: BTreeMap<NodeNo, Millis>,
     joiners: JoinerWatch,
     /// When to plan next; `Millis::MAX` for never.
     plan_at: Millis,
@@ -66,6 +70,7 @@ impl Leading {
         Leading {
             planner: Planner::new(settings),
             statuses: BTreeMap::new(),
+            syncing: BTreeMap::new(),
             joiners: JoinerWatch::default(),
             plan_at: Millis::MAX,
             led: false,
@@ -122,6 +127,28 @@ impl Leading {
         }
     }
 
+    pub(super) fn on_syncing(&mut self, now: Now, life: &OwnLife, from: NodeNo) {
+        if life.map().is_some_and(|map| map.has_log() && map.member(from).is_some()) {
+            self.syncing.insert(from, now.mono);
+        }
+    }
+
+    /// Tells the leader that this node is in a full sync.
+    pub(super) fn report_syncing(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        alive: &BTreeSet<NodeNo>,
+        out: &mut ControlOutput,
+    ) {
+        let Some(leader) = self.leader(life, alive) else { return };
+        if leader == life.me() {
+            self.on_syncing(now, life, leader);
+        } else if let Some(peer) = life.address_of(leader) {
+            life.send(peer, Body::Syncing, out);
+        }
+    }
+
     /// Brings this node's own report to the leader.
     pub(super) fn report(
         &mut self,
@@ -142,6 +169,7 @@ impl Leading {
     /// Forgets the reports of lives that are gone.
     pub(super) fn on_map(&mut self, map: &Map) {
         self.statuses.retain(|no, _| map.member(*no).is_some());
+        self.syncing.retain(|no, _| map.member(*no).is_some());
     }
 
     pub(super) fn on_contact(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>, changes: ContactChanges) {
@@ -283,6 +311,12 @@ impl Leading {
             leaving: self.statuses().filter_map(|(no, status)| Some((no, status.leaving?))).collect(),
             quarantined: self.statuses().filter(|(_, status)| status.quarantined).map(|(no, _)| no).collect(),
             full: self.full_members().collect(),
+            syncing: self
+                .syncing
+                .iter()
+                .filter(|(_, at)| **at + SAID_SYNCING_MS > now.mono)
+                .map(|(&no, _)| no)
+                .collect(),
             isolated: contact.is_isolated(life),
             voters_silent: self.voters_at > now.mono,
         }

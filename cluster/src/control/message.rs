@@ -103,6 +103,9 @@ pub enum Body {
     /// Shards that need another primary; and whether the sender would rather not be one, because it is stopping or its
     /// clock is wrong. Only under the replicated log.
     Doubts { doubts: Vec<ShardDoubt>, is_unfit: bool },
+    /// Precedes each status while a replica of the sender is in a full sync, though the map calls it complete. Only
+    /// under the replicated log.
+    Syncing,
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

@@ -362,6 +362,7 @@ impl Control {
             Body::ClockTold { sent, wall } => self.on_clock(now, &sender, sent, wall, out),
             Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
             Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
+            Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
@@ -404,6 +405,13 @@ impl Control {
     /// Call this when a core doubts the primary of a shard. Doubts leave together at a deadline that is due now.
     pub fn on_doubt(&mut self, now: Now, doubt: PrimaryDoubt, _out: &mut ControlOutput) {
         self.doubts.on_doubt(now, &self.life, doubt);
+    }
+
+    /// Call this a few times a second while a replica that is complete in the map is in a full sync of its log.
+    pub fn on_syncing(&mut self, now: Now) {
+        if self.life.map_as_member().is_some_and(|map| map.has_log()) {
+            self.status.on_syncing(now);
+        }
     }
 
     /// Call this when a core has no room for further entries. Returns whether that is news.
@@ -469,6 +477,9 @@ impl Control {
         }
         let quarantined = self.clock_rounds.clocks().is_quarantined();
         if let Some(status) = self.status.on_deadline(now, quarantined, self.departure.leaving()) {
+            if self.status.is_syncing(now) {
+                self.leading.report_syncing(now, &self.life, self.contact.alive(), out);
+            }
             self.leading.report(now, &self.life, self.contact.alive(), status, out);
         }
         if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {

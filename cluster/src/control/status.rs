@@ -15,6 +15,8 @@ const STATUS_MS: Millis = 1000;
 const STATUS_SOON_MS: Millis = 20;
 /// How long a node that lacked room takes no shard.
 const FULL_MS: Millis = 30_000;
+/// How long a core's word holds that it is in a full sync.
+const SYNCING_MS: Millis = 1000;
 
 /// One report of a member: the fields of [`Body::Status`].
 #[derive(Clone, Debug)]
@@ -42,13 +44,15 @@ pub(super) struct StatusReporter {
     filled: BTreeSet<(u16, u64)>,
     /// Until when this node says that it has no room for further shards.
     full_until: Millis,
+    /// Until when it says that a complete replica is in a full sync.
+    syncing_until: Millis,
     /// When the next report is due; `Millis::MAX` for never.
     report_at: Millis,
 }
 
 impl StatusReporter {
     pub(super) fn new() -> StatusReporter {
-        StatusReporter { adopted: 0, filled: BTreeSet::new(), full_until: 0, report_at: Millis::MAX }
+        StatusReporter { adopted: 0, filled: BTreeSet::new(), full_until: 0, syncing_until: 0, report_at: Millis::MAX }
     }
 
     /// Begins the reports of a life.
@@ -84,6 +88,18 @@ impl StatusReporter {
             self.report_now(now);
         }
         is_news
+    }
+
+    /// A complete replica of a core is in a full sync.
+    pub(super) fn on_syncing(&mut self, now: Now) {
+        if !self.is_syncing(now) {
+            self.report_now(now);
+        }
+        self.syncing_until = now.mono + SYNCING_MS;
+    }
+
+    pub(super) fn is_syncing(&self, now: Now) -> bool {
+        now.mono < self.syncing_until
     }
 
     pub(super) fn on_map(&mut self, map: &Map) {

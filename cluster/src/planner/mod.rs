@@ -106,6 +106,8 @@ pub struct PlannerView {
     pub quarantined: BTreeSet<NodeNo>,
     /// Lives that have no room for further shards.
     pub full: BTreeSet<NodeNo>,
+    /// Lives with a copy that is complete in the map, but has fallen so far behind its log that it is in a full sync.
+    pub syncing: BTreeSet<NodeNo>,
     /// New voters did not answer lately, so the voters stay as they are for a while.
     pub voters_silent: bool,
     /// This node cannot reach a majority, so its view of the others is useless.

@@ -192,9 +192,10 @@ impl Primaries {
             Fitness::LeavingSet | Fitness::Stopping(_) => !shunning.shards.contains(&shard),
             _ => false,
         };
+        let is_doubtful = |no| self.shunning(now, no).is_some() || view.syncing.contains(&no);
         complete(map, view, placement)
             .filter(|&no| fitness(no) < present && self.shunning(now, no).is_none_or(may_try))
-            .min_by_key(|&no| (placement.leaving == Some(no), self.shunning(now, no).is_some(), fitness(no), load(no)))
+            .min_by_key(|&no| (placement.leaving == Some(no), is_doubtful(no), fitness(no), load(no)))
     }
 
     /// Until when a stopping node may have answered writes that its successors lack. `Millis::MAX` while it has still
@@ -213,7 +214,7 @@ impl Primaries {
     pub(super) fn spread(&self, now: Millis, map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
         let filling: BTreeSet<NodeNo> =
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
-        let takes = |no| self.shunning(now, no).is_none() && !filling.contains(&no);
+        let takes = |no| self.shunning(now, no).is_none() && !filling.contains(&no) && !view.syncing.contains(&no);
         spread_primaries(map, view, takes, |placement| can_promote(map, view, placement), steps);
     }
 }

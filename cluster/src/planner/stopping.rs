@@ -82,7 +82,8 @@ pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement
     let leaves_it = placement.leaving == Some(life)
         && (view.leaving.get(&life) == Some(&false) || regrows(map, placement, placement.joining));
     let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no));
-    let is_filled = || placement.replicas.iter().any(|r| r.filling && r.node != life && view.stays(r.node));
+    let lacks_data = |r: &Replica| r.filling || view.syncing.contains(&r.node);
+    let is_filled = || placement.replicas.iter().any(|r| lacks_data(r) && r.node != life && view.stays(r.node));
     takes_over || placement.is_readable(life) && is_filled()
 }
 
@@ -162,7 +163,9 @@ impl Departures {
 /// The next exchange because of nodes that go: who joins, and who leaves.
 fn exchange(map: &Map, view: &PlannerView, shard: u16, placement: &Placement) -> Option<(Option<NodeNo>, NodeNo)> {
     let set = &placement.replicas;
-    let is_needed = |no: NodeNo| view.leaving.contains_key(&no) && needs(map, view, placement, no);
+    // A node that has died while stopping waits for nothing. A move for its sake would be aborted for the next one.
+    let waits = |no: NodeNo| view.leaving.contains_key(&no) && (view.alive.contains(&no) || !map.has_log());
+    let is_needed = |no: NodeNo| waits(no) && needs(map, view, placement, no);
     let nodes = || set.iter().map(|r| r.node);
     // A node that stopped before returns without data. While another one waits to stop, its place is given up, too.
     let is_urgent = nodes().any(is_needed);

@@ -237,3 +237,19 @@ fn doubts_about_no_shard_or_another_term_or_for_a_stranger_are_dropped() {
     }
     assert!(!world.run_until(1000, |world| world.map_of(1).epoch > map.epoch));
 }
+
+/// Without node 3, writes would wait for the end of that sync.
+#[test]
+fn a_stopping_node_waits_for_a_replica_in_a_full_sync_and_hands_over_to_another() {
+    let mut world = cluster(3);
+    let (now, had) = (world.clock(), world.primaries(1, 2));
+    world.nodes.get_mut(&peer(3)).unwrap().stop(now, true, &mut ControlOutput::default());
+    let is_released = |world: &World| world.events.contains(&(NodeId(3), ClusterEvent::Released));
+    for _ in 0..20 {
+        let now = world.clock();
+        world.nodes.get_mut(&peer(2)).unwrap().on_syncing(now);
+        assert!(!world.run_until(250, is_released));
+    }
+    assert_eq!((world.primaries(1, 3), world.primaries(1, 2)), (0, had));
+    assert!(world.run_until(3000, is_released));
+}

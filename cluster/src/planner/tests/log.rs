@@ -254,7 +254,7 @@ impl LogWorld {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 3))]
+    #![proptest_config(ProptestConfig { cases: 96, ..ProptestConfig::default() })]
 
     /// For any events in any order, no committed record is lost unseen, and the planner comes to rest while the faults
     /// last. When all nodes run again, only a shard that cannot promote a primary waits for an operator.
@@ -303,7 +303,8 @@ proptest! {
         for _ in 0..200 {
             let (before, planned) = (world.map.clone(), world.steps.len());
             if !world.turn(|_| false) {
-                world.now = world.now.max(world.planner.next_deadline().unwrap_or(0));
+                let Some(deadline) = world.planner.next_deadline() else { break };
+                world.now = world.now.max(deadline);
             }
             let is_unplanned = |(p, next): &(&Placement, &Placement)| {
                 p.primary != next.primary && !world.steps[planned..].contains(&Transition::First { node: next.primary })
@@ -370,6 +371,16 @@ fn a_stopping_primary_stays_a_second_only_if_it_answers_writes_early() {
         assert_eq!((world.life(1), world.now - begun), (None, stays));
         assert_eq!(world.count(is_first), world.steps.len(), "the sets stay as they are");
     }
+}
+
+/// Only the dead node's copy is needed. A move for its sake is aborted for the node that still waits.
+#[test]
+fn a_node_that_has_died_while_stopping_does_not_keep_another_from_leaving() {
+    let mut world = LogWorld::new(8, Quorums { n: 4, w: 4, r: 1 }, 5);
+    world.view.leaving = [(NodeNo(1), false), (NodeNo(2), true)].into();
+    world.view.down_since.insert(NodeNo(1), world.now);
+    world.rest();
+    assert_eq!(world.life(2), None);
 }
 
 #[test]
