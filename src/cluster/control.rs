@@ -99,6 +99,8 @@ pub(crate) enum ControlInput {
     Filled(ShardId, u64),
     /// Shards of a core need other primaries.
     Doubts(Vec<PrimaryDoubt>),
+    /// A complete replica of a core is in a full sync.
+    Syncing,
     /// A core has no room for further shards.
     Full,
     /// A core has met a peer with a map of this epoch.
@@ -589,6 +591,7 @@ impl ControlDriver {
             ControlInput::Doubts(doubts) => {
                 doubts.into_iter().for_each(|doubt| self.control.on_doubt(now, doubt, &mut self.out));
             }
+            ControlInput::Syncing => self.control.on_syncing(now),
             ControlInput::Full => {
                 if self.control.on_full(now) {
                     tracing::warn!("this node has no room for further shards: raise maxmemory, or free its disk");

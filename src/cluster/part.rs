@@ -413,6 +413,7 @@ impl ClusterPart {
     pub(crate) fn take_reports(&mut self, state: &CoreState) -> impl Iterator<Item = ControlInput> + use<> {
         let wanted = Some(self.out.take_wanted()).filter(|epoch| *epoch > 0).map(ControlInput::Wanted);
         let doubts = Some(self.out.take_doubts()).filter(|doubts| !doubts.is_empty()).map(ControlInput::Doubts);
+        let is_syncing = self.looked_at >= self.look_for_room_at && self.log().is_some_and(LogShards::is_catching_up);
         let mut filled = self.out.take_filled();
         if let Some(kept) = &state.kept {
             filled = self.unlogged.synced(&mut kept.log.borrow_mut(), filled);
@@ -422,6 +423,7 @@ impl ClusterPart {
             .map(|(shard, epoch)| ControlInput::Filled(shard, epoch))
             .chain(wanted)
             .chain(doubts)
+            .chain(is_syncing.then_some(ControlInput::Syncing))
             .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
     }
 

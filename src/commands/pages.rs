@@ -81,7 +81,8 @@ async fn safe_to_restart(core: &CoreRc) -> Result<(), String> {
     let Some(view) = commands::view::gather(core).await else {
         return Err("this node stands alone, so its clients have no other node".into());
     };
-    restart::safe_to_restart(&view)
+    restart::safe_to_restart(&view)?;
+    restart::replicas_keep_up(&each_core(core, restart::backlog_of).await)
 }
 
 async fn metrics_page(core: &CoreRc) -> String {

@@ -1,12 +1,55 @@
 //! `/safe-to-restart`: whether any node of the cluster may be restarted now without losing data.
 //!
-//! A pure function of this node's view. The answer is yes if every copy is complete and reachable and each shard
+//! This node's view decides. The answer is yes if every copy is complete and reachable and each shard
 //! has at least two: whichever node stops next, another one holds all of its data. A script that restarts nodes in
 //! turn asks any running node before each restart. On disk one copy is enough.
+//!
+//! Under the replicated log a complete replica may be far behind. Writes would wait for it once another one stops. A
+//! node knows that of its own replicas, and of those that follow its primaries.
+
+use gridkv_engine::Millis;
 
 use crate::cluster::ClusterView;
 use crate::cluster::view::shard_counts;
 use crate::commands::advice::{is_awaited, other_secret};
+use crate::cores::CoreRc;
+
+/// From this lag on, a replica cannot stand in for another one at once.
+const BEHIND_MS: Millis = 1000;
+
+/// How far the replicas are behind that one core knows of.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReplicaBacklog {
+    /// Replicas in a full sync.
+    syncing: u64,
+    longest_lag_ms: Millis,
+}
+
+/// That of this core; nothing in a leaderless cluster.
+pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
+    let part = core.cluster_part.borrow();
+    let Some((log, now)) = part.as_ref().and_then(|part| Some((part.log()?, part.now()))) else {
+        return ReplicaBacklog::default();
+    };
+    let lags = log.lags(now);
+    ReplicaBacklog {
+        syncing: log.stats().syncing + lags.values().map(|lag| lag.syncing).sum::<u64>(),
+        longest_lag_ms: lags.values().map(|lag| lag.ms).max().unwrap_or(0),
+    }
+}
+
+/// Whether the replicas could go on without any one of them.
+///
+/// # Errors
+/// The reason against it, in one line.
+pub(crate) fn replicas_keep_up(cores: &[ReplicaBacklog]) -> Result<(), String> {
+    let syncing: u64 = cores.iter().map(|core| core.syncing).sum();
+    match cores.iter().map(|core| core.longest_lag_ms).max().unwrap_or(0) {
+        _ if syncing > 0 => Err(format!("{syncing} replicas have fallen behind, and are in a full sync")),
+        lag_ms if lag_ms >= BEHIND_MS => Err(format!("a replica is {} s behind its primary", lag_ms / 1000)),
+        _ => Ok(()),
+    }
+}
 
 /// Whether the next node may stop.
 ///
@@ -50,6 +93,16 @@ mod tests {
 
     use super::*;
     use crate::commands::cluster::tests::{candidate, three};
+
+    #[test]
+    fn no_node_may_be_restarted_while_a_replica_is_far_behind() {
+        let with = |syncing, longest_lag_ms| {
+            replicas_keep_up(&[ReplicaBacklog::default(), ReplicaBacklog { syncing, longest_lag_ms }])
+        };
+        assert_eq!(with(0, 999), Ok(()));
+        assert_eq!(with(0, 2500).unwrap_err(), "a replica is 2 s behind its primary");
+        assert_eq!(with(3, 2500).unwrap_err(), "3 replicas have fallen behind, and are in a full sync");
+    }
 
     #[test]
     fn a_node_may_be_restarted_only_while_every_copy_is_complete_and_in_reach() {

@@ -389,6 +389,12 @@ impl LogShards {
         self.shards.iter().all(|shard| !shard.is_waiting() && is_at_rest(shard.state()))
     }
 
+    /// Whether a copy that the map calls complete is in a full sync: it has fallen behind the backlog.
+    pub fn is_catching_up(&self) -> bool {
+        let is_complete = |shard: &LoggedShard| self.view.map.placement(shard.id).is_readable(self.view.me);
+        self.shards.iter().any(|shard| shard.copy.sync.is_some() && is_complete(shard))
+    }
+
     /// The state of this core's copy of a shard.
     ///
     /// # Panics
