@@ -1,7 +1,7 @@
 //! The planner under the replicated log, beside an abstract log of each shard.
 //!
-//! The abstract log promotes, commits and reports as `docs/protocols/moves.md` says. It checks that each promotion finds
-//! the last committed record, unless the map has counted a loss.
+//! The abstract log promotes, commits and reports as `docs/protocols/moves.md` says. It checks that each promotion
+//! finds the last committed record, unless the map has counted a loss.
 
 use std::rc::Rc;
 
@@ -12,12 +12,12 @@ fn majority(copies: usize) -> usize {
 }
 
 /// The terms of a replica's records.
-type Records = Rc<Vec<u64>>;
+type RecordTerms = Rc<Vec<u64>>;
 
 #[derive(Default)]
 struct ShardLogs {
-    logs: BTreeMap<NodeNo, Records>,
-    committed: Records,
+    logs: BTreeMap<NodeNo, RecordTerms>,
+    committed: RecordTerms,
     /// The last term whose primary was promoted, and the last epoch that has its first record.
     term: u64,
     epoch: u64,
@@ -28,7 +28,7 @@ impl ShardLogs {
     /// Does all that the `awake` lives can do. Returns the nodes that report the shard as filled.
     fn work(&mut self, placement: &Placement, awake: &BTreeSet<NodeNo>) -> Vec<NodeNo> {
         if self.losses != placement.losses {
-            (self.losses, self.committed) = (placement.losses, Records::default());
+            (self.losses, self.committed) = (placement.losses, RecordTerms::default());
         }
         let awake_of = |set: &[Replica]| -> Vec<NodeNo> {
             set.iter().filter(|r| !r.filling && awake.contains(&r.node)).map(|r| r.node).collect()
@@ -41,7 +41,7 @@ impl ShardLogs {
         let mut log = log_of(&placement.primary);
         if self.term != placement.primary_epoch {
             // The replicas that answer first have the least.
-            let mut answers: Vec<Records> = old.iter().map(log_of).collect();
+            let mut answers: Vec<RecordTerms> = old.iter().map(log_of).collect();
             answers.sort_by_key(|log| (log.last().copied(), log.len()));
             let Some(best) = answers.get(copies - majority(copies)) else { return Vec::new() };
             assert!(best.starts_with(&self.committed), "a committed record is lost: {placement:?}");
@@ -210,7 +210,7 @@ fn log_events() -> impl Strategy<Value = Vec<LogEvent>> {
         1 => (n.clone(), any::<bool>()).prop_map(|(n, on)| LogEvent::Common(Event::Drain(n, on))),
         1 => n.clone().prop_map(|n| LogEvent::Common(Event::Remove(n))),
         2 => (0u64..40_000).prop_map(|ms| LogEvent::Common(Event::Pass(ms))),
-        12 => (1u8..6, any::<u16>(), any::<u16>()).prop_map(|(turns, a, b)| LogEvent::Common(Event::Turns(turns, a & b))),
+        12 => (1u8..6, any::<[u16; 2]>()).prop_map(|(turns, [a, b])| LogEvent::Common(Event::Turns(turns, a & b))),
         2 => n.clone().prop_map(LogEvent::Resume),
         3 => (n.clone(), any::<bool>()).prop_map(|(n, returns)| LogEvent::Stop(n, returns)),
         1 => n.clone().prop_map(LogEvent::WrongClock),
@@ -298,7 +298,8 @@ proptest! {
         quorums in log_quorums(), nodes in 2u16..=6, stopping in 1u8..64, returns in any::<bool>(),
     ) {
         let mut world = LogWorld::new(8, quorums, nodes);
-        world.view.leaving = (1..=nodes).filter(|n| stopping >> (n - 1) & 1 == 1).map(|n| (NodeNo(n), returns)).collect();
+        let stops = |n: &u16| stopping >> (n - 1) & 1 == 1;
+        world.view.leaving = (1..=nodes).filter(stops).map(|n| (NodeNo(n), returns)).collect();
         let staying = usize::from(nodes) - world.view.leaving.len();
         for _ in 0..200 {
             let (before, planned) = (world.map.clone(), world.steps.len());
@@ -310,7 +311,8 @@ proptest! {
                 p.primary != next.primary && !world.steps[planned..].contains(&Transition::First { node: next.primary })
             };
             for (p, _) in before.placements.iter().zip(&world.map.placements).filter(is_unplanned) {
-                let others = || p.replicas.iter().map(|r| r.node).filter(|&no| no != p.primary && !is_lost(&before, no));
+                let is_other = |no: &NodeNo| *no != p.primary && !is_lost(&before, *no);
+                let others = || p.replicas.iter().map(|r| r.node).filter(is_other);
                 let matters = |no| before.answers_early(p.replicas.len()) || !world.view.leaving.contains_key(&no);
                 prop_assert!(!others().any(matters), "{:?}", p);
             }
