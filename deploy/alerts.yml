@@ -1,4 +1,4 @@
-# Ten alerts for GridKV, for Prometheus: load this file with `rule_files`. The job that scrapes the nodes is to be called `gridkv`.
+# Alerts for GridKV, for Prometheus: load this file with `rule_files`. The job that scrapes the nodes is to be called `gridkv`.
 #
 # "page" wakes somebody: clients fail, or data is lost or about to be. "ticket" waits until morning. What to do about each:
 # docs/MONITORING.md. `scripts/test alerts` holds these rules against numbers of real runs (alerts_test.yml).
@@ -37,6 +37,22 @@ groups:
           summary: "the data of some shards was given up"
           description: "All of their copies were gone at once. `gridkv-node admin shards` shows which, in the column `losses`; the application has to fill them again."
 
+      # Primaries measure the lag, so the label `replica` names the slow node, not `instance`.
+      - alert: GridkvReplicaLags
+        expr: max by (job, replica) (gridkv_cluster_replica_lag_seconds) > 5
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the node {{ $labels.replica }} is {{ $value | humanizeDuration }} behind its primaries"
+          description: "Writes go on without it, but would wait for it after the next failure. Check its CPU and its network."
+
+      - alert: GridkvReplicaMismatch
+        expr: increase(gridkv_cluster_log_mismatches_total[15m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "a replica on {{ $labels.instance }} differed from its primary"
+          description: "It gets the primary's data by a full sync. The cause is faulty memory or a bug: please report it."
+
       - alert: GridkvIsolated
         expr: gridkv_cluster_isolated == 1
         for: 1m
@@ -67,7 +83,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} refuses writes"
-          description: "Its memory is full. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
+          description: "Its memory is full, or that of a replica. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
 
       - alert: GridkvDiskFull
         expr: gridkv_disk_full > 0

@@ -75,7 +75,7 @@ tests:
           - exp_labels: {job: gridkv, instance: a, severity: page}
             exp_annotations:
               summary: "a refuses writes"
-              description: "Its memory is full. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
+              description: "Its memory is full, or that of a replica. Delete keys, add a node, raise `maxmemory`, or set a `maxmemory-policy`."
       - {eval_time: 4m, alertname: GridkvMemoryNearLimit, exp_alerts: []}
       - eval_time: 6m
         alertname: GridkvMemoryNearLimit
@@ -146,3 +146,41 @@ tests:
               summary: "a refuses writes: its disk is nearly full"
               description: "Free space on that disk, such as that of old backups. The node goes on by itself."
       - {eval_time: 3m, alertname: GridkvDiskFull, exp_alerts: []}
+
+  # Made-up numbers: two primaries see one replica fall behind for three minutes. Another lags for one scrape only.
+  - interval: 15s
+    input_series:
+      - series: 'gridkv_cluster_replica_lag_seconds{job="gridkv", instance="a", replica="10.0.0.3:7380"}'
+        values: '0 0 8x12 0x8'
+      - series: 'gridkv_cluster_replica_lag_seconds{job="gridkv", instance="b", replica="10.0.0.3:7380"}'
+        values: '0 0 12x12 0x8'
+      - series: 'gridkv_cluster_replica_lag_seconds{job="gridkv", instance="a", replica="10.0.0.2:7380"}'
+        values: '0.002x6 9 0.002x15'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: GridkvReplicaLags, exp_alerts: []}
+      - eval_time: 1m45s
+        alertname: GridkvReplicaLags
+        exp_alerts:
+          - exp_labels: {job: gridkv, replica: "10.0.0.3:7380", severity: ticket}
+            exp_annotations:
+              summary: "the node 10.0.0.3:7380 is 12s behind its primaries"
+              description: "Writes go on without it, but would wait for it after the next failure. Check its CPU and its network."
+      - {eval_time: 4m, alertname: GridkvReplicaLags, exp_alerts: []}
+
+  # Made-up numbers: a node finds one mismatch.
+  - interval: 15s
+    input_series:
+      - series: 'gridkv_cluster_log_mismatches_total{job="gridkv", instance="a"}'
+        values: '0x4 1x80'
+      - series: 'gridkv_cluster_log_mismatches_total{job="gridkv", instance="b"}'
+        values: '0x85'
+    alert_rule_test:
+      - {eval_time: 1m, alertname: GridkvReplicaMismatch, exp_alerts: []}
+      - eval_time: 2m
+        alertname: GridkvReplicaMismatch
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: page}
+            exp_annotations:
+              summary: "a replica on a differed from its primary"
+              description: "It gets the primary's data by a full sync. The cause is faulty memory or a bug: please report it."
+      - {eval_time: 20m, alertname: GridkvReplicaMismatch, exp_alerts: []}

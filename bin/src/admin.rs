@@ -312,6 +312,24 @@ fn copies_here(here: &Value) -> String {
     format!("{copies}, {done} % filled, {left}")
 }
 
+/// How far the other nodes are behind the primaries of the node that was asked.
+fn replica_lag(lag: &Value) -> String {
+    let Some(replicas) = lag["replicas"].as_array() else { return "not measured without the replicated log".into() };
+    let of = |replica: &Value| {
+        let (seconds, syncing) = (replica["seconds"].as_f64().unwrap_or(0.0), &replica["syncing"]);
+        let behind = match replica["records"] == 0 && seconds == 0.0 {
+            true => "none".to_owned(),
+            false => format!("{} records, {seconds:.1} s", plain(&replica["records"])),
+        };
+        let syncing = if syncing == 0 { String::new() } else { format!(", {} shards not in sync", plain(syncing)) };
+        format!("{}: {behind}{syncing}", plain(&replica["peer"]))
+    };
+    match replicas.iter().map(of).collect::<Vec<_>>().join("; ") {
+        none if none.is_empty() => "this node is the primary of no shard with replicas; primaries measure it".into(),
+        all => format!("behind this node's {} primaries: {all}", plain(&lag["primary_of"])),
+    }
+}
+
 /// Has the commands of the line `to do` log in as this one did, at the node that was asked unless they name another.
 fn with_access(mut value: Value, access: &NodeAccess) -> Value {
     if let Value::String(text) = &mut value["to_do"] {
@@ -403,6 +421,7 @@ fn status(value: &Value) -> String {
             ),
         ),
         ("copies here", copies_here(&value["here"])),
+        ("replica lag", replica_lag(&value["lag"])),
         ("between nodes", secret(&value["secret"])),
         ("losses accepted", at("/shards/losses")),
         (

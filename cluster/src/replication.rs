@@ -184,6 +184,18 @@ impl Replication {
     }
 }
 
+/// The counters of the log that have a meaning in both modes, under their common names.
+fn common_stats(log: &LogShards) -> ShardStats {
+    let (of, mut stats) = (log.stats(), ShardStats::default());
+    let (requests, fill) = (&mut stats.coordinator, &mut stats.fill);
+    (requests.begun, requests.under_way, requests.asked_again) = (of.begun, log.under_way() as u64, of.retried);
+    (requests.unknown, requests.failed) = (of.unknown, of.failed);
+    (fill.filling, fill.blocked, fill.filled) = (of.incomplete, of.sync_blocked, of.syncs);
+    (fill.left, fill.speed) = (of.sync_left, of.sync_speed);
+    (fill.sync.pulled, fill.sync.bytes) = (of.synced_entries, of.synced_bytes);
+    stats
+}
+
 /// What the driver may look at.
 impl Replication {
     /// What this core knows of the cluster.
@@ -198,7 +210,7 @@ impl Replication {
     pub fn stats(&self) -> ShardStats {
         match self {
             Replication::Leaderless(shards, _) => shards.stats(),
-            Replication::Log(_) => ShardStats::default(),
+            Replication::Log(log) => common_stats(log),
         }
     }
 
@@ -239,7 +251,7 @@ impl Replication {
     pub fn times_full(&self) -> u64 {
         match self {
             Replication::Leaderless(shards, _) => shards.times_full(),
-            Replication::Log(_) => 0,
+            Replication::Log(log) => log.stats().times_full,
         }
     }
 

@@ -635,6 +635,7 @@ impl ClusterPart {
             state.solo = is_lonely;
         }
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
+        state.settings.has_log = map.has_log();
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
         self.shards.on_map(now, &mut state.store, map.clone(), me, &mut self.out);

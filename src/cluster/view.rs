@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::map::{Map, Placement, Stage};
+use gridkv_cluster::map::{Map, Placement, Replica, Stage};
 use gridkv_cluster::quorum::{self, Level, Quorums, Tally};
 use gridkv_net::trust::SecretStage;
 
@@ -53,6 +53,9 @@ pub struct SecretView {
 
 /// Whether a quorum of reachable nodes can serve reads, and whether one can serve writes.
 pub(crate) fn quorums_of(placement: &Placement, view: &ClusterView) -> (bool, bool) {
+    if view.map.has_log() {
+        return quorums_under_log(placement, view);
+    }
     if serving(placement, view) == placement.replicas.len()
         && placement.joining.is_none_or(|no| view.alive.contains(&no))
     {
@@ -67,6 +70,20 @@ pub(crate) fn quorums_of(placement: &Placement, view: &ClusterView) -> (bool, bo
     (reached(Tally::of_read), reached(Tally::of_write))
 }
 
+/// The same under the replicated log. A new set counts only in the last stage of a move.
+fn quorums_under_log(placement: &Placement, view: &ClusterView) -> (bool, bool) {
+    let map = &view.map;
+    let new_set = (placement.stage == Stage::ReadNew).then(|| placement.new_set());
+    let reached = |need: fn(&Map, usize) -> usize| {
+        let has = |set: &[Replica]| complete(set, view) >= need(map, set.len());
+        has(&placement.replicas) && new_set.as_deref().is_none_or(has)
+    };
+    // A missing primary is replaced within moments, but only by a majority of the voters.
+    let has_primary = view.alive.contains(&placement.primary) || spare_votes(view).is_some();
+    let reads_alone = map.to_read(placement.replicas.len()) == 1;
+    (reached(Map::to_read) && (has_primary || reads_alone), reached(Map::to_write) && has_primary)
+}
+
 /// Whether a shard lacks a quorum for reads or for writes.
 pub(crate) fn is_blocked(placement: &Placement, view: &ClusterView) -> bool {
     quorums_of(placement, view) != (true, true)
@@ -79,7 +96,11 @@ pub(crate) fn serves_nothing(view: &ClusterView) -> bool {
 
 /// Number of complete and reachable copies of a shard.
 pub(crate) fn serving(placement: &Placement, view: &ClusterView) -> usize {
-    placement.replicas.iter().filter(|replica| !replica.filling && view.alive.contains(&replica.node)).count()
+    complete(&placement.replicas, view)
+}
+
+fn complete(set: &[Replica], view: &ClusterView) -> usize {
+    set.iter().filter(|replica| !replica.filling && view.alive.contains(&replica.node)).count()
 }
 
 /// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
@@ -117,10 +138,7 @@ pub(crate) fn shard_counts(view: &ClusterView) -> ShardCounts {
     let is_normal =
         |p: &Placement| p.stage == Stage::Normal && !is_filling(p) && !is_degraded(p) && !is_blocked(p, view);
     let missing = |placement: &Placement| usize::from(map.quorums.n).saturating_sub(serving(placement, view));
-    let to_spare = |placement: &Placement| {
-        let (w, r) = map.quorums.of(placement.replicas.len());
-        serving(placement, view).saturating_sub(w.max(r))
-    };
+    let to_spare = |p: &Placement| serving(p, view).saturating_sub(map.to_serve(p.replicas.len()));
     ShardCounts {
         copies_missing: map.placements.iter().map(missing).sum(),
         failures_tolerated: map.placements.iter().map(to_spare).min().min(spare_votes(view)).unwrap_or(0),

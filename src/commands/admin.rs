@@ -36,7 +36,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
 use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere, with_full_members};
 use crate::commands::cluster::node_id;
-use crate::commands::{Answered, Refused, cost, view, word};
+use crate::commands::{Answered, Refused, cost, lag, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -80,6 +80,7 @@ async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Re
         }
         [what] if word(what, "status") => {
             let mut status = status(view);
+            lag::add_to_status(core, view, &mut status).await;
             let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
             if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
                 (status["state"], status["to_do"]) = ("full".into(), DISK_FULL.into());

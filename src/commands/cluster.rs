@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   slot     0 ...... 63 | 64 ..... 127 | 128 .... 191 | …       256 shards
-//!   node     1           | 3            | 3            |         the orderer, or another if it has too many
+//!   node     1           | 3            | 3            |         the primary; leaderless: another if it has too many
 //!   port     7401        | 7400         | 7402         |         core_ports + core; without, the port of all cores
 //! ```
 //!
@@ -18,7 +18,7 @@
 //! |---|---|
 //! | node | a node, or each of its cores that has a port of its own |
 //! | node id | the 32 digits of the node's id and 8 of the cluster's, or 4 of them and 4 for the core |
-//! | master | each of these; no replicas are listed, because copies are made per shard |
+//! | master | each of these; no replicas are listed: a node has both roles, and Redis Cluster gives it only one |
 //! | epoch | the map's epoch |
 //! | cluster bus port | the port for peers |
 //! | `cluster_state:fail` | the node is cut off, or no shard at all has its quorums |
@@ -252,7 +252,9 @@ fn routes(view: &ClusterView) -> Vec<(Range<u16>, Endpoint<'_>)> {
     for (shard, placement) in view.map.placements.iter().enumerate() {
         let of_node = |node| usable.iter().find(|member| member.no == node);
         let holders = || placement.orderer().into_iter().chain(placement.written()).filter_map(of_node);
-        let holder = holders().find(|member| left[&member.no] > 0).or_else(|| holders().next());
+        // Under the log every write runs at the primary, whichever node gets it.
+        let primary = placement.orderer().filter(|_| view.map.has_log()).and_then(of_node);
+        let holder = primary.or_else(|| holders().find(|member| left[&member.no] > 0)).or_else(|| holders().next());
         let member = holder.unwrap_or(&usable[shard * usable.len() / shards]);
         left.entry(member.no).and_modify(|left| *left = left.saturating_sub(1));
         let has_ports = member.about.core_ports != 0;
@@ -468,6 +470,32 @@ pub(crate) mod tests {
         assert_eq!(ranges(&all), ranges(&view));
         let deaf = Candidate { client: "0.0.0.0:0".parse().unwrap(), ..candidate(4) };
         assert_eq!(ranges(&after(&view, MapChange::Admit(deaf))), ranges(&view), "it serves no clients");
+    }
+
+    #[test]
+    fn under_the_log_slots_lead_to_the_primary_while_it_can_be_used() {
+        let logged = |view: ClusterView| ClusterView { map: Arc::new((*view.map).clone().with_log()), ..view };
+        assert_eq!(ranges(&logged(three())), [(1, 0, 16383)]);
+        let view = logged(shared());
+        assert_eq!(ranges(&view), [(1, 0, 5631), (2, 5632, 11263), (3, 11264, 16383)]);
+        let one_away = ClusterView { alive: [NodeNo(2), NodeNo(3)].into(), ..view };
+        assert_eq!(ranges(&one_away), [(2, 0, 11263), (3, 11264, 16383)]);
+    }
+
+    #[test]
+    fn under_the_log_writes_need_a_majority_and_a_primary_that_is_there_or_can_be_replaced() {
+        let quorums = |(w, r), voters: &[u16], alive: &[u16]| {
+            let (view, numbers) = (three(), |numbers: &[u16]| numbers.iter().copied().map(NodeNo).collect::<Vec<_>>());
+            let map =
+                Map { quorums: Quorums { n: 3, w, r }, voters: numbers(voters), ..(*view.map).clone().with_log() };
+            let view = ClusterView { map: Arc::new(map), alive: numbers(alive).into_iter().collect(), ..view };
+            quorums_of(&view.map.placements[0], &view)
+        };
+        assert_eq!(quorums((2, 2), &[1, 2, 3], &[2, 3]), (true, true));
+        assert_eq!(quorums((2, 2), &[1], &[2, 3]), (false, false));
+        assert_eq!(quorums((2, 2), &[1], &[1]), (false, false));
+        assert_eq!(quorums((1, 1), &[1], &[1]), (true, false));
+        assert_eq!(quorums((3, 1), &[1], &[1, 2]), (true, false));
     }
 
     #[test]

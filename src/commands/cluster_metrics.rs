@@ -9,11 +9,13 @@
 
 use gridkv_cluster::control::watch::at_risk;
 use gridkv_cluster::leaderless::shards::ShardStats;
+use gridkv_cluster::log::LogStats;
 use gridkv_net::peer::{LinkCounters, Priority};
 
 use crate::cluster::ClusterView;
 use crate::cluster::control::Gossiped;
 use crate::cluster::view::shard_counts;
+use crate::commands::lag;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page};
@@ -22,6 +24,7 @@ use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page}
 #[derive(Clone, Copy, Debug, Default)]
 struct CoreNumbers {
     machines: ShardStats,
+    log: LogStats,
     links: LinkCounters,
     unsent: u64,
 }
@@ -37,24 +40,26 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         u8::from(has_uring),
     );
     if core.cluster_part.borrow().is_some() {
-        let cores = each_core(core, numbers).await;
+        let (cores, logs): (Vec<_>, Vec<_>) = each_core(core, numbers).await.into_iter().flatten().unzip();
         let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));
         let seen = on_core(core, 0, seen).await.flatten();
         if let Some((view, gossiped)) = seen {
-            write(&mut page, &view, &gossiped, &cores.into_iter().flatten().collect::<Vec<_>>());
+            write(&mut page, &view, &gossiped, &cores);
+            lag::write_metrics(&mut page, &view, &logs);
         }
     }
     page.text()
 }
 
-fn numbers(core: &CoreRc) -> Option<CoreNumbers> {
+fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
     let (machines, unsent) = core.cluster_part.borrow().as_ref().map(|part| (part.stats(), part.unsent))?;
     let links = core.connections.borrow_mut().as_mut().and_then(|connections| Some(connections.links()?.0.counters()));
-    Some(CoreNumbers { machines, links: links.unwrap_or_default(), unsent })
+    let report = lag::of_core(core);
+    Some((CoreNumbers { machines, log: report.stats, links: links.unwrap_or_default(), unsent }, report))
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 53] = [
+static NUMBERS: [Number<CoreNumbers>; 60] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -122,6 +127,16 @@ static NUMBERS: [Number<CoreNumbers>; 53] = [
         machines.purge.failed),
     number!(Gauge "cluster_purge_blocked_shards" "Shards that keep old tombstones because a replica is away or incomplete.",
         machines.purge.blocked),
+    number!(Gauge "cluster_log_primaries" "Shards whose primary is this node, under the replicated log.", log.primaries),
+    number!(Counter "cluster_log_promotions_total" "Times that this node became a shard's primary, planned or by failover.",
+        log.promotions),
+    number!(Counter "cluster_log_records_total" "Records that this node wrote as a primary.", log.records),
+    number!(Counter "cluster_log_forwarded_total" "Requests sent to another node to be run there.", log.forwarded),
+    number!(Gauge "cluster_log_tail_bytes" "Bytes of records that wait for their commit, with their undo.",
+        log.tail_bytes),
+    number!(Gauge "cluster_log_backlog_bytes" "Bytes of records kept for replicas that catch up.", log.backlog_bytes),
+    number!(Counter "cluster_log_mismatches_total" "Times that a replica differed from its primary at the same position.",
+        log.mismatches),
     number!(Counter "cluster_unsent_total" "Messages about shards that could not be sent: no link took them.", unsent),
     number!(Counter "cluster_links_dialled_total" "Connections to other nodes started.", links.dialled),
     number!(Counter "cluster_links_accepted_total" "Connections of other nodes accepted.", links.accepted),
@@ -296,6 +311,7 @@ mod tests {
         busy.machines.coordinator.begun = 10;
         busy.machines.hints.waiting = 4;
         busy.links.full = 1;
+        busy.log.tail_bytes = 70;
         let gossiped = Gossiped {
             doubt: 2,
             suspects: 1,
@@ -321,6 +337,7 @@ mod tests {
             [at("operations_total"), at("hints"), at("unsent_total"), at("links_full_total")],
             [20.0, 8.0, 6.0, 2.0]
         );
+        assert_eq!([at("log_tail_bytes"), at("log_mismatches_total")], [140.0, 0.0]);
         let of = |core: &str| value(&samples, "gridkv_core_cluster_operations_total", &[("core", core)]);
         assert_eq!([of("0"), of("1"), of("2")], [10.0, 0.0, 10.0]);
     }

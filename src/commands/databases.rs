@@ -5,9 +5,11 @@
 //! database is. Keys written after the start are kept. A core without keys of other databases drops its tables,
 //! which is faster.
 //!
-//! It runs only if no other node holds copies of this node's shards ([`crate::data::flush`]). With one copy of each
-//! shard it deletes the keys of this node, as on a primary of Redis Cluster. Like evicted keys they leave no
-//! tombstones: no copy could bring them back, and a full cache would stay full.
+//! Under the replicated log the shards of all nodes are emptied instead ([`super::emptying`]).
+//!
+//! In a leaderless cluster it runs only if no other node holds copies of this node's shards ([`crate::data::flush`]).
+//! With one copy of each shard it deletes the keys of this node, as on a primary of Redis Cluster. Like evicted keys
+//! they leave no tombstones: no copy could bring them back, and a full cache would stay full.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,8 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
 
-use crate::commands::{Answered, Refused, SYNTAX};
+use crate::cluster::ClusterPart;
+use crate::commands::{Answered, Refused, SYNTAX, emptying};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core};
 use crate::data::CoreState;
@@ -49,9 +52,9 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, args: &[&[u
     Ok(())
 }
 
-/// Deletes this node's keys of one database, or of all.
+/// Deletes the keys of one database, or of all: those of this node, or under the replicated log those of the cluster.
 pub(crate) async fn empty(core: &CoreRc, database: Option<Database>) -> Answered {
-    let _part = permission(core).await?;
+    let Some(_part) = permission(core).await? else { return emptying::empty_cluster(core, database).await };
     for each in Database::all().filter(|each| database.is_none_or(|only| only == *each)) {
         empty_one(core, each).await?;
     }
@@ -59,11 +62,16 @@ pub(crate) async fn empty(core: &CoreRc, database: Option<Database>) -> Answered
 }
 
 /// Waits until this node has the only copy of all its shards. That stays so until the result is dropped.
-async fn permission(core: &CoreRc) -> Result<FlushPart<'_>, Refused> {
+/// `None` if it shares a cluster under the replicated log.
+async fn permission(core: &CoreRc) -> Result<Option<FlushPart<'_>>, Refused> {
     let started = Instant::now();
     loop {
-        match core.topology.flushes.begin_in_slices() {
-            Some(part) => return Ok(part),
+        let (part, is_shared) = (core.topology.flushes.begin_in_slices(), core.topology.flushes.is_shared());
+        match part {
+            _ if is_shared && core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged) => {
+                return Ok(None);
+            }
+            Some(part) => return Ok(Some(part)),
             None if core.state.borrow().settings.copies > 1 => return Err(NO_FLUSH.into()),
             None if started.elapsed() > PATIENCE => return Err(MOVING.into()),
             None => executor::sleep(LOOK).await,

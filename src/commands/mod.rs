@@ -22,12 +22,14 @@
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` |
 //! | `databases` | `FLUSHDB`; `FLUSHALL` in a cluster |
+//! | `emptying` | both under the replicated log |
 //! | `debug` | `DEBUG` |
 //! | `replication` | `REPLICAOF`, `ROLE` |
 //! | `view` | the view of the cluster from all cores, and requests to them about it |
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
+//! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `hot_keys` | `CLUSTER GRIDKV HOTKEYS` |
 //! | `cost` | what such a command costs in copies and data |
 
@@ -42,9 +44,11 @@ pub(crate) mod config;
 mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
+mod emptying;
 mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod keys;
+pub(crate) mod lag;
 pub(crate) mod memory;
 pub(crate) mod pages;
 pub(crate) mod readiness;

@@ -100,6 +100,8 @@ pub(crate) struct Settings {
     pub(crate) active_expire: bool,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
+    /// Whether a replicated log keeps those copies equal.
+    pub(crate) has_log: bool,
     /// Whether a primary decides which keys there are.
     pub(crate) follows: bool,
     pub(crate) facts: Arc<Facts>,
@@ -120,6 +122,7 @@ impl Settings {
             config: config.clone(),
             active_expire: true,
             copies: 1,
+            has_log: false,
             follows: false,
             facts,
             serials: [0; SETTINGS.len()],
@@ -194,7 +197,7 @@ impl Settings {
             EvictionPolicy::NoEviction => return None,
             _ if self.config.is_tiered() => "the backend moves values to disk and evicts no key".to_owned(),
             _ if self.follows => "the node follows a primary".to_owned(),
-            _ if copies > 1 => format!("each shard has {copies} copies"),
+            _ if copies > 1 && !self.has_log => format!("each shard has {copies} copies"),
             _ => return None,
         };
         Some(format!("maxmemory-policy {policy} is not in force, because {why}"))

@@ -233,7 +233,7 @@ pub static SETTINGS: &[Setting] = &[
         group: DATA,
         at: Running("maxmemory-policy", |c| Policy(&mut c.eviction)),
         help: "What to evict at --maxmemory: `noeviction` (writes fail), `allkeys-lfu`, or another Redis policy",
-        more: "[CACHE](CACHE.md) has all eight. Only a standalone node, or a cluster with `replicas` = 1, evicts.",
+        more: "[CACHE](CACHE.md) has all eight. A leaderless cluster evicts only with `replicas` = 1.",
     },
     Setting {
         name: "hash_seed",

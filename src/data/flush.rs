@@ -17,11 +17,18 @@
 //! With one copy of each shard a node holds a part of the shards, and no other node has copies of them. It may then be
 //! emptied in slices (`commands/databases.rs`), between two maps and while none of its shards moves.
 //!
+//! Under the replicated log none of this applies to shared shards: each is emptied by its primary, like any write. For
+//! FLUSHDB that runs a [`FlushSlice`] at a time.
+//!
 //! Not here: how a store is emptied (the engine), and maps (`cluster`).
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use gridkv_engine::Millis;
 use gridkv_engine::command::{Merge, Route, Spec};
+use gridkv_engine::database::Database;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
 
 /// Error text for FLUSHALL in a cluster.
 pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead";
@@ -106,9 +113,70 @@ impl Drop for FlushPart<'_> {
     }
 }
 
+/// Entries that a slice examines, and bytes that it deletes.
+const SLICE_OF_SHARD: (usize, usize) = (256, 256 << 10);
+
+/// A part of FLUSHDB: deletes some keys of a database in one shard, from a position on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FlushSlice {
+    pub(crate) database: Database,
+    pub(crate) from: KeyHash,
+}
+
+impl FlushSlice {
+    /// The order for [`run_order`]: the database, then the position.
+    pub(crate) fn to_bytes(self) -> [u8; 9] {
+        let mut bytes = [self.database.index() as u8; 9];
+        bytes[1..].copy_from_slice(&self.from.0.to_le_bytes());
+        bytes
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<FlushSlice> {
+        let (database, from) = bytes.split_first()?;
+        let from = KeyHash(u64::from_le_bytes(from.try_into().ok()?));
+        Some(FlushSlice { database: Database::new((*database).into())?, from })
+    }
+}
+
+/// Runs a [`FlushSlice`] on the shard's primary. The reply is the next slice, or empty at the end of the shard.
+///
+/// # Errors
+/// The error text for the client.
+pub(crate) fn run_order(store: &mut Store, shard: ShardId, bytes: &[u8], wall: Millis) -> Result<Vec<u8>, String> {
+    let FlushSlice { database, from } = FlushSlice::from_bytes(bytes).ok_or("ERR the order of FLUSHDB is malformed")?;
+    let keyspace = store.keyspace();
+    let from = from.clamp(keyspace.first_hash(shard), keyspace.last_hash(shard));
+    let next = store.empty_database_in(shard, database, from, SLICE_OF_SHARD, wall).map_err(|e| e.to_string())?;
+    Ok(next.map_or(Vec::new(), |from| FlushSlice { database, from }.to_bytes().to_vec()))
+}
+
 #[cfg(test)]
 mod tests {
+    use gridkv_engine::backend::Registry;
+    use gridkv_engine::store::StoreConfig;
+
     use super::*;
+
+    #[test]
+    fn each_slice_names_the_next_and_a_malformed_one_deletes_nothing() {
+        let config = StoreConfig::default();
+        let mut store = Store::new(config.clone(), Registry::default().make("memory", &config.backend()).unwrap());
+        for key in (0..1000).map(|n| format!("{{a}}{n}").into_bytes()) {
+            store.set(store.locate(&key), &key, b"v", 0, 1).unwrap();
+        }
+        let shard = store.keyspace().shard(store.locate(b"{a}"));
+        for bytes in [&[][..], &[0; 8], &[0; 10], &[200; 9]] {
+            assert!(run_order(&mut store, shard, bytes, 1).is_err(), "{bytes:?}");
+        }
+        assert_eq!(store.len(), 1000);
+        let (mut order, mut slices) =
+            (FlushSlice { database: Database::FIRST, from: KeyHash::MIN }.to_bytes().to_vec(), 0);
+        while !order.is_empty() {
+            order = run_order(&mut store, shard, &order, 1).unwrap();
+            slices += 1;
+        }
+        assert!(store.is_empty() && slices > 1, "{slices}");
+    }
 
     #[test]
     fn a_map_waits_for_what_began_before_and_nothing_begins_after() {

@@ -475,10 +475,12 @@ impl GridKv {
         self.running.reload_keys()
     }
 
-    /// Deletes every key on every core. In a cluster with one copy of each shard, those are the keys of this node.
+    /// Deletes every key on every core. Under the replicated log those are the keys of the whole cluster, shard by
+    /// shard. In a leaderless cluster with one copy of each shard, they are the keys of this node.
     ///
     /// # Errors
-    /// [`Error::Closed`]. [`Error::Reply`] while other nodes hold copies: nothing is deleted.
+    /// [`Error::Closed`]. [`Error::Unknown`] if a shard has not confirmed it: some keys may be left. [`Error::Reply`]
+    /// while other nodes of a leaderless cluster hold copies: nothing is deleted.
     pub async fn clear(&self) -> Result<(), Error> {
         self.on_core(0, |handle| async move { handle.clear_all().await }).await?
     }

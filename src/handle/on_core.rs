@@ -386,7 +386,8 @@ impl CoreHandle {
     pub(crate) async fn clear_all(&self) -> Result<(), Error> {
         let flushes = &self.core.topology.flushes;
         if !flushes.begin(1) {
-            return databases::empty(&self.core, None).await.map_err(|refused| Error::Reply(refused.to_string()));
+            let emptied = databases::empty(&self.core, None).await;
+            return emptied.map_err(|refused| Error::from_reply(refused.to_string().as_bytes()));
         }
         let _all = flushes.part();
         let done = gather::each_core(&self.core, |core| CoreHandle::new(core.clone()).clear()).await;

@@ -811,6 +811,23 @@ impl MetricsPage {
         self.sample(name, &[], value);
     }
 
+    /// Writes a family with a sample for each value of one label; nothing if there are none.
+    pub(crate) fn labelled(
+        &mut self,
+        name: &str,
+        kind: MetricKind,
+        help: &str,
+        label: &str,
+        samples: impl Iterator<Item = (String, f64)>,
+    ) {
+        for (at, (text, value)) in samples.enumerate() {
+            if at == 0 {
+                self.family(name, kind.text(), help);
+            }
+            self.sample(name, &[(label, &text)], value);
+        }
+    }
+
     /// Writes a family per core, and one for the sum.
     fn both<T>(
         &mut self,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::evict::EvictionPolicy;
 
 use crate::clock::unix_ms;
+use crate::commands::lag;
 use crate::config::{DISK_QUEUE, SystemMemory, format_size};
 use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
@@ -28,13 +29,14 @@ pub(crate) fn start(core: &CoreRc) {
     let queue = BackgroundQueue::new();
     let core = std::rc::Rc::downgrade(core);
     queue.spawn_later(async move {
-        let (mut asked, mut refused, mut most_held) = (Instant::now(), 0, 0);
+        let (mut asked, mut refused, mut mismatches, mut most_held) = (Instant::now(), 0, 0, 0);
         loop {
             executor::sleep(REST).await;
             let Some(awake) = core.upgrade() else { return };
             close_clients(&awake);
             awake.count_cached_reads();
             report_refused(&awake, &mut refused);
+            lag::report_mismatches(&awake, &mut mismatches);
             let held = awake.state.borrow().store.held_bytes();
             most_held = held.max(most_held);
             // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
@@ -158,6 +160,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
             if state.settings.config.is_memory_automatic { "the container's memory limit" } else { "maxmemory" };
         tracing::warn!(
             maxmemory = format_size(limit),
+            full_replica = lag::of_core(core).fullest.map(tracing::field::display),
             "memory is full: writes are refused; raise {raise}, delete keys, or set maxmemory-policy where it is in force"
         );
     }

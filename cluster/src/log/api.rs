@@ -151,6 +151,8 @@ pub struct LogStats {
     pub records: u64,
     /// Terms that this core has begun as a primary.
     pub promotions: u64,
+    /// Requests that this core has begun.
+    pub begun: u64,
     /// Requests sent to another node.
     pub forwarded: u64,
     /// Requests sent again, after a silence or to a new primary.
@@ -171,6 +173,16 @@ pub struct LogStats {
     pub primaries: u64,
     /// Shards in a full sync.
     pub syncing: u64,
+    /// The same with new copies whose full sync has not begun.
+    pub incomplete: u64,
+    /// Of these, shards whose primary is out of reach.
+    pub sync_blocked: u64,
+    /// What they still lack, in 1/1024 of a shard.
+    pub sync_left: u64,
+    /// How much of that came in a second lately.
+    pub sync_speed: u64,
+    /// How often a new copy had to wait, because this core's memory was full.
+    pub times_full: u64,
     /// Bytes of uncommitted records and their undo, on primaries.
     pub tail_bytes: u64,
     /// Bytes of all records that are kept.
@@ -183,7 +195,7 @@ pub struct LogStats {
 pub struct ReplicaLag {
     /// Records that it has not confirmed.
     pub records: u64,
-    /// For how long it has lacked the oldest of them, about.
+    /// For how long it has lacked the oldest of them, about. Copies that a move is filling do not count.
     pub ms: Millis,
     /// Its shards that are in a full sync.
     pub syncing: u64,

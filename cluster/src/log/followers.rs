@@ -51,6 +51,8 @@ pub(super) struct Follower {
     rewound_round: u64,
     /// An index that it had not confirmed at that time.
     lacks: Option<(u64, Millis)>,
+    /// How long it took to confirm the index before, if it has lacked one ever since.
+    took_ms: Millis,
     pub(super) page: Option<Box<WantedPage>>,
 }
 
@@ -72,6 +74,7 @@ impl Follower {
             quiet_since: None,
             rewound_round: 0,
             lacks: None,
+            took_ms: 0,
             page: None,
         }
     }
@@ -255,6 +258,9 @@ impl Followers {
         let (last, mut any) = (log.last().index, false);
         for follower in &mut self.all {
             let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
+            if lacks.is_none() {
+                follower.took_ms = follower.lacks.map_or(0, |(_, since)| now.saturating_sub(since));
+            }
             follower.lacks = lacks.or((follower.confirmed < last).then_some((last, now)));
             if follower.next.is_some()
                 && follower.is_whole
@@ -275,7 +281,8 @@ impl Followers {
             let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
             // How far a replica is that has not answered in this term is not known.
             let records = if follower.holds == 0 { 0 } else { last.saturating_sub(follower.holds) };
-            let ms = lacks.map_or(0, |(_, since)| now.saturating_sub(since));
+            let lacks = lacks.filter(|_| follower.counts());
+            let ms = lacks.map_or(0, |(_, since)| now.saturating_sub(since).max(follower.took_ms));
             add(follower.node, ReplicaLag { records, ms, syncing: u64::from(!follower.is_whole) });
         }
     }

@@ -62,9 +62,11 @@ pub(super) struct CoreLink {
     /// This core is the primary of a shard that the peer holds, and the other way round.
     pub(super) leads: bool,
     pub(super) follows: bool,
-    /// See [`BatchHead::room`].
-    pub(super) room: i64,
-    sent_at: Millis,
+    /// This core's use of memory at which the peer is full, if it has a limit.
+    pub(super) ceiling: Option<u64>,
+    /// The last [`BatchHead::room`] that was sent.
+    pub(super) told_room: i64,
+    pub(super) sent_at: Millis,
     /// Time in which this core ran, expected to hear the peer, and did not.
     silent_ms: Millis,
     closed_at: Option<Millis>,
@@ -76,6 +78,11 @@ impl CoreLink {
     #[inline]
     fn unechoed(&self) -> usize {
         (self.sent_bytes - self.echoed_bytes) as usize + self.sections.len()
+    }
+
+    /// The number of its node's cores.
+    pub(super) fn cores(&self) -> usize {
+        usize::from(self.core.1.max(1))
     }
 
     pub(super) fn on_activity(&mut self) {
@@ -142,6 +149,10 @@ impl CoreLinks {
         self.links.iter()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut CoreLink> {
+        self.links.iter_mut()
+    }
+
     /// The link to the core of a node that owns a shard of this core.
     #[inline]
     pub(super) fn find(&self, node: NodeNo, shard: ShardId) -> Option<LinkIndex> {
@@ -169,7 +180,7 @@ impl CoreLinks {
             for core in core_of(view.owned.start)..=core_of(view.owned.end - 1) {
                 let shard = view.owned.clone().find(|&shard| core_of(shard) >= core).unwrap_or(view.owned.start);
                 let (node, core) = (member.no, (core, member.about.cores));
-                added.push(CoreLink { node, core, shard, room: i64::MAX, ..CoreLink::default() });
+                added.push(CoreLink { node, core, shard, told_room: i64::MAX, ..CoreLink::default() });
             }
         }
         self.links.append(&mut added);
@@ -200,11 +211,11 @@ impl CoreLinks {
 
     /// Takes the head of a batch. Returns whether reads are confirmed, and whether the window has opened.
     #[inline]
-    pub(super) fn on_head(&mut self, link: LinkIndex, head: &BatchHead, map_epoch: u64) -> (bool, bool) {
+    pub(super) fn on_head(&mut self, link: LinkIndex, head: &BatchHead, map_epoch: u64, used: u64) -> (bool, bool) {
         let (window, latest) = (self.window, self.round - 1);
         let link = &mut self[link];
         if head.round >= link.heard.0 {
-            link.room = head.room;
+            link.ceiling = (head.room != i64::MAX).then(|| used.saturating_add_signed(head.room));
         }
         link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
         link.owes_echo |= head.wants_echo;
@@ -287,7 +298,7 @@ impl CoreLinks {
             }
             link.sections.clear();
             link.sections.shrink_to(2 * MESSAGE_BYTES);
-            (link.wants_echo, link.owes_echo, link.sent_at) = (false, false, now);
+            (link.wants_echo, link.owes_echo, link.sent_at, link.told_room) = (false, false, now, room);
         }
         self.round += 1;
     }

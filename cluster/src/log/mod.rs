@@ -16,6 +16,8 @@
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
+//! | `memory` | at which use of memory a primary evicts, or refuses writes |
+//! | `progress` | nothing: how far the full syncs are |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
 //! | `api`, `context` | nothing: what the driver sees, and what the hubs lend to the machines |
 //!
@@ -31,7 +33,9 @@ mod copy;
 mod followers;
 mod incoming;
 mod links;
+mod memory;
 mod primary;
+mod progress;
 mod promotion;
 mod record;
 mod replica;

@@ -12,6 +12,7 @@ use super::backlog::{Backlog, LogCursor};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::links::LinkIndex;
+use super::memory::is_too_full_to_fill;
 use super::sync::SyncPage;
 use super::wire::{Ack, Append, Section, unpack_origins};
 use crate::planted::Bug;
@@ -147,7 +148,11 @@ impl LogReplica {
         copy.apply_until(cx, u64::MAX);
         let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
         if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
-            sync.ask(cx, primary);
+            // A copy that is only behind goes on: its sync also removes entries.
+            match cx.placement().is_filling(cx.view.me) && is_too_full_to_fill(cx.store) {
+                true => cx.core.stats.times_full += 1,
+                false => sync.ask(cx, primary),
+            }
         }
     }
 }

@@ -8,7 +8,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::ShardRole;
 
 use super::api::{CopyState, RequestRunner};
-use super::context::{LogUsage, ShardContext};
+use super::context::{LogUsage, ShardContext, majority};
 use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
 use super::links::LinkIndex;
@@ -22,6 +22,7 @@ use crate::ids::{LogPosition, NodeNo};
 use crate::map::Stage;
 use crate::outbox::{DoubtReason, PrimaryDoubt};
 use crate::planted::Bug;
+use crate::view::View;
 
 #[derive(Clone, Debug)]
 enum LogRole {
@@ -98,6 +99,11 @@ impl LoggedShard {
             || !self.incoming.is_empty()
             || matches!(self.role, LogRole::Promoting(_))
             || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
+    }
+
+    /// Whether enough replicas are in reach for a commit.
+    pub(super) fn can_commit(&self, view: &View) -> bool {
+        self.reachable >= majority(view.map.placement(self.id).replicas.len())
     }
 
     /// Ends the present role. The copy stays.

@@ -16,6 +16,8 @@ use super::api::{
 };
 use super::context::{LogCommons, LogUsage, ShardContext};
 use super::links::{CoreLinks, HEARTBEAT_MS};
+use super::memory::{self, SharedMemory};
+use super::progress::SyncPace;
 use super::shard::LoggedShard;
 use super::wire::{BatchHead, LogWireError, Section};
 use crate::ids::{NodeNo, Now};
@@ -50,6 +52,8 @@ pub struct LogShards {
     is_busy: bool,
     doubt_at: Millis,
     check: CheckProgress,
+    memory: SharedMemory,
+    pace: SyncPace,
 }
 
 /// The shard at a place, and what it is lent.
@@ -88,6 +92,8 @@ impl LogShards {
             is_busy: false,
             doubt_at: 0,
             check: CheckProgress::default(),
+            memory: SharedMemory::default(),
+            pace: SyncPace::default(),
         }
     }
 
@@ -152,6 +158,7 @@ impl LogShards {
         store.set_node(me.0);
         store.keep_tombstones(false);
         self.core.links.on_map(now.mono, &self.view);
+        self.limit_memory(now, store);
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
             cx.term = cx.placement().primary_epoch;
@@ -195,7 +202,7 @@ impl LogShards {
         }
         let link = self.place(head.shard).and_then(|_| self.core.links.find(from, head.shard));
         let Some(link) = link.filter(|_| head.to == self.view.me) else { return Ok(()) };
-        let (confirms, opens) = self.core.links.on_head(link, &head, self.view.map.epoch);
+        let (confirms, opens) = self.core.links.on_head(link, &head, self.view.map.epoch, store.needed_bytes());
         while let Some(at) = self.confirming.pop_if(|_| confirms) {
             self.mark(usize::from(at));
         }
@@ -205,6 +212,10 @@ impl LogShards {
         while !bytes.is_empty() {
             let (shard, term, section) = Section::read(&mut bytes)?;
             let at = self.place(shard).ok_or(LogWireError)?;
+            if let Section::Reads { hashes } = section {
+                memory::on_reads(store, hashes);
+                continue;
+            }
             let (shard, mut cx) = lend!(self, at, now, store, out);
             // The head of the answer tells a sender that has missed a term.
             cx.core.links[link].owes_echo |= term < shard.term;
@@ -239,6 +250,9 @@ impl LogShards {
         let ran_ms = (now.mono - std::mem::replace(&mut self.ticked_at, now.mono)).min(HEARTBEAT_MS * 3 / 2);
         self.core.links.on_tick(now.mono, ran_ms);
         self.is_busy = self.core.links.iter().any(|link| link.follows && !link.is_alive);
+        self.limit_memory(now, store);
+        self.memory.report(now.mono, store, &mut self.core.links, &self.view);
+        self.pace.on_tick(now.mono, &self.view, &self.shards);
         let doubts = self.doubt_at <= now.mono;
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -263,6 +277,7 @@ impl LogShards {
     pub fn turn(&mut self, now: Now, store: &mut Store, runner: &mut impl RequestRunner, out: &mut Outbox) {
         self.core.wanted.drain(..).for_each(|hash| store.prefetch_entry(hash));
         let before = self.core.usage;
+        self.limit_memory(now, store);
         loop {
             while let Some(at) = store.next_changed().and_then(|shard| self.place(shard)) {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -284,12 +299,18 @@ impl LogShards {
             }
         }
         self.trim(now, store, out);
-        self.core.links.flush(now.mono, i64::MAX, out);
+        let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
+        self.core.links.flush(now.mono, room, out);
         let (usage, limits) = (self.core.usage, self.core.limits);
         let frees_tail = before.tail_bytes >= limits.core_tail_bytes && usage.tail_bytes < before.tail_bytes;
         if frees_tail || usage.syncs < before.syncs {
             self.mark_all();
         }
+    }
+
+    #[inline]
+    fn limit_memory(&mut self, now: Now, store: &mut Store) {
+        self.is_busy |= self.memory.limit(now.mono, store, &mut self.core.links, (&self.view, &self.shards));
     }
 
     /// Keeps the backlog within its bound. Records that a replica in reach still needs go last.
@@ -421,13 +442,21 @@ impl LogShards {
 
     /// Counters and sizes.
     pub fn stats(&self) -> LogStats {
-        LogStats {
+        let mut stats = LogStats {
+            begun: self.last_id,
             primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
             syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,
             tail_bytes: self.core.usage.tail_bytes as u64,
             backlog_bytes: self.core.usage.backlog_bytes as u64,
             ..self.core.stats
-        }
+        };
+        self.pace.add_to(&mut stats, &self.view, &self.shards);
+        stats
+    }
+
+    /// The node whose memory limit this core's primaries meet before their own.
+    pub fn fullest_replica(&self) -> Option<NodeNo> {
+        self.memory.fullest
     }
 
     /// How far each other node is behind.

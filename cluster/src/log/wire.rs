@@ -16,6 +16,7 @@
 //! | `PageWanted` | I have these versions in this range | `Page` |
 //! | `Forward` | run this request | `Reply` |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
+//! | `Reads` | these keys were read here | |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -214,6 +215,10 @@ pub(super) enum Section<'a> {
         bytes: &'a [u8],
     },
     Where,
+    /// Hashes of 8 bytes, of any shards whose primary is the receiver.
+    Reads {
+        hashes: &'a [u8],
+    },
     /// `round` is that of the message with the `Where`.
     At {
         round: u64,
@@ -281,6 +286,10 @@ impl<'a> Section<'a> {
                 head(to, 10, kind as u8, bytes.len());
                 put(to, [id, index]);
                 bytes
+            }
+            Section::Reads { hashes } => {
+                head(to, 13, 0, hashes.len());
+                hashes
             }
             Section::Where => return head(to, 11, 0, 0),
             Section::At { round, index } => {
@@ -363,6 +372,7 @@ impl<'a> Section<'a> {
                 let [round, index] = take(message)?;
                 Section::At { round, index }
             }
+            13 => Section::Reads { hashes: payload(message)? },
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))

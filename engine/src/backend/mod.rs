@@ -467,6 +467,9 @@ impl Backend for Chosen {
     }
 }
 
+/// Most reads that a replica keeps for its primaries.
+pub(crate) const READ_SAMPLES: usize = 1024;
+
 /// Makes a backend; called once on each core.
 pub type MakeBackend = fn(&BackendConfig) -> Result<Box<dyn Backend>, BackendError>;
 
@@ -548,6 +551,8 @@ pub struct InMemory {
     /// Whether uses of entries are counted, for eviction. They are wherever values may be on disk, so reads that
     /// count nothing change nothing.
     pub(crate) counts_uses: bool,
+    /// The hashes of the first [`READ_SAMPLES`] counted reads since they were taken, if a primary wants them.
+    pub(crate) read_samples: Option<Vec<KeyHash>>,
     journal: Option<Box<Journal>>,
     /// For values that may leave memory.
     tier: Option<Box<Tier>>,
@@ -588,6 +593,7 @@ impl InMemory {
             dropping,
             tables_bytes,
             counts_uses,
+            read_samples: None,
             journal: None,
             tier: None,
             buckets,
@@ -605,7 +611,28 @@ impl InMemory {
     #[inline(always)]
     pub(crate) fn read(&mut self, hash: KeyHash, key: &[u8]) -> Option<&Record> {
         let counts = self.counts_uses;
+        if counts {
+            self.sample_read(hash);
+        }
         self.table(hash).read(hash, key, counts)
+    }
+
+    #[inline]
+    pub(crate) fn sample_read(&mut self, hash: KeyHash) {
+        if let Some(samples) = self.read_samples.as_mut().filter(|samples| samples.len() < READ_SAMPLES) {
+            samples.push(hash);
+        }
+    }
+
+    /// Counts a use of the entry with that hash.
+    pub(crate) fn count_use(&mut self, hash: KeyHash) {
+        let mut key = None;
+        self.table(hash).by_hash(hash, &mut |record| {
+            key = (record.uses() < crate::record::MOST_READS).then(|| record.key().to_vec());
+        });
+        if let Some(key) = key {
+            self.table(hash).read(hash, &key, true);
+        }
     }
 
     #[inline(always)]

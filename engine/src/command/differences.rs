@@ -57,9 +57,9 @@ const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy";
 #[rustfmt::skip]
 const IN_A_CLUSTER: &[(&str, &str)] = &[
     ("scan keys dbsize randomkey", "Show the copies on this node only. On a core's own port (`--core-ports`) all but `RANDOMKEY` show that core's keys."),
-    ("flushall flushdb", "Refused on replicated data. With `--replicas 1` they empty only the node that gets them."),
+    ("flushall flushdb", "Empty the whole cluster, shard by shard; after `-UNKNOWN` some keys may be left. A leaderless cluster refuses them, or with `--replicas 1` empties only the node that gets them."),
     ("exec", "The keys are written one by one: a reader may see some before the others."),
-    ("rename renamenx", "On replicated data, `-OOM` at the memory limit."),
+    ("rename renamenx", "On leaderless replicas, `-OOM` at the memory limit."),
     ("select move", "Work, unlike in Redis Cluster."),
     ("wait", "Returns the number of other replicas that the consistency level writes to. Asked for more, it returns that number after its timeout."),
     ("replicaof slaveof", "Refused while other nodes hold a part of the data."),

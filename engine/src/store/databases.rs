@@ -157,6 +157,46 @@ impl Store {
         Ok(None)
     }
 
+    /// Deletes the entries of one database in one shard: a slice from `from` on. It looks at about `entries` entries,
+    /// and ends when it has deleted `bytes` of keys and values, which a primary keeps until the commit. Returns the
+    /// position to continue from, or `None` at the end of the shard.
+    ///
+    /// # Errors
+    /// [`StoreError::Backend`].
+    pub fn empty_database_in(
+        &mut self,
+        shard: ShardId,
+        database: Database,
+        from: KeyHash,
+        (entries, bytes): (usize, usize),
+        now: Millis,
+    ) -> Result<Option<KeyHash>, StoreError> {
+        if self.state(shard).count(database).keys == 0 {
+            return Ok(None);
+        }
+        self.reads.doomed = None;
+        let mut found: Vec<(KeyHash, Vec<u8>, usize, bool)> = Vec::new();
+        let next = self.backend.list(shard, from, entries, &mut |hash, entry| {
+            if !entry.tombstone && Database::of(entry.key).0 == database {
+                found.push((hash, entry.key.to_vec(), entry.value.len(), is_live(&entry, now)));
+            }
+        });
+        found.sort_unstable_by_key(|(hash, ..)| *hash);
+        let mut deleted = 0;
+        for (hash, key, value_len, live) in found {
+            if deleted > bytes {
+                return Ok(Some(hash));
+            }
+            deleted += key.len() + value_len;
+            if live {
+                self.bury(shard, hash, &key, now)?;
+            } else {
+                self.expire(shard, hash, &key, now)?;
+            }
+        }
+        Ok(next)
+    }
+
     /// Calls `look` with a live entry of a database, chosen by `random`: first a shard, in proportion to its keys,
     /// then one of up to 64 keys after a position in it. Looks at only one shard, unless its keys have expired.
     pub fn random_of(&mut self, database: Database, random: u64, now: Millis, look: &mut dyn FnMut(Entry<'_>)) -> bool {
@@ -226,6 +266,27 @@ mod tests {
 
     fn keys(store: &Store) -> [(u64, u64); 2] {
         [Database::FIRST, THREE].map(|database| (store.count(database).keys, store.count(database).expiring))
+    }
+
+    #[test]
+    fn a_database_is_emptied_in_one_shard_in_slices_of_bounded_size() {
+        for (slice, most) in [((10, usize::MAX), 40), ((1000, 20), 4)] {
+            let mut store = plain();
+            for n in 0..100 {
+                put(&mut store, THREE, &format!("{{a}}{n:02}"), if n < 10 { 5 } else { 0 }, 1);
+                put(&mut store, Database::FIRST, &format!("{{a}}{n:02}"), 0, 1);
+                put(&mut store, THREE, &format!("{{b}}{n:02}"), 0, 1);
+            }
+            let (shard, mut next) = (store.shard_of(store.locate(b"{a}")), Some(KeyHash::MIN));
+            while let Some(from) = next {
+                let before = store.len();
+                next = store.empty_database_in(shard, THREE, from, slice, 9).unwrap();
+                assert!(before - store.len() <= most, "{slice:?}");
+            }
+            assert_eq!(keys(&store), [(100, 0), (100, 0)]);
+            assert_eq!(store.stats().expired, 10);
+            store.invariants();
+        }
     }
 
     #[test]

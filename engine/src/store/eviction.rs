@@ -14,9 +14,9 @@
 //! buckets of all tables, and the sample is taken from the buckets at the hand. So each entry is examined as often
 //! as any other, however uneven the shards are.
 //!
-//! Shards that have copies on other nodes are left alone: a copy that dropped an entry would differ from the
-//! others, and get the entry back. Tombstones are never evicted. Entries that were read from disk may be spared, too:
-//! they are known by their versions, which are older than any made since.
+//! Shards that have copies on other nodes are left alone, except by the primary of a replicated log: a copy that
+//! dropped an entry would differ from the others. Tombstones are never evicted. Entries that were read from disk may be
+//! spared, too: they are known by their versions, which are older than any made since.
 //!
 //! The backend `tiered` evicts only values: they go to disk, and their entries stay (`tiers.rs`). Nothing is lost, so a
 //! write that does not fit the headroom evicts as many as it needs, and is not refused.
@@ -25,6 +25,7 @@
 
 use std::collections::VecDeque;
 
+use super::books::Shard;
 use super::{RemovalCause, Store};
 use crate::Millis;
 use crate::backend::{Backend, Chosen, TableHand, can_leave};
@@ -77,6 +78,8 @@ pub(super) struct Eviction {
     /// The latest time in the entries that were read from disk, if there were any.
     pub(super) restored: Option<Hlc>,
     spares_restored: bool,
+    /// See [`Store::sample_reads`].
+    pub(super) samples_reads: bool,
     /// Bytes of a refused write, in case the client tries again.
     wanted: u64,
     chance: u64,
@@ -139,6 +142,7 @@ impl Store {
         self.config.eviction = policy;
         // The seed of the keys is random enough.
         self.eviction.chance = self.config.keyspace.seed;
+        self.derive_limits();
         self.switch_eviction();
     }
 
@@ -183,11 +187,13 @@ impl Store {
         if self.is_tiered() { EvictionPolicy::AllkeysLfu } else { self.config.eviction }
     }
 
-    fn switch_eviction(&mut self) {
+    pub(super) fn switch_eviction(&mut self) {
         let (policy, shared) = (self.policy(), self.eviction.shared);
         let Chosen::InMemory(tables) = &mut self.backend else { return };
         self.eviction.is_on = policy != EvictionPolicy::NoEviction && shared < self.shards.len();
-        tables.counts_uses = tables.is_tiered() || self.eviction.is_on && policy.counts_reads();
+        let samples = self.eviction.samples_reads && policy.counts_reads();
+        tables.counts_uses = tables.is_tiered() || self.eviction.is_on && policy.counts_reads() || samples;
+        tables.read_samples = samples.then(|| tables.read_samples.take().unwrap_or_default());
         self.eviction.is_owing = self.eviction.is_on;
         if !tables.counts_uses {
             self.eviction.ghosts = GhostPrints::default();
@@ -264,7 +270,7 @@ impl Store {
             return true;
         }
         // No room is freed for a write that needs most of the store.
-        if takes <= self.config.max_memory / 2 {
+        if takes <= self.bounds.most / 2 {
             self.eviction.wanted = self.eviction.wanted.max(takes);
         }
         false
@@ -309,7 +315,7 @@ impl Store {
 
     /// Counts only data: with client buffers included, clients that read much would empty the store.
     pub(super) fn has_room(&self, takes: u64) -> bool {
-        let limit = self.config.max_memory;
+        let limit = self.bounds.evicts_to;
         limit == 0 || self.memory_bytes() as u64 + takes <= limit
     }
 
@@ -344,7 +350,10 @@ impl Store {
         let is_open = |table: usize| {
             !is_sharded || (!shards[table].is_shared && (!policy.is_volatile() || shards[table].expiring > 0))
         };
-        if policy.is_volatile() && shards.iter().all(|shard| shard.expiring == 0) {
+        let has_none =
+            |shard: &Shard| shard.is_shared || 0 == if policy.is_volatile() { shard.expiring } else { shard.live };
+        // One table for all shards would yield samples of shared ones for ever.
+        if (policy.is_volatile() || !is_sharded) && shards.iter().all(has_none) {
             return false;
         }
         sample.clear();
@@ -394,7 +403,7 @@ impl Store {
         let (keys, count) = (std::mem::take(keys), leaving.len());
         let mut gone = true;
         for (at, key) in keys[..count].iter().enumerate() {
-            if at > 0 && self.has_room(self.config.max_memory >> ROOM_AHEAD) {
+            if at > 0 && self.has_room(self.bounds.most >> ROOM_AHEAD) {
                 break;
             }
             let hash = self.locate(key);

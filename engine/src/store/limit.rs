@@ -9,11 +9,14 @@
 //! Before a write is refused, memory that is waiting to be freed is freed. With an eviction policy, entries are
 //! evicted before that (`eviction.rs`), and all writes may use the headroom.
 //!
+//! The primary of a replicated log may have a lower limit than its own, that of a replica (`replicas.rs`).
+//!
 //! Not here: how memory is allocated and freed (the arena).
 
 use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::Backend;
+use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
 use crate::record::{Entry, MAX_KEY_LEN};
 
@@ -33,6 +36,19 @@ const LOGGED_REMOVAL: u64 = 26;
 const LOGGED_CLEARING: u64 = 4;
 /// Removals of single keys leave so much room in the log, for emptying the whole store and for a shutdown.
 const FOR_CLEARING: u64 = 256 << 10;
+
+/// What the limits of a store come from besides its settings, and what they are. In a limit, 0 means none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct MemoryBounds {
+    /// See [`Store::set_taken`].
+    pub(super) taken: u64,
+    /// See [`Store::share_limit`].
+    pub(super) shared: Option<(u64, u64)>,
+    /// `max_memory`, or the lower limit of a replica.
+    pub(super) most: u64,
+    /// The use at which eviction stops.
+    pub(super) evicts_to: u64,
+}
 
 /// Most bytes of a key and its value under this memory limit.
 pub(super) fn largest_entry(max_memory: u64) -> usize {
@@ -100,7 +116,8 @@ impl Store {
 
     /// Changes the memory limit; 0 = none.
     pub fn set_max_memory(&mut self, bytes: u64) {
-        (self.config.max_memory, self.limit) = (bytes, bytes);
+        (self.config.max_memory, self.bounds.taken) = (bytes, 0);
+        self.derive_limits();
         self.largest_entry = largest_entry(bytes);
         self.look_for_room();
     }
@@ -108,9 +125,32 @@ impl Store {
     /// Sets how many bytes of the limit something else uses. Local writes cannot use them. Entries from other
     /// replicas still can.
     pub fn set_taken(&mut self, bytes: u64) {
+        self.bounds.taken = bytes;
+        self.derive_limits();
+    }
+
+    /// Called when one of the things has changed that the limits come from.
+    pub(super) fn derive_limits(&mut self) {
         let max = self.config.max_memory;
         // Zero would mean no limit.
-        self.limit = if max == 0 { 0 } else { max.saturating_sub(bytes).max(1) };
+        let limit = if max == 0 { 0 } else { max.saturating_sub(self.bounds.taken).max(1) };
+        let lower = |own: u64, shared: u64| match (own, shared) {
+            (_, u64::MAX) => own,
+            (0, _) => shared.max(1),
+            _ => own.min(shared.max(1)),
+        };
+        (self.limit, self.bounds.most, self.bounds.evicts_to) = match self.bounds.shared {
+            None => (limit, max, max),
+            Some((most, _)) if self.config.eviction == EvictionPolicy::NoEviction => {
+                (lower(limit, most), lower(max, most), 0)
+            }
+            Some((most, evicts_to)) => (lower(limit, most.min(evicts_to)), lower(max, most), lower(0, evicts_to)),
+        };
+    }
+
+    /// The memory limit, or a replica's if that is lower; 0 = none.
+    pub fn limit_in_force(&self) -> u64 {
+        self.bounds.most
     }
 
     /// The memory limit; 0 = none.
@@ -216,7 +256,7 @@ impl Store {
         let gives = self.backend.describe(shard, hash, key).map_or(0, |replaced| replaced.footprint);
         let takes = most.saturating_sub(gives) as u64;
         if !self.eviction.is_on {
-            let end = self.limit_and_headroom().max(self.config.max_memory.saturating_add(LEAST_HEADROOM));
+            let end = self.limit_and_headroom().max(self.bounds.most.saturating_add(LEAST_HEADROOM));
             // Zero would mean no limit.
             return self.admit_within(self.limit.min(end.saturating_sub(takes)).max(1));
         }
@@ -251,7 +291,7 @@ impl Store {
     /// As [`Store::admit`], for a write whose records take `takes` bytes and free `gives` bytes. It is always
     /// accepted if it needs no more memory than before. If it needs more, it may use the headroom.
     pub(super) fn admit_exchange(&mut self, takes: usize, gives: usize, now: Millis) -> Result<(), StoreError> {
-        if self.config.max_memory == 0 || takes <= gives {
+        if self.bounds.most == 0 || takes <= gives {
             // The value is appended to the log again, however much memory it frees.
             return if self.disk_full { self.admit_within(0) } else { Ok(()) };
         }
@@ -265,7 +305,7 @@ impl Store {
     }
 
     pub(super) fn limit_and_headroom(&self) -> u64 {
-        let max = self.config.max_memory;
+        let max = self.bounds.most;
         max.saturating_add(max / HEADROOM)
     }
 }

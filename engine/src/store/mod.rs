@@ -25,6 +25,7 @@
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `stamps.rs` | how other threads know that what they have read is still current |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
+//! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
 //! | `restore.rs` | how a store is restored from the changes on disk |
 //!
 //! Invariants: versions of a key only grow. Code that changes the backend updates the books in the same call.
@@ -41,6 +42,7 @@ mod merge;
 mod pages;
 mod recording;
 mod replay;
+mod replicas;
 mod restore;
 mod stamps;
 #[cfg(test)]
@@ -66,6 +68,7 @@ use books::{Graves, Shard, grave_bytes};
 use databases::OtherDatabases;
 use eviction::Eviction;
 use expiry::{is_live, lives};
+use limit::MemoryBounds;
 use recording::Recordings;
 
 pub use books::StoreStats;
@@ -221,6 +224,7 @@ pub struct Store {
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
     /// above their share. 0 = no limit.
     limit: u64,
+    bounds: MemoryBounds,
     /// Longest value of a local write; `config.max_value` at most.
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
@@ -281,6 +285,7 @@ impl Store {
             keeps_expired: false,
             shards,
             limit,
+            bounds: MemoryBounds::default(),
             most_brought: usize::MAX,
             eviction: Eviction::default(),
             heat: KeyHeat::new(keyspace.seed),

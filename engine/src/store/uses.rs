@@ -35,6 +35,7 @@ impl Store {
             && is_live
         {
             tables.set_uses(hash, key, uses as u8);
+            (0..count.min(MOST_READS.into())).for_each(|_| tables.sample_read(hash));
         }
     }
 }

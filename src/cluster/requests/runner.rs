@@ -13,6 +13,7 @@ use gridkv_cluster::map::Map;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
+use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded};
 
@@ -20,6 +21,7 @@ use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE};
+use crate::data::flush;
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room::{self, TransactionRoom};
@@ -57,7 +59,13 @@ impl RequestRunner for LogRunner<'_> {
             let ran = match request {
                 Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
                 Ok(LoggedRequest::Order(_)) if run.kind == RequestKind::Read => Err(WRITING_READ.to_owned()),
-                Ok(LoggedRequest::Order(_)) => Err("ERR this node does not know the order".to_owned()),
+                Ok(LoggedRequest::Order(bytes)) => {
+                    flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| {
+                        let start = reply.len();
+                        reply.extend(next);
+                        encoding::end_reply(reply, start, ReplyStatus::Value, 0, (0, 0));
+                    })
+                }
                 Err(text) => Err(text.to_owned()),
             };
             if let Err(text) = ran {

@@ -1,0 +1,404 @@
+//! The memory limit of shards with copies: the fullest replica sets it, and only primaries act on it.
+//!
+//! A replica never refuses a record. Instead each of its messages says how much *room* it has below its limit. A
+//! primary's *ceiling* is its own use plus the least room of its replicas' cores, or its own limit if that is lower.
+//! There it refuses writes, or evicts. So all primaries of a replica stop when it is full.
+//!
+//! Several primaries fill one core, and the one that hears first must not do all the evicting:
+//!
+//! - A primary whose shards have more keys than the others here evicts a little **below** the ceiling. That evens out
+//!   what chance and delay make uneven.
+//! - An excess, as after a lower `maxmemory`, goes in **steps**. In each a primary evicts its share of it. The next
+//!   step waits for an echo, so that nobody evicts again for a report that is old, or while the others have not.
+//!
+//! Replicas also send samples of their reads, or keys that are read only there would look unused.
+//!
+//! Nothing here is needed for safety, and any message may be lost. Not here: which keys go (the store).
+
+use gridkv_engine::Millis;
+use gridkv_engine::evict::EvictionPolicy;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::Store;
+
+use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
+use super::shard::LoggedShard;
+use super::wire::Section;
+use crate::ids::NodeNo;
+use crate::view::View;
+
+/// The room of a core without a limit, and the ceiling of one whose replicas have none.
+const ANY_ROOM: i64 = i64::MAX;
+const NO_CEILING: u64 = u64::MAX;
+/// The shortest time between two steps.
+const STEP_MS: Millis = 20;
+/// The shortest time between two samples of reads.
+const SAMPLE_MS: Millis = 10;
+/// A primary evicts at most this part below the ceiling, as a divisor: when its shards have a quarter more keys.
+const MARGIN: u64 = 32;
+const FULL_MARGIN_AT: f64 = 1.25;
+/// A room is told at once when it has changed by this part, as a divisor, and by so many bytes.
+const NEWS_PART: u64 = 8;
+const NEWS_BYTES: u64 = 4 << 10;
+/// A new copy is filled up to this part above the limit, as a divisor.
+const FILL_HEADROOM: u64 = 16;
+
+/// The keys that the policy may evict, over the shards of which a core has a copy.
+#[derive(Clone, Copy, Debug, Default)]
+struct KeyShares {
+    /// The part of them that this core can evict now.
+    evictable: f64,
+    /// Keys per shard where it is the primary, divided by those of all.
+    density: f64,
+}
+
+impl KeyShares {
+    fn count(store: &Store, view: &View, shards: &[LoggedShard]) -> KeyShares {
+        let (mut all, mut own, mut evictable) = ((0, 0), (0, 0), 0);
+        for shard in shards.iter().filter(|shard| view.map.placement(shard.id).names(view.me)) {
+            let keys = store.evictable_keys(shard.id);
+            all = (all.0 + keys, all.1 + 1);
+            if shard.as_primary().is_some() {
+                own = (own.0 + keys, own.1 + 1);
+                evictable += if shard.can_commit(view) { keys } else { 0 };
+            }
+        }
+        let part = |part: u64, whole: u64| part as f64 / whole.max(1) as f64;
+        KeyShares { evictable: part(evictable, all.0), density: part(own.0 * all.1, all.0 * own.1) }
+    }
+
+    /// What a primary with these shares evicts of an excess in one step: less if it is ahead of the others already.
+    fn part_of(self, excess: u64) -> u64 {
+        let ahead = self.density.min(1.0);
+        excess.min((excess as f64 * self.evictable * ahead * ahead).ceil() as u64)
+    }
+
+    /// Where a primary with these shares evicts.
+    fn level(self, ceiling: u64) -> u64 {
+        let surplus = ((self.density - 1.0) / (FULL_MARGIN_AT - 1.0)).clamp(0.0, 1.0);
+        ceiling - ((ceiling / MARGIN) as f64 * surplus) as u64
+    }
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct SharedMemory {
+    shares: KeyShares,
+    /// The use of memory at which the present step ends.
+    floor: u64,
+    stepped_at: Millis,
+    /// The round whose echo the next step waits for.
+    asked_round: Option<u64>,
+    sampled_at: Millis,
+    /// The node whose room sets the ceiling, unless this core's own limit does.
+    pub(super) fullest: Option<NodeNo>,
+}
+
+impl Default for SharedMemory {
+    fn default() -> SharedMemory {
+        SharedMemory {
+            shares: KeyShares::default(),
+            floor: NO_CEILING,
+            stepped_at: 0,
+            asked_round: None,
+            sampled_at: 0,
+            fullest: None,
+        }
+    }
+}
+
+impl SharedMemory {
+    /// Gives the store its limit. Call it before requests run, and at each tick. Returns whether steps are to come.
+    #[inline]
+    pub(super) fn limit(
+        &mut self,
+        now: Millis,
+        store: &mut Store,
+        links: &mut CoreLinks,
+        (view, shards): (&View, &[LoggedShard]),
+    ) -> bool {
+        if !links.iter().any(|link| link.leads || link.follows) {
+            *self = SharedMemory::default();
+            store.share_limit(None);
+            return false;
+        }
+        let own = store.own_limit().unwrap_or(NO_CEILING);
+        let counts = |link: &&CoreLink| link.leads && link.is_alive && link.ceiling.is_some_and(|at| at < own);
+        let fullest = links.iter().filter(counts).min_by_key(|link| link.ceiling);
+        let ceiling = fullest.and_then(|link| link.ceiling).unwrap_or(own);
+        self.fullest = fullest.map(|link| link.node);
+        // A replica with fewer cores has its excess from several of this node's.
+        let spread = fullest.map_or(1, |link| view.map.placements.len().div_ceil(view.owned.len() * link.cores()));
+        if ceiling == NO_CEILING || store.config().eviction == EvictionPolicy::NoEviction {
+            self.floor = NO_CEILING;
+            store.share_limit(Some((ceiling, NO_CEILING)));
+            return false;
+        }
+        let used = store.needed_bytes();
+        let is_due = self.stepped_at + STEP_MS <= now && used > ceiling - ceiling / MARGIN;
+        if is_due {
+            (self.shares, self.stepped_at) = (KeyShares::count(store, view, shards), now);
+        }
+        let level = self.shares.level(ceiling);
+        if used <= level {
+            (self.floor, self.asked_round) = (level, None);
+        } else if is_due && self.has_heard(links, ceiling) {
+            self.floor = used - self.shares.part_of((used - level).div_ceil(spread as u64));
+        }
+        // Between two steps each write evicts what it takes.
+        store.share_limit(Some((ceiling, level.max(self.floor.min(used)))));
+        used > level && self.shares.evictable > 0.0
+    }
+
+    /// Whether the cores that a step concerns have answered since the last one, which asks them again. Those are the
+    /// full replicas; or, if this core is the full one, its other primaries, which must keep up.
+    fn has_heard(&mut self, links: &mut CoreLinks, ceiling: u64) -> bool {
+        let (round, mut has_heard) = (links.round(), true);
+        let concerns = |link: &CoreLink| match self.fullest {
+            Some(_) => link.leads && link.ceiling == Some(ceiling),
+            None => link.follows,
+        };
+        for link in links.iter_mut().filter(|link| link.is_alive && concerns(link)) {
+            has_heard &= self.asked_round.is_some_and(|asked| link.echoed_round >= asked) && !link.is_stalled;
+            link.wants_echo = true;
+        }
+        if has_heard || self.asked_round.is_none() {
+            self.asked_round = Some(round);
+        }
+        has_heard
+    }
+
+    /// Adds what this core's primaries should hear to the next batches. Returns its room.
+    #[inline]
+    pub(super) fn report(&mut self, now: Millis, store: &mut Store, links: &mut CoreLinks, view: &View) -> i64 {
+        let room = store.room().unwrap_or(ANY_ROOM);
+        for link in links.iter_mut().filter(|link| link.follows && link.is_alive) {
+            let is_news = room.abs_diff(link.told_room) > NEWS_BYTES.max(room.unsigned_abs() / NEWS_PART);
+            // The primary's own use changes, too, and with it the ceiling that this room means.
+            let is_old = room != ANY_ROOM && link.sent_at + HEARTBEAT_MS <= now;
+            link.owes_echo |= is_news || is_old;
+        }
+        if self.sampled_at + SAMPLE_MS <= now {
+            self.sampled_at = now;
+            store.sample_reads(links.iter().any(|link| link.follows));
+            send_reads(store.take_read_samples(), links, view);
+        }
+        room
+    }
+}
+
+/// Sends each primary the hashes that are in its shards.
+fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
+    let mut parts: Vec<(_, ShardId, Vec<u8>)> = Vec::new();
+    for hash in hashes {
+        let shard = view.shard(hash);
+        let Some(link) = links.find(view.map.placement(shard).primary, shard) else { continue };
+        match parts.iter_mut().find(|(known, ..)| *known == link) {
+            Some((.., bytes)) => bytes.extend_from_slice(&hash.0.to_le_bytes()),
+            None => parts.push((link, shard, hash.0.to_le_bytes().to_vec())),
+        }
+    }
+    for (link, shard, hashes) in parts {
+        if links[link].is_alive && !links[link].is_stalled {
+            links.send(link, shard, view.map.placement(shard).primary_epoch, &Section::Reads { hashes: &hashes });
+        }
+    }
+}
+
+/// Counts the reads of a replica as uses.
+pub(super) fn on_reads(store: &mut Store, hashes: &[u8]) {
+    let hashes = hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash)));
+    hashes.clone().for_each(|hash| store.prefetch_place(hash));
+    hashes.for_each(|hash| store.count_use(hash));
+}
+
+/// Whether a new copy must wait with its next page: this core is above its limit by more than replicas differ.
+pub(super) fn is_too_full_to_fill(store: &Store) -> bool {
+    store.own_limit().is_some_and(|limit| store.needed_bytes() > limit.saturating_add(limit / FILL_HEADROOM))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use gridkv_engine::backend::Registry;
+    use gridkv_engine::store::StoreConfig;
+    use rkyv::util::AlignedVec;
+
+    use super::*;
+    use crate::ids::Now;
+    use crate::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
+    use crate::map::testing::three;
+    use crate::outbox::Outbox;
+    use crate::planted::Planted;
+    use crate::quorum::Level;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A request is a key, which gets a value of 500 bytes.
+    #[derive(Default)]
+    struct KeySetter {
+        refused: usize,
+    }
+
+    impl RequestRunner for KeySetter {
+        fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+            each(request);
+        }
+
+        fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
+            let set = run.store.set(run.store.locate(run.request), run.request, &[7; 500], 0, run.wall);
+            reply.push(set.is_ok().into());
+        }
+
+        fn refuse_as_too_large(&mut self, _: &mut Vec<u8>) {
+            unreachable!("all requests are short");
+        }
+
+        fn finish(&mut self, _: u64, result: Result<&[u8], RequestError>) {
+            self.refused += usize::from(result != Ok(&[1]));
+        }
+    }
+
+    /// Three nodes of one core, each the primary of a third of the shards.
+    struct CacheWorld {
+        nodes: Vec<(LogShards, Store)>,
+        /// Milliseconds that a message to each node takes.
+        delays: [Millis; 3],
+        messages: Vec<(Millis, usize, NodeNo, AlignedVec)>,
+        now: Now,
+        written: u64,
+        runner: KeySetter,
+    }
+
+    impl CacheWorld {
+        fn new(limits: [u64; 3], eviction: EvictionPolicy) -> CacheWorld {
+            let mut map = three().with_log();
+            map.placements.iter_mut().zip((1..=3).cycle()).for_each(|(placement, no)| placement.primary = NodeNo(no));
+            let (map, now) = (Arc::new(map), Now { mono: 1000, wall: 1000 });
+            let node = |(max_memory, no): (u64, u16)| {
+                let (me, map, alive) = (NodeNo(no), map.clone(), (1..=3).map(NodeNo).collect());
+                let view = View { me, map, alive, owned: 0..32, isolated: false, quarantined: false, ends_at: None };
+                let (keyspace, owned) = (view.keyspace(), view.owned.clone());
+                let config = StoreConfig { keyspace, owned, max_memory, eviction, ..StoreConfig::default() };
+                let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
+                let (mut store, map) = (Store::new(config, backend), view.map.clone());
+                let mut log = LogShards::new(view, LogLimits::default(), Planted::default());
+                log.on_map(now, &mut store, map, me, &mut Outbox::new());
+                (log, store)
+            };
+            let nodes = limits.into_iter().zip(1..).map(node).collect();
+            let mut world = CacheWorld {
+                nodes,
+                delays: [1; 3],
+                messages: Vec::new(),
+                now,
+                written: 0,
+                runner: KeySetter::default(),
+            };
+            world.run(500, 0);
+            world
+        }
+
+        /// Lets time pass, in which the first node writes so many new keys in each millisecond.
+        fn run(&mut self, ms: Millis, writes: u64) {
+            for _ in 0..ms {
+                self.now.mono += 1;
+                for token in self.written..self.written + writes {
+                    let (key, (log, store)) = (token.to_le_bytes(), &mut self.nodes[0]);
+                    let (hash, kind, level) = (store.locate(&key), RequestKind::Blind, Level::Quorum);
+                    log.begin(self.now, store, LogRequest { token, hash, kind, level, bytes: &[&key] });
+                }
+                self.written += writes;
+                (0..3).for_each(|at| self.turn(at));
+            }
+        }
+
+        fn turn(&mut self, at: usize) {
+            let ((log, store), now, out) = (&mut self.nodes[at], self.now, &mut Outbox::new());
+            for (.., from, bytes) in self.messages.extract_if(.., |(due, to, ..)| *to == at && *due <= now.mono) {
+                log.on_message(now, store, from, &bytes, out).unwrap();
+            }
+            log.on_deadline(now, store, out);
+            if log.has_work() || store.has_changes() {
+                log.turn(now, store, &mut self.runner, out);
+            }
+            store.evict(now.wall, 512);
+            for (send, bytes) in out.sends() {
+                let (to, mut aligned) = (usize::from(send.to.0) - 1, AlignedVec::new());
+                aligned.extend_from_slice(bytes);
+                self.messages.push((now.mono + self.delays[to], to, log.view().me, aligned));
+            }
+        }
+
+        /// All copies are equal and use nearly `limit`, and each primary has about its part of the keys.
+        #[track_caller]
+        fn assert_full_and_even(&self, limit: u64) {
+            let digests = |store: &Store| (0..32).map(|shard| store.digest(ShardId(shard))).collect::<Vec<_>>();
+            for (_, store) in &self.nodes {
+                let used = store.needed_bytes();
+                assert!((limit * 9 / 10..=limit + limit / 64).contains(&used), "{used} of {limit}");
+                assert_eq!(digests(store), digests(&self.nodes[0].1));
+            }
+            for (log, store) in &self.nodes {
+                let own = (0..32).map(ShardId).filter(|&shard| log.copy(shard).is_serving);
+                let keys: u64 = own.map(|shard| store.evictable_keys(shard)).sum();
+                assert!(keys > store.len() / 4, "{keys} of {}, delays {:?}", store.len(), self.delays);
+            }
+        }
+    }
+
+    #[test]
+    fn all_primaries_of_a_small_replica_evict_alike() {
+        let mut world = CacheWorld::new([0, 8 * MIB, MIB], EvictionPolicy::AllkeysLfu);
+        world.run(2000, 10);
+        world.run(500, 0);
+        world.assert_full_and_even(MIB);
+        assert_eq!(world.runner.refused, 0);
+        assert_eq!(
+            world.nodes.iter().map(|(log, _)| log.fullest_replica()).collect::<Vec<_>>()[1..],
+            [Some(NodeNo(3)), None]
+        );
+    }
+
+    /// The replica goes on to tell its excess while the evictions are on their way to it.
+    #[test]
+    fn a_lowered_limit_takes_its_share_from_each_primary_and_no_more_however_slow_the_replica_is() {
+        for delay in [1, 400] {
+            let mut world = CacheWorld::new([0; 3], EvictionPolicy::AllkeysRandom);
+            world.run(400, 10);
+            world.run(100, 0);
+            world.delays[2] = delay;
+            world.nodes[2].1.set_max_memory(MIB);
+            world.run(3000 + 30 * delay, 0);
+            world.assert_full_and_even(MIB);
+        }
+    }
+
+    #[test]
+    fn a_primary_that_cannot_commit_evicts_nothing() {
+        let mut world = CacheWorld::new([0; 3], EvictionPolicy::AllkeysLfu);
+        world.run(400, 10);
+        world.run(100, 0);
+        let (log, store) = &mut world.nodes[0];
+        log.on_alive(world.now, store, BTreeSet::from([NodeNo(1)]), &mut Outbox::new());
+        store.set_max_memory(MIB);
+        world.run(1000, 0);
+        assert_eq!(world.nodes[0].1.stats().evicted, 0);
+    }
+
+    #[test]
+    fn without_a_policy_a_full_replica_stops_all_its_primaries_while_it_is_in_reach() {
+        let mut world = CacheWorld::new([0, 0, MIB], EvictionPolicy::NoEviction);
+        world.run(400, 10);
+        world.run(100, 0);
+        world.assert_full_and_even(MIB);
+        assert_eq!(world.runner.refused as u64, world.written - world.nodes[0].1.len());
+        for (log, store) in &mut world.nodes[..2] {
+            log.on_alive(world.now, store, BTreeSet::from([NodeNo(1), NodeNo(2)]), &mut Outbox::new());
+        }
+        let before = world.nodes[0].1.len();
+        world.run(100, 10);
+        assert!(world.nodes[0].1.len() > before + 500);
+    }
+}

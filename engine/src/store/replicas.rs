@@ -1,0 +1,138 @@
+//! Memory with replicas: what a store tells the primaries of its shards, and the limit that it obeys as a primary.
+//!
+//! Not here: what that limit is (the crate `gridkv-cluster`), and how a write meets it (`limit.rs`, `eviction.rs`).
+
+use super::Store;
+use super::limit::RECLAIMED_AT_ONCE;
+use crate::backend::Chosen;
+use crate::evict::EvictionPolicy;
+use crate::hash::{KeyHash, ShardId};
+
+impl Store {
+    /// The memory limit that this store's own settings give, if any.
+    #[inline]
+    pub fn own_limit(&self) -> Option<u64> {
+        let max = self.config.max_memory;
+        // With a policy only data counts, as for any eviction.
+        let taken = if self.config.eviction == EvictionPolicy::NoEviction { self.bounds.taken } else { 0 };
+        (max != 0).then(|| max.saturating_sub(taken).max(1))
+    }
+
+    /// Bytes in use, without those that [`Store::tidy`] can free.
+    #[inline]
+    pub fn needed_bytes(&self) -> u64 {
+        let idle = if let Chosen::InMemory(tables) = &self.backend { tables.idle_bytes() } else { 0 };
+        (self.memory_bytes() - idle) as u64
+    }
+
+    /// Bytes left below [`Store::own_limit`]; negative above it. A store at its limit first frees a slice of the memory
+    /// that no entry needs: as a replica it has no writes of its own that would.
+    #[inline]
+    pub fn room(&mut self) -> Option<i64> {
+        let limit = self.own_limit()?;
+        if self.memory_bytes() as u64 > limit && !self.reclaim(RECLAIMED_AT_ONCE) {
+            self.tidy(RECLAIMED_AT_ONCE);
+        }
+        // The highest number may stand for no limit.
+        Some(limit.min(i64::MAX as u64 - 1) as i64 - self.needed_bytes() as i64)
+    }
+
+    /// Sets the two limits of a primary, in bytes: one that takes the place of `max_memory` if it is lower, and the use
+    /// at which eviction stops. The second may be the higher, because other primaries evict, too. `None` ends that.
+    #[inline]
+    pub fn share_limit(&mut self, limits: Option<(u64, u64)>) {
+        if self.bounds.shared != limits {
+            self.bounds.shared = limits;
+            self.derive_limits();
+            self.look_for_room_if_over();
+        }
+    }
+
+    /// The keys of a shard that the policy may evict.
+    pub fn evictable_keys(&self, shard: ShardId) -> u64 {
+        if self.config.eviction.is_volatile() { self.state(shard).expiring } else { self.state(shard).live }
+    }
+
+    /// Sets whether reads are sampled for [`Store::take_read_samples`], as long as the policy counts reads.
+    pub fn sample_reads(&mut self, samples: bool) {
+        if std::mem::replace(&mut self.eviction.samples_reads, samples) != samples {
+            self.switch_eviction();
+        }
+    }
+
+    /// The hashes of the keys that were read since the last call: one for each read, up to a thousand or so.
+    pub fn take_read_samples(&mut self) -> Vec<KeyHash> {
+        let Chosen::InMemory(tables) = &mut self.backend else { return Vec::new() };
+        tables.read_samples.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Counts a read that another replica has served as a use of the entry with that hash, if this store has one.
+    pub fn count_use(&mut self, hash: KeyHash) {
+        let owns = self.owns(hash);
+        if let Chosen::InMemory(tables) = &mut self.backend
+            && tables.counts_uses
+            && owns
+        {
+            tables.count_use(hash);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::testing::*;
+    use crate::store::{StoreConfig, StoreError};
+
+    const KIB: u64 = 1 << 10;
+
+    fn cache(max_memory: u64, eviction: EvictionPolicy) -> Store {
+        store(StoreConfig { max_memory, eviction, ..StoreConfig::default() })
+    }
+
+    fn fill(store: &mut Store, keys: std::ops::Range<usize>) -> Result<(), StoreError> {
+        keys.map(|n| format!("k{n}").into_bytes())
+            .try_for_each(|key| store.set(store.locate(&key), &key, &[7; 1000], 0, 1).map(drop))
+    }
+
+    #[test]
+    fn a_shared_limit_refuses_writes_in_a_store_without_a_limit_until_it_ends() {
+        let mut store = cache(0, EvictionPolicy::NoEviction);
+        store.share_limit(Some((500 * KIB, u64::MAX)));
+        assert_eq!(fill(&mut store, 0..1000), Err(StoreError::OutOfMemory));
+        assert!(store.needed_bytes().abs_diff(500 * KIB) < 8 * KIB && store.room().is_none());
+        store.share_limit(None);
+        assert_eq!(fill(&mut store, 0..1000), Ok(()));
+    }
+
+    #[test]
+    fn eviction_stops_at_its_own_limit_even_above_the_stores() {
+        let mut store = cache(0, EvictionPolicy::AllkeysLfu);
+        fill(&mut store, 0..2000).unwrap();
+        store.set_max_memory(500 * KIB);
+        store.share_limit(Some((500 * KIB, 1500 * KIB)));
+        while store.evict(1, 100) {}
+        assert!((1400 * KIB..=1500 * KIB).contains(&store.needed_bytes()), "{}", store.needed_bytes());
+        assert_eq!(store.room(), Some(500 * KIB as i64 - store.needed_bytes() as i64));
+        assert_eq!(fill(&mut store, 2000..3000), Ok(()), "each write evicts what it takes");
+        assert!(store.needed_bytes() <= 1500 * KIB);
+    }
+
+    #[test]
+    fn reads_of_a_replica_count_at_its_primary() {
+        let [mut primary, mut replica] = [(); 2].map(|()| cache(0, EvictionPolicy::AllkeysLfu));
+        fill(&mut primary, 0..2).and(fill(&mut replica, 0..2)).unwrap();
+        replica.set_shared(|_| true);
+        replica.sample_reads(true);
+        for key in ["k1", "k1", "absent"] {
+            replica.read(key, 1);
+        }
+        replica.take_read_samples().into_iter().for_each(|hash| primary.count_use(hash));
+        assert_eq!([b"k0", b"k1"].map(|key| primary.uses(primary.locate(key), key)), [0, 2]);
+        (0..5000).for_each(|_| drop(replica.read("k0", 1)));
+        assert_eq!(replica.take_read_samples().len(), crate::backend::READ_SAMPLES);
+        replica.set_eviction(EvictionPolicy::AllkeysRandom);
+        replica.read("k0", 1);
+        assert_eq!(replica.take_read_samples(), []);
+    }
+}

@@ -1,0 +1,203 @@
+//! The replicas of this node's primaries, for `admin status`, the metrics page and the log: how far they are behind,
+//! and whether one is full or has differed.
+//!
+//! Only a shard's primary knows what its replicas lack. So each node reports on the shards whose primary it is, and
+//! never on itself. Primaries are spread over all nodes, so a slow node shows in the reports of the others.
+//!
+//! Not here: how lag is measured ([`gridkv_cluster::log::LogShards::lags`]).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::{LogStats, ReplicaLag};
+use gridkv_cluster::map::Member;
+use gridkv_engine::Millis;
+use serde_json::{Value, json};
+
+use crate::cluster::ClusterView;
+use crate::cores::CoreRc;
+use crate::cores::gather::each_core;
+use crate::metrics::{MetricKind, MetricsPage};
+
+/// From this lag on, an operator is told to look at the replica.
+const LONG_LAG_MS: Millis = 5000;
+
+/// What the replicated logs of one core report; all zero in a leaderless cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CoreLogReport {
+    pub(crate) stats: LogStats,
+    pub(crate) lags: BTreeMap<NodeNo, ReplicaLag>,
+    /// The node whose memory limit its primaries meet before their own.
+    pub(crate) fullest: Option<SocketAddr>,
+}
+
+/// The report of this core.
+pub(crate) fn of_core(core: &CoreRc) -> CoreLogReport {
+    let part = core.cluster_part.borrow();
+    let report = part.as_ref().and_then(|part| {
+        let log = part.log()?;
+        let fullest = log.fullest_replica().and_then(|no| log.view().map.member(no)).map(|member| member.about.peer);
+        Some(CoreLogReport { stats: log.stats(), lags: log.lags(part.now()), fullest })
+    });
+    report.unwrap_or_default()
+}
+
+/// Logs that copies of this core have differed from their primaries. `before` are those already logged.
+pub(crate) fn report_mismatches(core: &CoreRc, before: &mut u64) {
+    let part = core.cluster_part.borrow();
+    let Some(all) = part.as_ref().and_then(|part| Some(part.log()?.stats().mismatches)) else { return };
+    let shards = all.saturating_sub(std::mem::replace(before, all));
+    if shards > 0 {
+        tracing::error!(
+            core = core.id.0,
+            shards,
+            "replicas on this node differed from their primaries, and are replaced by a full sync; the cause is faulty \
+             memory or a bug: please report it"
+        );
+    }
+}
+
+/// The lag of each member that has a replica of a shard whose primary is this node.
+fn by_member<'a>(view: &'a ClusterView, cores: &[CoreLogReport]) -> Vec<(&'a Member, ReplicaLag)> {
+    let follows = |member: &&Member| {
+        member.no != view.me && view.map.placements.iter().any(|p| p.primary == view.me && p.names(member.no))
+    };
+    let summed = |member: &'a Member| {
+        let mut sum = ReplicaLag::default();
+        for lag in cores.iter().filter_map(|core| core.lags.get(&member.no)) {
+            sum.records += lag.records;
+            sum.syncing += lag.syncing;
+            sum.ms = sum.ms.max(lag.ms);
+        }
+        (member, sum)
+    };
+    view.map.present().filter(follows).map(summed).collect()
+}
+
+fn seconds(lag: &ReplicaLag) -> f64 {
+    lag.ms as f64 / 1e3
+}
+
+/// Adds the replicated log to the JSON of `admin status`.
+pub(crate) async fn add_to_status(core: &CoreRc, view: &ClusterView, status: &mut Value) {
+    add(view, &each_core(core, of_core).await, status);
+}
+
+fn add(view: &ClusterView, cores: &[CoreLogReport], status: &mut Value) {
+    if !view.map.has_log() {
+        status["lag"] = Value::Null;
+        return;
+    }
+    let lags = by_member(view, cores);
+    let of = |(member, lag): &(&Member, ReplicaLag)| {
+        json!({
+            "no": member.no.0,
+            "peer": member.about.peer.to_string(),
+            "records": lag.records,
+            "seconds": seconds(lag),
+            "syncing": lag.syncing,
+        })
+    };
+    let primaries = view.map.placements.iter().filter(|placement| placement.primary == view.me).count();
+    status["lag"] = json!({ "primary_of": primaries, "replicas": lags.iter().map(of).collect::<Vec<_>>() });
+    status["here"]["mismatches"] = cores.iter().map(|core| core.stats.mismatches).sum::<u64>().into();
+    if let Some(peer) = cores.iter().find_map(|core| core.fullest).filter(|_| status["state"] == "full") {
+        let cure = "raise maxmemory there, delete keys, or add nodes";
+        status["to_do"] =
+            format!("the memory of the replica {peer} is full, so this node refuses writes: {cure}").into();
+    }
+    // Other advice is about graver things, such as the same node being out of reach.
+    let slowest = lags.iter().max_by_key(|(_, lag)| lag.ms).filter(|(_, lag)| lag.ms >= LONG_LAG_MS);
+    if let Some((member, lag)) = slowest.filter(|_| status["to_do"].is_null()) {
+        let (peer, seconds) = (member.about.peer, lag.ms / 1000);
+        status["to_do"] =
+            format!("check the CPU and the network of {peer}: its replicas are {seconds} s behind").into();
+    }
+}
+
+/// Writes the lag of each replica. Its label is its address, which unlike its number outlasts a restart.
+pub(crate) fn write_metrics(page: &mut MetricsPage, view: &ClusterView, cores: &[CoreLogReport]) {
+    let lags: BTreeMap<SocketAddr, ReplicaLag> =
+        by_member(view, cores).into_iter().map(|(member, lag)| (member.about.peer, lag)).collect();
+    let mut family = |name: &str, help: &str, value: fn(&ReplicaLag) -> f64| {
+        let samples = lags.iter().map(|(peer, lag)| (peer.to_string(), value(lag)));
+        page.labelled(&format!("gridkv_cluster_replica_{name}"), MetricKind::Gauge, help, "replica", samples);
+    };
+    family("lag_records", "Records of this node's primaries that a replica has not confirmed.", |l| l.records as f64);
+    family("lag_seconds", "For how long a replica has lacked a record of this node's primaries.", seconds);
+    family("syncing_shards", "Shards of this node's primaries that a replica gets by a full sync.", |l| {
+        l.syncing as f64
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::commands::cluster::tests::three;
+    use crate::metrics::page;
+    use crate::metrics::tests::{node, parse_page, value};
+
+    /// The view of the first node, which is the primary of all shards.
+    fn of_primary() -> ClusterView {
+        let view = three();
+        ClusterView { me: NodeNo(1), map: Arc::new((*view.map).clone().with_log()), ..view }
+    }
+
+    /// A core behind which the third node lags.
+    fn core(records: u64, ms: Millis) -> CoreLogReport {
+        let mut lag = ReplicaLag::default();
+        (lag.records, lag.ms) = (records, ms);
+        CoreLogReport { lags: [(NodeNo(3), lag)].into(), ..CoreLogReport::default() }
+    }
+
+    fn status(view: &ClusterView, cores: &[CoreLogReport]) -> Value {
+        let mut status = json!({ "to_do": null });
+        add(view, cores, &mut status);
+        status
+    }
+
+    #[test]
+    fn the_status_has_each_replica_of_this_nodes_primaries() {
+        let seen = status(&of_primary(), &[core(5, 300), core(2, 1500)]);
+        let replicas = json!([
+            { "no": 2, "peer": "10.0.0.2:7380", "records": 0, "seconds": 0.0, "syncing": 0 },
+            { "no": 3, "peer": "10.0.0.3:7380", "records": 7, "seconds": 1.5, "syncing": 0 },
+        ]);
+        assert_eq!(seen["lag"], json!({ "primary_of": 32, "replicas": replicas }));
+        assert_eq!(seen["to_do"], Value::Null);
+        let of_replica = ClusterView { me: NodeNo(2), ..of_primary() };
+        assert_eq!(status(&of_replica, &[])["lag"], json!({ "primary_of": 0, "replicas": [] }));
+        assert_eq!(status(&three(), &[])["lag"], Value::Null, "a leaderless cluster has no lag");
+    }
+
+    #[test]
+    fn a_long_lag_is_the_next_step_unless_there_is_another() {
+        let to_do = status(&of_primary(), &[core(5, 7200)])["to_do"].clone();
+        assert_eq!(to_do, "check the CPU and the network of 10.0.0.3:7380: its replicas are 7 s behind");
+        let mut status = json!({ "to_do": "start it" });
+        add(&of_primary(), &[core(5, 7200)], &mut status);
+        assert_eq!(status["to_do"], "start it");
+    }
+
+    #[test]
+    fn a_node_that_refuses_writes_for_a_replica_names_it() {
+        let cores = [CoreLogReport { fullest: "10.0.0.3:7380".parse().ok(), ..CoreLogReport::default() }];
+        assert_eq!(status(&of_primary(), &cores)["to_do"], Value::Null);
+        let mut status = json!({ "state": "full", "to_do": "raise this node's limit" });
+        add(&of_primary(), &cores, &mut status);
+        assert!(status["to_do"].as_str().unwrap().starts_with("the memory of the replica 10.0.0.3:7380 is full"));
+    }
+
+    #[test]
+    fn each_replica_has_its_own_samples() {
+        let mut page = page(&node());
+        write_metrics(&mut page, &of_primary(), &[core(5, 300), core(2, 1500)]);
+        let samples = parse_page(&page.text());
+        let at = |name: &str, peer| value(&samples, &format!("gridkv_cluster_replica_{name}"), &[("replica", peer)]);
+        assert_eq!([at("lag_records", "10.0.0.3:7380"), at("lag_seconds", "10.0.0.3:7380")], [7.0, 1.5]);
+        assert_eq!([at("lag_records", "10.0.0.2:7380"), at("syncing_shards", "10.0.0.2:7380")], [0.0, 0.0]);
+    }
+}
