@@ -154,6 +154,16 @@ pub enum Rule {
     Linearizable,
     /// The linearizability checker comes to a result.
     Undecided,
+    /// A request takes effect at most once, and its reply is that of the run that did.
+    ExactlyOnce,
+    /// The writes that a core begins on a shard take effect in that order.
+    WriteOrder,
+    /// A read at level `one` sees the finished writes of its core, and those at level `all`.
+    OwnWrites,
+    /// What is committed never leaves the log, and a read at level `one` shows nothing else.
+    Committed,
+    /// Replicas at one position of the log have the same contents.
+    EqualCopies,
 }
 
 impl Rule {
@@ -178,6 +188,24 @@ impl Rule {
             Bug::JointUnion | Bug::VoterForgets => &[OneMap],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
+            Bug::RetryRunsTwice => &[ExactlyOnce],
+            Bug::UnconfirmedRead
+            | Bug::UncommittedRead
+            | Bug::HastyReplicaRead
+            | Bug::ReadIndexIsCommit
+            | Bug::ReplicaExpires => &[Linearizable, Durability],
+            Bug::UndoForgotten | Bug::ChangeLeftOut | Bug::PageOvertakes | Bug::PageShowsTail => {
+                &[Linearizable, Durability, EqualCopies]
+            }
+            Bug::PromotionAsksNobody
+            | Bug::LongestLogWins
+            | Bug::ServesBeforeFirstCommit
+            | Bug::CutsTailEarly
+            | Bug::TakesOlderTerm
+            | Bug::FillingCounts
+            | Bug::FilledTooSoon
+            | Bug::SyncingCounts
+            | Bug::MoveCommitsOldOnly => &[Linearizable, Durability, Committed],
         }
     }
 }
@@ -191,7 +219,7 @@ pub struct Violation {
     pub what: String,
     /// When it was detected, in microseconds.
     pub at: u64,
-    /// The key that it concerns, if there is one, and whether that is a counter.
+    /// The key that it concerns, if there is one, and whether that is a counter. Under the log, the shard.
     pub key: Option<(u64, bool)>,
 }
 

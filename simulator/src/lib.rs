@@ -15,6 +15,7 @@
 //! | [`founding`] | instances that start together, and agree on one cluster |
 //! | [`history`] | the results that clients got, and the check of the promises |
 //! | [`linearizable`] | the same results, for the linearizability checker |
+//! | [`log`] | the options, commands and checker of worlds with the replicated log |
 //! | [`forged`] | wrong histories, to test the checkers |
 //! | [`trace`] | the events of a run, as a hash and as a drawing |
 //!
@@ -25,6 +26,7 @@ pub mod forged;
 pub mod founding;
 pub mod history;
 pub mod linearizable;
+pub mod log;
 pub mod network;
 pub mod node;
 pub mod options;
@@ -108,13 +110,16 @@ pub fn shrink(options: &Options, planted: Planted, rule: Rule, most: usize) -> (
         }
         piece = piece.div_ceil(2);
     }
-    let simpler: [fn(&mut Options); 6] = [
+    let simpler: [fn(&mut Options); 9] = [
         |o| o.duplicates = 0,
         |o| o.loss = 0,
         |o| o.reorder = false,
         |o| o.skew_ms = 0,
         |o| o.cores = 1,
         |o| o.clients = 1,
+        |o| o.log.iter_mut().for_each(|log| log.cores = vec![1]),
+        |o| o.log.iter_mut().for_each(|log| log.meddle_ms = 0),
+        |o| o.log.iter_mut().for_each(|log| log.turn_us = 0),
     ];
     for simplify in simpler {
         let mut simple = best.clone();
@@ -143,6 +148,16 @@ mod tests {
                 let run = run(&options, Planted::default());
                 assert_eq!(run.violation, None, "seed {seed} with {:?}", options.control);
             }
+        }
+    }
+
+    #[test]
+    fn a_few_seeds_of_the_log() {
+        for seed in 1..=3 {
+            let options = Options::of_log(seed, 6);
+            let [first, second] = [0, 1].map(|_| run(&options, Planted::default()));
+            assert_eq!((first.violation, first.hash), (None, second.hash), "seed {seed}");
+            assert!(first.stats.checked > 50, "seed {seed}: {:?}", first.stats);
         }
     }
 

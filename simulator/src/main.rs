@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_simulator::history::Rule;
 use gridkv_simulator::options::{Control, Options};
@@ -16,6 +16,16 @@ use gridkv_simulator::{self as sim, Run, forged};
 const FAULTS: u64 = 12;
 /// Fewest operations of each seed that a promise applies to.
 const CHECKED: u64 = 5;
+
+/// The bugs of the control plane that worlds with the log look for, besides the log's own.
+const OF_CONTROL: [Bug; 4] = [Bug::HastyMove, Bug::SameLife, Bug::JointUnion, Bug::VoterForgets];
+
+/// How the copies of a shard are kept equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Mode {
+    Leaderless,
+    Log,
+}
 
 /// Whole clusters in one thread, under virtual time, from one seed.
 #[derive(Parser, Debug)]
@@ -29,9 +39,15 @@ struct Args {
     /// Run this seed alone, and tell more.
     #[arg(long)]
     seed: Option<u64>,
-    /// Simulated seconds of faults in each run.
-    #[arg(long, default_value_t = 60)]
-    seconds: u64,
+    /// Simulated seconds of faults in each run [default: 60; 15 under the log, but for weeks]
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// The replication mode of the clusters.
+    #[arg(long, value_enum, default_value = "leaderless", conflicts_with_all = ["control", "disks", "founding"])]
+    replication: Mode,
+    /// Under the log: go on after a check inside the replicas has failed, and report what clients notice.
+    #[arg(long)]
+    patient: bool,
     /// Threads; each run has one.
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -73,6 +89,27 @@ struct Args {
     verbose: bool,
 }
 
+impl Args {
+    fn usual_seconds(&self) -> u64 {
+        if self.replication == Mode::Log && !self.week { 15 } else { 60 }
+    }
+
+    fn seconds(&self) -> u64 {
+        self.seconds.unwrap_or(self.usual_seconds())
+    }
+
+    fn bugs(&self) -> Vec<Bug> {
+        match self.replication {
+            Mode::Leaderless => Bug::ALL.to_vec(),
+            Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
+        }
+    }
+
+    fn planted(&self) -> Planted {
+        self.bug.as_deref().map_or(Planted::default(), |name| Planted::with(bug(name, &self.bugs())))
+    }
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     // Panics are caught and reported; their message would only disturb the output.
@@ -81,21 +118,23 @@ fn main() -> ExitCode {
         return founding(&args);
     }
     if let Some(seed) = args.seed {
-        let planted = args.bug.as_deref().map_or(Planted::default(), |name| Planted::with(bug(name)));
-        return single(seed, &args, planted);
+        return single(seed, &args, args.planted());
     }
     if args.planted {
         return planted(&args);
     }
-    let blind = forged::blind_spots(1000);
-    blind.iter().take(5).for_each(|spot| println!("checkers: {spot}"));
-    println!("checkers: 1000 wrong histories, {} blind spots", blind.len());
-    let planted = args.bug.as_deref().map_or(Planted::default(), |name| Planted::with(bug(name)));
-    let failed = many(&args, planted);
-    match failed == 0 && blind.is_empty() {
+    let checkers_see = args.replication == Mode::Log || rejects_forged_histories();
+    match many(&args, args.planted()) == 0 && checkers_see {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
     }
+}
+
+fn rejects_forged_histories() -> bool {
+    let blind = forged::blind_spots(1000);
+    blind.iter().take(5).for_each(|spot| println!("checkers: {spot}"));
+    println!("checkers: 1000 wrong histories, {} blind spots", blind.len());
+    blind.is_empty()
 }
 
 /// Lets instances found clusters. Each seed runs twice: once without faults, and once with all kinds.
@@ -141,17 +180,24 @@ fn founding(args: &Args) -> ExitCode {
 }
 
 fn draw(seed: u64, args: &Args) -> Options {
-    Options { linearizable: args.linearizable, ..draw_world(seed, args) }
+    Options { linearizable: args.linearizable, is_patient: args.patient, ..draw_world(seed, args) }
 }
 
 fn draw_world(seed: u64, args: &Args) -> Options {
+    if args.replication == Mode::Log {
+        return if args.week {
+            Options::week_of_log(seed, args.seconds())
+        } else {
+            Options::of_log(seed, args.seconds())
+        };
+    }
     if args.week {
-        return Options::week(seed, args.seconds);
+        return Options::week(seed, args.seconds());
     }
     if args.disks {
-        return Options::on_disk(seed, args.seconds);
+        return Options::on_disk(seed, args.seconds());
     }
-    let options = Options::draw(seed, args.seconds);
+    let options = Options::draw(seed, args.seconds());
     match args.control.as_deref() {
         None => options,
         Some("planes") if options.control == Control::Authority => options.with_planes(),
@@ -164,10 +210,10 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     }
 }
 
-fn bug(name: &str) -> Bug {
-    let found = Bug::ALL.into_iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name));
+fn bug(name: &str, bugs: &[Bug]) -> Bug {
+    let found = bugs.iter().copied().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(name));
     found.unwrap_or_else(|| {
-        eprintln!("there is no bug {name}; there are {:?}", Bug::ALL);
+        eprintln!("there is no bug {name}; there are {bugs:?}");
         std::process::exit(2)
     })
 }
@@ -242,7 +288,7 @@ fn many(args: &Args, planted: Planted) -> usize {
                     let differs = seed.is_multiple_of(20) && sim::run(&options, planted).hash != run.hash;
                     let mut sum = sum.lock().expect("no panic");
                     sum.planes += u64::from(options.control == Control::Planes);
-                    add(&mut sum, seed, &run, differs, if args.week { 0 } else { args.seconds });
+                    add(&mut sum, seed, &run, differs, !args.week && args.seconds() >= args.usual_seconds());
                     if let (Some(violation), true) = (&run.violation, true) {
                         println!("seed {seed}: {violation}");
                         if args.verbose {
@@ -274,7 +320,7 @@ fn many(args: &Args, planted: Planted) -> usize {
     sum.failed.len()
 }
 
-fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, seconds: u64) {
+fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.runs += 1;
     sum.time += run.stats.time;
     sum.events += run.stats.events;
@@ -298,7 +344,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, seconds: u64) {
         sum.failed.push((seed, violation.to_string()));
     }
     // A run in which little happened proves nothing.
-    if run.violation.is_none() && seconds >= 60 && (faults < FAULTS || run.stats.checked < CHECKED) {
+    if run.violation.is_none() && is_full && (faults < FAULTS || run.stats.checked < CHECKED) {
         println!("seed {seed}: only {faults} faults and {} checked operations", run.stats.checked);
         sum.failed.push((seed, "too little happened".into()));
     }
@@ -311,7 +357,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, seconds: u64) {
 
 fn planted(args: &Args) -> ExitCode {
     let mut missed = 0;
-    for bug in Bug::ALL {
+    for bug in args.bugs().into_iter().filter(|&bug| args.bug.is_none() || args.planted().has(bug)) {
         let begun = Instant::now();
         let next = AtomicU64::new(args.start);
         let found: Mutex<Option<(u64, String)>> = Mutex::new(None);
@@ -325,6 +371,7 @@ fn planted(args: &Args) -> ExitCode {
                         }
                         // This bug shows where control planes adopt maps at their own pace, and reads find nothing.
                         let options = match bug {
+                            _ if args.replication == Mode::Log => draw(seed, args),
                             Bug::HastyMove if args.control.is_none() => draw(seed, args).with_planes().with_new_keys(),
                             _ => draw(seed, args),
                         };

@@ -16,6 +16,7 @@ use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::context::Pages;
 use gridkv_cluster::leaderless::shards::Limits;
 use gridkv_cluster::leaderless::wire::Ask;
+use gridkv_cluster::log::CopyState;
 use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT};
 use gridkv_cluster::outbox::Outbox;
 use gridkv_cluster::planted::{Bug, Planted};
@@ -32,6 +33,25 @@ pub struct Core {
     pub out: Outbox,
     /// The earliest timer that is already set.
     pub armed: u64,
+    /// What its driver knows, under the replicated log.
+    pub driver: LogDriver,
+}
+
+/// The state of a core's driver under the replicated log.
+#[derive(Debug, Default)]
+pub struct LogDriver {
+    /// The requests that it has begun, and that have not ended.
+    pub requests: Vec<usize>,
+    /// Whether it collects inputs for a later turn.
+    pub is_collecting: bool,
+    /// Whether the time for that turn has come.
+    pub is_turn_due: bool,
+    /// Whether it runs requests without the log.
+    pub is_solo: bool,
+    /// The lives whose links are closed.
+    pub closed: Vec<NodeNo>,
+    /// By shard: its replica, as it was last checked.
+    pub copies: Vec<Option<CopyState>>,
 }
 
 /// The origin of an ordered command.
@@ -165,18 +185,20 @@ impl Node {
     }
 
     /// Begins a new life: without data, unless that is on disk.
-    pub fn start(&mut self, options: &Options, map: &Arc<Map>, planted: Planted) {
+    pub fn start(&mut self, options: &Options, cores: usize, map: &Arc<Map>, planted: Planted) {
         (self.up, self.boot, self.no) = (true, self.boot + 1, NodeNo(0));
         self.sees.clear();
         self.pending.clear();
         let shards = ShardCount::new(u32::from(options.shards)).expect("a world has a valid number of shards");
         let keyspace = Keyspace { seed: map.seed, shards, by_slots: true };
-        self.cores = ranges(options.shards, options.cores)
+        self.cores = ranges(options.shards, cores)
             .map(|owned| {
                 let config = StoreConfig {
                     keyspace,
                     owned: owned.clone(),
-                    keep_tombstones: !planted.has(Bug::ExpiredDropped) && !planted.has(Bug::NoTombstones),
+                    keep_tombstones: options.log.is_none()
+                        && !planted.has(Bug::ExpiredDropped)
+                        && !planted.has(Bug::NoTombstones),
                     ..StoreConfig::default()
                 };
                 let backend =
@@ -202,8 +224,11 @@ impl Node {
                 // The shards are small, but must still take several steps.
                 limits.purge.slice = 3;
                 (limits.purge.min_age_ms, limits.purge.rest_ms) = options.purge_ms;
+                let mut shards = Replication::new(owned, map.clone(), limits, planted);
+                options.log.iter().for_each(|log| shards.set_log_limits(log.limits));
                 Core {
-                    shards: Replication::new(owned, map.clone(), limits, planted),
+                    shards,
+                    driver: LogDriver { copies: vec![None; options.shards.into()], ..LogDriver::default() },
                     store: limited(Store::new(config, backend), options.memory),
                     out: Outbox::new(),
                     armed: u64::MAX,

@@ -6,6 +6,7 @@
 
 use gridkv_engine::Millis;
 
+use crate::log::options::LogOptions;
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
@@ -272,6 +273,10 @@ pub struct Options {
     pub is_on_disk: bool,
     /// Whether the history of each key must be linearizable. The clients then never ask for level `one`.
     pub linearizable: bool,
+    /// Set if the cluster is founded with the replicated log.
+    pub log: Option<LogOptions>,
+    /// Whether the world goes on after a check inside the replicas has failed, to see what the clients notice.
+    pub is_patient: bool,
     /// The faults, by time.
     pub faults: Vec<Fault>,
 }
@@ -361,6 +366,8 @@ impl Options {
             is_week: false,
             is_on_disk: false,
             linearizable: false,
+            log: None,
+            is_patient: false,
             faults: Vec::new(),
         };
         if quorums.w == 1 {
@@ -479,6 +486,11 @@ impl Options {
         options.faults = if moves.chance(400) { fault_in_a_move(moves, nodes) } else { week(r, &options) };
         options.max_nodes += usize::from(options.faults.iter().any(|fault| fault.kind == Kind::Join));
         options
+    }
+
+    /// The number of cores of a node.
+    pub fn cores_of(&self, node: usize) -> usize {
+        self.log.as_ref().map_or(self.cores, |log| log.cores[node % log.cores.len()])
     }
 
     /// Whether a clock is so far ahead that its node stores versions which no other replica accepts. Such a world
@@ -623,11 +635,11 @@ fn faults(r: &mut Random, options: &Options) -> Vec<Fault> {
     faults
 }
 
-fn node(r: &mut Random, options: &Options) -> usize {
+pub(crate) fn node(r: &mut Random, options: &Options) -> usize {
     r.below(options.max_nodes as u64) as usize
 }
 
-fn partition(r: &mut Random, o: &Options) -> Kind {
+pub(crate) fn partition(r: &mut Random, o: &Options) -> Kind {
     let all = o.max_nodes;
     let mut cut = Vec::new();
     let both = |cut: &mut Vec<(usize, usize)>, a: usize, b: usize| cut.extend([(a, b), (b, a)]);

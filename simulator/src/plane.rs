@@ -13,7 +13,7 @@ use gridkv_engine::Millis;
 use crate::options::Options;
 use gridkv_cluster::control::{self, Control, ControlOutput, ControlSettings, NewCluster, Remembered, Start};
 use gridkv_cluster::ids::{NodeId, NodeNo};
-use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT, NodeStorage};
+use gridkv_cluster::map::{Candidate, Map, NORMAL_WEIGHT, NodeStorage, ReplicationMode};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::{self, slots};
@@ -166,7 +166,7 @@ impl Plane {
                 seed: options.seed,
                 shards: options.shards,
                 quorums,
-                replication: Default::default(),
+                replication: if options.log.is_some() { ReplicationMode::Log } else { ReplicationMode::Leaderless },
             }),
             false => Start::Join(seeds.iter().copied().map(address).collect()),
         };
@@ -179,7 +179,7 @@ impl Plane {
         let settings = ControlSettings {
             start,
             shards: options.shards,
-            about: Candidate { storage, ..candidate(disk.id, disk.boot, index, options.cores) },
+            about: Candidate { storage, ..candidate(disk.id, disk.boot, index, options.cores_of(index)) },
             membership,
             planner: planner::PlannerSettings {
                 replace_after_ms: options.replace_after_ms,
@@ -195,7 +195,7 @@ impl Plane {
             adopting: None,
             armed: u64::MAX,
             looked: 0,
-            posted: vec![0; options.cores],
+            posted: vec![0; options.cores_of(index)],
         }
     }
 

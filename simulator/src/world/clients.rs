@@ -242,7 +242,7 @@ impl World {
 }
 
 /// The reason for a failed operation, in short.
-fn reason(failure: Failure) -> &'static str {
+pub(super) fn reason(failure: Failure) -> &'static str {
     match failure {
         Failure::NoQuorum { .. } => "no quorum",
         Failure::NoOrderer { .. } => "no orderer",

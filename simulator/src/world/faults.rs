@@ -2,17 +2,22 @@
 
 use std::collections::BTreeSet;
 
+use gridkv_cluster::map::ReplicationMode;
+
 use super::*;
 
 impl World {
     /// Whether a node may lose its memory now. A write is on `w` copies, so at most `w - 1` copies of a shard may
-    /// be missing or incomplete at once. The rest is enough to fill the others.
+    /// be missing or incomplete at once. The rest is enough to fill the others. Under the log a majority takes the
+    /// place of `w`.
     pub(super) fn may_lose(&self, node: usize) -> bool {
         let map = self.map();
         if map.epoch == 0 {
             return false;
         }
-        if self.options.is_on_disk {
+        // A founder that dies before its disk has the map founds a second cluster.
+        let is_reckless = self.options.log.as_ref().is_some_and(|log| log.is_reckless);
+        if self.options.is_on_disk || is_reckless && self.nodes[0].disk.map.is_some() {
             return true;
         }
         let is_away = |no: NodeNo| {
@@ -29,7 +34,10 @@ impl World {
         map.placements.iter().all(|placement| {
             let fits = |set: &[gridkv_cluster::map::Replica]| {
                 let away = set.iter().filter(|r| r.filling || is_away(r.node)).count();
-                away < map.quorums.of(set.len()).0
+                match map.replication {
+                    ReplicationMode::Log => away <= set.len() / 2,
+                    _ => away < map.quorums.of(set.len()).0,
+                }
             };
             fits(&placement.replicas) && (placement.stage == Stage::Normal || fits(&placement.new_set()))
         })
@@ -160,7 +168,9 @@ impl World {
     /// Whether a single node acknowledges writes of some shard alone, as in a cluster that has just been founded.
     pub(super) fn has_single_copies(&self) -> bool {
         let map = self.map();
-        self.has_planes() && map.placements.iter().any(|p| map.quorums.of(p.replicas.len()).0 < 2)
+        self.has_planes()
+            && self.options.log.is_none()
+            && map.placements.iter().any(|p| map.quorums.of(p.replicas.len()).0 < 2)
     }
 
     /// Replaces a fault that never fitted by one that is always allowed.
@@ -186,7 +196,9 @@ impl World {
     }
 
     pub(super) fn kill(&mut self, node: usize, down_ms: u64) -> bool {
-        let may = self.nodes[node].up && self.may_lose(node);
+        // A node that leaves for good would take its vote with it. A week leaves that to chance.
+        let returns = self.options.is_week || self.nodes[node].next.is_none_or(|next| next.node == node);
+        let may = self.nodes[node].up && returns && self.may_lose(node);
         if may {
             self.stop(node);
             match self.nodes[node].next.take() {

@@ -120,7 +120,11 @@ impl World {
             return Some(format!("shard {shard} is not whole: {shards} [{members}], gone {gone:?}, voters {voters:?}"));
         }
         // A node that joined a moment ago orders nothing yet. When it does, the map changes once more.
-        let calm = if self.has_planes() { 6_000 } else { 1_500 };
+        let calm = match &self.options.log {
+            Some(log) => log.calm_ms,
+            None if self.has_planes() => 6_000,
+            None => 1_500,
+        };
         if self.time - self.changed_at < calm * MS {
             return Some("the map still changes".into());
         }

@@ -14,6 +14,7 @@
 mod clients;
 mod faults;
 mod judge;
+mod log;
 mod planes;
 #[cfg(test)]
 mod promises;
@@ -39,6 +40,7 @@ use crate::trace::Trace;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::Operation;
 use gridkv_cluster::leaderless::wire::{Message, Why};
+use gridkv_cluster::log::is_log_message;
 use gridkv_cluster::map::{Map, MapChange, Stage, Standing};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outcome};
 use gridkv_cluster::planner::PlannerSettings;
@@ -127,6 +129,7 @@ enum What {
     FaultEnd {
         at: usize,
     },
+    Log(log::LogEvent),
     Heal,
     Settled,
 }
@@ -223,6 +226,7 @@ pub struct World {
     /// The nodes that the operator is draining.
     draining: Vec<usize>,
     history: History,
+    log: log::LogWorld,
     /// Random numbers for the world, and for the clients.
     random: Random,
     chooser: Random,
@@ -281,6 +285,7 @@ impl World {
                 reads_are_monotonic: 2 * options.quorums.r > options.quorums.n,
                 sane_ahead_ms: (options.quorums.w >= 2 && options.nodes >= 2).then_some(options.skew_ms as u64),
             },
+            log: log::LogWorld::new(options),
             random,
             chooser: Random::new(options.seed, 4),
             next_value: 1,
@@ -310,6 +315,7 @@ impl World {
             self.push(self.options.faults[at].at * MS, What::Fault { at, tries: 0 });
         }
         self.push(self.options.seconds * 1000 * MS, What::Heal);
+        self.meddle();
     }
 
     fn begin_with_authority(&mut self) {
@@ -317,7 +323,7 @@ impl World {
         for index in 0..self.nodes.len() {
             let node = &mut self.nodes[index];
             node.boot = 0;
-            node.start(&self.options, &map, self.planted);
+            node.start(&self.options, self.options.cores, &map, self.planted);
             node.no = NodeNo(index as u16 + 1);
             self.lives.insert(node.no, (index, 1));
         }
@@ -362,7 +368,7 @@ impl World {
             self.time = event.at;
             self.handle(event.what);
             // Ten busy clients of five copies need two million events by themselves.
-            if self.number > 2_000_000 + 10 * self.history.ops.len() as u64 {
+            if self.number > 2_000_000 + 10 * (self.history.ops.len() + self.log.requests()) as u64 {
                 self.violate(Rule::Liveness, "the events do not come to an end".into());
             }
             if self.over {
@@ -377,6 +383,9 @@ impl World {
             Control::Planes => self.newest.epoch,
         };
         (self.stats.lost, self.stats.duplicated) = (self.network.stats.lost, self.network.stats.duplicated);
+        if self.options.log.is_some() {
+            return self.judge_log_history().or(self.violation.take());
+        }
         for op in &mut self.history.ops {
             op.end = op.end.min(self.time + 1);
         }
@@ -425,6 +434,10 @@ impl World {
                     for core in &mut self.nodes[node].cores {
                         core.store.sweep(wall, 64);
                     }
+                    if self.options.log.is_some() {
+                        (0..self.nodes[node].cores.len()).for_each(|core| self.drain(node, core));
+                        self.look_for_mismatches(node);
+                    }
                     self.push(500 * MS, What::Sweep { node, boot });
                 }
             }
@@ -455,6 +468,7 @@ impl World {
                 }
             }
             What::Think => self.think(),
+            What::Client { client } if self.options.log.is_some() => self.next_requests(client),
             What::Client { client } => self.next_op(client),
             What::Begin { op } => {
                 let (node, boot) = (self.history.ops[op].node, self.nodes[self.history.ops[op].node].boot);
@@ -467,6 +481,8 @@ impl World {
             What::Fault { at, tries } => self.fault(at, tries),
             What::FaultEnd { at } => self.fault_end(at),
             What::Heal => self.heal(),
+            What::Log(event) => self.on_log_event(event),
+            What::Settled if self.options.log.is_some() => self.look_at_logs(),
             What::Settled => self.look(),
         }
     }
@@ -503,6 +519,9 @@ impl World {
         if self.has_planes() && self.number(to, core) != life {
             return;
         }
+        if is_log_message(&bytes) {
+            return self.deliver_to_log(to, core, from, &bytes);
+        }
         let message = match Message::read(&bytes) {
             Ok(message) => message,
             Err(error) => return self.violate(Rule::Invariants, format!("a message that cannot be read: {error}")),
@@ -522,9 +541,9 @@ impl World {
             return;
         }
         let wall = self.nodes[index].wall(self.time);
-        let once = match Message::read(bytes) {
-            Ok(Message::Order(..)) => true,
-            Ok(Message::Write(_, stored)) => stored.entry.version.hlc.millis() > wall,
+        let once = match (!is_log_message(bytes)).then(|| Message::read(bytes)) {
+            Some(Ok(Message::Order(..))) => true,
+            Some(Ok(Message::Write(_, stored))) => stored.entry.version.hlc.millis() > wall,
             _ => false,
         };
         for at in self.network.arrivals(self.time, from, index, once).into_iter().flatten() {
@@ -535,6 +554,7 @@ impl World {
 
     /// Performs all work that a core requests.
     fn drain(&mut self, node: usize, core: usize) {
+        self.turn_log(node, core);
         loop {
             let Some(state) = self.nodes[node].cores.get_mut(core) else { return };
             let orders = state.shards.take_orders();
@@ -555,10 +575,12 @@ impl World {
             }
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
+            let doubts = state.out.take_doubts();
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (to, shard, bytes) in sends {
                 self.transmit((node, no), to, shard, &bytes);
             }
+            self.pass_doubts(node, doubts);
             let filled = match self.has_planes() {
                 true => self.tell_plane(node, filled, wanted),
                 false => filled,
@@ -585,7 +607,10 @@ impl World {
         let state = &mut self.nodes[node];
         let (now, boot) = (state.now(time), state.boot);
         let Core { shards, armed, .. } = &mut state.cores[core];
-        shards.invariants();
+        // Those of the log walk through all shards, and most of its events are heartbeats.
+        if shards.log().is_none() || self.number.is_multiple_of(16) {
+            shards.invariants();
+        }
         if let Some(deadline) = shards.next_deadline(now) {
             // The machines count whole milliseconds; the first one is 1.
             let at = ((deadline.max(1) - 1) * MS).max(time + MS);
@@ -662,6 +687,9 @@ impl World {
 
     /// Only as many nodes are killed as `w` copies tolerate, so no shard may ever be given up.
     fn look_for_losses(&mut self, map: &Map) {
+        if self.bears_losses(map) {
+            return;
+        }
         if let Some(shard) = map.placements.iter().position(|p| p.losses > 0) {
             let placement = set(&map.placements[shard]);
             self.violate(Rule::Durability, format!("shard {shard} was given up: {placement}"));
@@ -733,7 +761,7 @@ impl World {
         }
         let map = self.authority.map().clone();
         let former = self.nodes[node].no;
-        self.nodes[node].start(&self.options, &map, self.planted);
+        self.nodes[node].start(&self.options, self.options.cores, &map, self.planted);
         let boot = self.nodes[node].boot;
         self.trace.note(self.time, node, None, || format!("starts, life {boot}"));
         if self.planted.has(Bug::SameLife) && former != NodeNo(0) {
@@ -766,6 +794,7 @@ impl World {
     fn stop(&mut self, node: usize) {
         self.trace.note(self.time, node, None, || "dies".into());
         self.copies_go(&[node]);
+        self.end_log_life(node);
         let pending = self.nodes[node].stop();
         for waiting in pending.into_values() {
             match waiting {
@@ -847,6 +876,9 @@ impl World {
 
     /// The shard of a key.
     pub fn shard_of(&self, key: u64, is_counter: bool) -> u16 {
+        if self.options.log.is_some() {
+            return key as u16;
+        }
         let map = self.map();
         let name = key_of(key, is_counter);
         let shards = gridkv_engine::hash::ShardCount::new(map.placements.len() as u32).expect("checked");
@@ -892,6 +924,9 @@ fn set(placement: &gridkv_cluster::map::Placement) -> String {
     }
     if let Some(no) = placement.leaving {
         text += &format!(", {no} leaves");
+    }
+    if placement.primary != NodeNo(0) {
+        text += &format!(", primary {} since {}", placement.primary, placement.primary_epoch);
     }
     text
 }

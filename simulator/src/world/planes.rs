@@ -31,6 +31,7 @@ use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput};
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Map, MapChange, Member, Standing};
 use gridkv_cluster::membership;
+use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::register::{Ballot, slots};
 
 /// Most ballots whose votes are counted at a time.
@@ -67,6 +68,8 @@ pub(super) enum Note {
     Filled(u16, u64),
     /// A core has met a peer with that epoch.
     Wanted(u64),
+    /// A core doubts these primaries.
+    Doubts(Vec<PrimaryDoubt>),
 }
 
 /// The data on the voters' disks.
@@ -135,7 +138,7 @@ impl World {
 
     pub(super) fn start_plane(&mut self, node: usize) {
         let (map, planted) = (no_map(&self.options), self.planted);
-        self.nodes[node].start(&self.options, &map, planted);
+        self.nodes[node].start(&self.options, self.options.cores_of(node), &map, planted);
         let (boot, wall) = (self.nodes[node].boot, self.nodes[node].wall(self.time));
         let seed = self.random.next();
         // The operator gives the node seeds that still exist.
@@ -195,9 +198,11 @@ impl World {
             },
             Note::Filled(shard, epoch) => plane.control.on_filled(now, shard, epoch),
             Note::Wanted(epoch) => plane.control.on_wanted(epoch, &mut plane.out),
+            Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),
-            Note::Alive(core, alive, isolated) => {
-                let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
+            Note::Alive(core, mut alive, isolated) => {
+                let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
+                alive.retain(|life| !driver.closed.contains(life));
                 shards.set_isolated(isolated);
                 if shards.view().alive != alive {
                     shards.on_alive(now, store, alive, out);
@@ -264,12 +269,12 @@ impl World {
             if *me != NodeNo(0) {
                 self.write(node, Job::Map(map.clone()));
             }
-            let cores = self.options.cores;
+            let cores = self.options.cores_of(node);
             if let Some(plane) = &mut self.nodes[node].plane {
                 plane.adopting = Some((map.epoch, cores));
             }
         }
-        for core in 0..self.options.cores {
+        for core in 0..self.options.cores_of(node) {
             if let Some((map, me)) = &adopt {
                 self.post(node, core, Note::Adopt(core, map.clone(), *me));
             }
@@ -281,7 +286,9 @@ impl World {
             }
         }
         for event in out.events {
-            if self.trace.only().is_none() || !matches!(event, ClusterEvent::Map(_) | ClusterEvent::Up(_)) {
+            if self.trace.only().is_none()
+                || !matches!(event, ClusterEvent::Map(_) | ClusterEvent::Up(_) | ClusterEvent::Moved { .. })
+            {
                 self.trace.note(self.time, node, None, || format!("{event:?}"));
             }
             match event {
@@ -425,6 +432,7 @@ impl World {
         if self.trace.only().is_none_or(is_news) {
             self.trace.note(time, node, None, || format!("core {core} adopts {} as {me}", map.epoch));
         }
+        self.end_solo(node, core, map, me);
         let now = self.nodes[node].now(time);
         let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
         shards.on_map(now, store, map.clone(), me, out);
@@ -445,6 +453,20 @@ impl World {
             self.note(node, after, Note::Wanted(wanted));
         }
         Vec::new()
+    }
+
+    pub(super) fn pass_doubts(&mut self, node: usize, doubts: Vec<PrimaryDoubt>) {
+        if doubts.is_empty() {
+            return;
+        }
+        for doubt in
+            doubts.iter().filter(|doubt| self.options.log.iter().any(|log| log.shards.contains(&doubt.shard.0)))
+        {
+            self.trace
+                .note(self.time, node, Some(doubt.shard.0), || format!("doubts {}: {:?}", doubt.term, doubt.reason));
+        }
+        let after = self.random.within(1, MS);
+        self.note(node, after, Note::Doubts(doubts));
     }
 
     // --- faults and the operator ------------------------------------------------------------------------------------
@@ -483,7 +505,8 @@ impl World {
         let to_vote = |open: &Map, m: &Member| open.next_voters.contains(&m.seat) && m.standing != Standing::Lost;
         let whole =
             whole && open.iter().all(|o| o.members.iter().filter(|m| to_vote(o, m)).all(|m| is_there(m.about.id)));
-        let may = self.nodes[node].up && !lately && whole && map.present().count() >= 3 && self.may_lose(node);
+        let runs = self.nodes[node].up && self.nodes[node].next.is_none();
+        let may = runs && !lately && whole && map.present().count() >= 3 && self.may_lose(node);
         if may {
             self.stop(node);
             let id = NodeId(self.nodes[node].id.0 + (1 << 16));
@@ -504,7 +527,7 @@ impl World {
         (!shells.is_empty()).then(|| *self.random.pick(&shells))
     }
 
-    fn propose(&mut self, change: MapChange) {
+    pub(super) fn propose(&mut self, change: MapChange) {
         let Some(shell) = self.shell() else { return };
         self.trace.note(self.time, shell, None, || format!("the operator asks for {change:?}"));
         let now = self.nodes[shell].now(self.time);

@@ -33,6 +33,16 @@ pub(super) struct Service {
     refused_since: [Option<u64>; 3],
 }
 
+/// A request whose service is judged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) node: usize,
+    pub(super) shard: u16,
+    /// Its index in [`Service::refused_since`]. Under the log, conditional commands are writes like others.
+    pub(super) class: usize,
+    pub(super) call: u64,
+}
+
 impl World {
     /// The running nodes with a complete copy in a set.
     fn complete(&self, set: &[Replica]) -> Vec<usize> {
@@ -66,21 +76,37 @@ impl World {
 
     /// Checks that a finished operation was served as promised.
     pub(super) fn judge_service(&mut self, op: usize) {
-        let Op { client, node, key, is_counter, asked, quorum, call, came, .. } = self.history.ops[op];
-        if !self.options.is_week || client == LAST || self.map().epoch == 0 || self.cut_off.contains(&node) {
+        let op @ Op { client, node, key, is_counter, asked, quorum, call, came, .. } = self.history.ops[op];
+        if !self.options.is_week || client == LAST {
             return;
         }
-        let shard = self.shard_of(key, is_counter);
+        let class = match asked {
+            Asked::Get => 0,
+            Asked::Set { .. } | Asked::Erase | Asked::Delete => 1,
+            Asked::Count => 2,
+        };
+        let attempt = Attempt { node, shard: self.shard_of(key, is_counter), class, call };
+        let served =
+            (!matches!(came, Came::Failed | Came::Unknown)).then_some((quorum, matches!(came, Came::Written(_))));
+        self.judge_attempt(attempt, served, (key, is_counter), || format!("{op:?}"));
+    }
+
+    /// The same for either mode. `served`: whether it asked for a quorum, and whether it has written.
+    pub(super) fn judge_attempt(
+        &mut self,
+        Attempt { node, shard, class, call }: Attempt,
+        served: Option<(bool, bool)>,
+        key: (u64, bool),
+        describe: impl FnOnce() -> String,
+    ) {
+        if !self.options.is_week || self.map().epoch == 0 || self.cut_off.contains(&node) {
+            return;
+        }
         let is_holder = self.complete(&self.map().placement(ShardId(shard)).read_set()).contains(&node);
         let service = &mut self.services[usize::from(shard)];
-        let (class, within) = match asked {
-            Asked::Get => (0, SERVED),
-            Asked::Set { .. } | Asked::Erase | Asked::Delete => (1, SERVED),
-            Asked::Count => (2, ORDERED),
-        };
-        if !matches!(came, Came::Failed | Came::Unknown) {
+        if let Some((quorum, has_written)) = served {
             // Reads may need fewer copies than writes.
-            service.is_promised |= quorum && matches!(came, Came::Written(_)) && call > service.since;
+            service.is_promised |= quorum && has_written && call > service.since;
             if quorum {
                 service.refused_since[class] = None;
             }
@@ -91,13 +117,12 @@ impl World {
             return;
         }
         let since = *service.refused_since[class].get_or_insert(call);
-        if call >= since + within {
-            let (ms, op) = ((call - since) / MS, self.history.ops[op]);
+        if call >= since + [SERVED, SERVED, ORDERED][class] {
+            let (ms, op) = ((call - since) / MS, describe());
             let (placement, voters) = (set(self.map().placement(ShardId(shard))), &self.map().voters);
-            let what = format!("shard {shard} is not served for {ms} ms: {op:?}; {placement}, voters {voters:?}");
+            let what = format!("shard {shard} is not served for {ms} ms: {op}; {placement}, voters {voters:?}");
             self.over = true;
-            let (rule, at) = (Rule::Served, self.time);
-            self.violation.get_or_insert(Violation { rule, what, at, key: Some((key, is_counter)) });
+            self.violation.get_or_insert(Violation { rule: Rule::Served, what, at: self.time, key: Some(key) });
         }
     }
 
@@ -125,7 +150,9 @@ impl World {
     }
 
     pub(super) fn redeploy(&mut self, pick: usize, polite: bool, down_ms: u64) -> bool {
-        let Some(node) = self.running(pick) else { return false };
+        // A node that has not joined again yet ends at once, and takes its vote with it.
+        let is_member = |node: &usize| self.options.is_week || self.nodes[*node].no != NodeNo(0);
+        let Some(node) = self.running(pick).filter(is_member) else { return false };
         let offset = self.random.signed(-self.options.skew_ms, self.options.skew_ms);
         self.nodes.push(Node::new(self.nodes.len(), offset));
         let next = Next { node: self.nodes.len() - 1, down_ms };

@@ -1,0 +1,15 @@
+//! What worlds with the replicated log need besides the world itself.
+//!
+//! | file | |
+//! |---|---|
+//! | [`options`] | their limits, clients and faults |
+//! | [`commands`] | what a request does to a store |
+//! | [`history`] | the requests, their runs and their replies |
+//! | [`serial`] | whether a single copy of each shard explains that history |
+//!
+//! Not here: the driver of a core, and the checks that look into nodes (`world/log/`).
+
+pub mod commands;
+pub mod history;
+pub mod options;
+pub mod serial;

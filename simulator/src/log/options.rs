@@ -1,0 +1,221 @@
+//! The options of a seed under the replicated log.
+//!
+//! Limits are tiny in most worlds, so that a few keys cause full syncs, split records and stalls. Faults are shorter
+//! and denser than in leaderless worlds: a failover takes a fraction of a second, and its races need a second fault.
+
+use gridkv_cluster::log::LogLimits;
+use gridkv_cluster::map::Stage;
+use gridkv_cluster::quorum::Quorums;
+use gridkv_engine::Millis;
+
+use super::history::MOST_KEYS;
+use crate::options::{Control, Fault, Gossip, Kind, Options, node, partition};
+use crate::random::Random;
+
+/// The random stream of these options.
+const LOG: u64 = 20;
+/// Time in which a cluster usually has its first copies.
+const FOUNDING_MS: Millis = 2_500;
+const HOUR_MS: i64 = 3_600_000;
+
+/// What only a world with the replicated log has. Shares are per 1,000 requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogOptions {
+    /// The limits of every core.
+    pub limits: LogLimits,
+    /// The cores of the nodes, in turn.
+    pub cores: Vec<usize>,
+    /// The shards that have keys.
+    pub shards: Vec<u16>,
+    /// Keys in each of them.
+    pub keys: usize,
+    /// Most time for which a core collects inputs before its turn.
+    pub turn_us: u64,
+    /// Mean time after which the operator moves one of these shards, or names another primary; 0: never.
+    pub meddle_ms: Millis,
+    /// Whether nodes are killed although data may be lost with them.
+    pub is_reckless: bool,
+    /// Whether a core that is alone with its shards runs requests without the log.
+    pub goes_solo: bool,
+    /// Whether peers notice the end of a process by its closed links.
+    pub closes_links: bool,
+    /// How long the map must not change before the last checks. The planner's longest wait takes most time.
+    pub calm_ms: Millis,
+    /// The share of reads.
+    pub reads: u64,
+    /// The share of requests that give a key an expiry.
+    pub expiries: u64,
+    /// The share of requests that empty a shard.
+    pub clears: u64,
+    /// The share of requests with another level than the default.
+    pub other_levels: u64,
+}
+
+impl Options {
+    /// Draws a world with the replicated log.
+    pub fn of_log(seed: u64, seconds: u64) -> Options {
+        let r = &mut Random::new(seed, LOG);
+        let n = *r.pick(&[1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5]);
+        let mut any = || r.within(1, u64::from(n)) as u8;
+        let (w, read) = (any(), any());
+        let quorums = if r.chance(300) { Quorums { n, w, r: read } } else { Quorums { n, w: n / 2 + 1, r: n / 2 + 1 } };
+        let nodes = if r.chance(100) { 2 } else { (usize::from(n) + r.below(3) as usize).clamp(2, 6) };
+        let log = LogOptions::draw(r);
+        let mut options = Options {
+            nodes,
+            max_nodes: nodes + r.below(2) as usize,
+            quorums,
+            clients: r.within(2, 6) as usize,
+            think_ms: *r.pick(&[10, 30, 60, 150]),
+            value_bytes: *r.pick(&[0, 20, 100, 600]),
+            loss: if r.chance(400) { r.within(1, 200).min(r.within(1, 200)) } else { 0 },
+            duplicates: if r.chance(400) { r.within(1, 300) } else { 0 },
+            delay_us: *r.pick(&[200, 1000, 1000, 5000, 5000, 30_000]),
+            map_ms: *r.pick(&[5, 100, 1000]),
+            timeout_ms: log.limits.timeout_ms,
+            outlier: r.chance(250),
+            replace_after_ms: *r.pick(&[4_000, 8_000, 15_000]),
+            moves_at_once: *r.pick(&[8, 64]),
+            control: Control::Planes,
+            gossip: Gossip {
+                probe_ms: *r.pick(&[300, 500]),
+                suspect_ms: *r.pick(&[600, 1000, 2000]),
+                exchange_ms: *r.pick(&[2000, 5000]),
+                disk_us: *r.pick(&[100, 2000, 20_000]),
+            },
+            memory: 0,
+            log: Some(log),
+            ..Options::draw(seed, seconds)
+        };
+        options.faults = faults(r, &options);
+        options
+    }
+
+    /// An ordinary week ([`Options::week`]) with the replicated log. In some, the only fault is a partition.
+    pub fn week_of_log(seed: u64, seconds: u64) -> Options {
+        let r = &mut Random::new(seed, LOG);
+        let drawn = LogOptions::draw(r);
+        let usual = LogLimits::default();
+        let backlog_bytes = *r.pick(&[2_000, usual.backlog_bytes]);
+        let log = LogOptions {
+            limits: LogLimits { backlog_bytes, page_entries: *r.pick(&[2, usual.page_entries]), ..usual },
+            shards: shards(r, 8),
+            meddle_ms: 0,
+            is_reckless: false,
+            other_levels: 0,
+            ..drawn
+        };
+        let mut options = Options {
+            clients: 8,
+            think_ms: 100,
+            value_bytes: 100,
+            timeout_ms: usual.timeout_ms,
+            log: Some(log),
+            ..Options::week(seed, seconds)
+        };
+        if r.chance(150) {
+            let kind = Kind::CutInStage { stage: Stage::Normal, pick: r.below(1000) as usize, ms: r.within(700, 9000) };
+            options.faults = vec![Fault { at: r.within(12_000, 16_000), kind }];
+        }
+        // Nothing happens in the rest of a short schedule.
+        let last = options.faults.iter().map(|fault| fault.at).max().unwrap_or(0);
+        options.seconds = seconds.min(last / 1000 + 20);
+        options
+    }
+}
+
+impl LogOptions {
+    fn draw(r: &mut Random) -> LogOptions {
+        let most_cores = *r.pick(&[1, 1, 2, 3]);
+        let busy = *r.pick(&[1, 2, 4, 8]);
+        LogOptions {
+            limits: limits(r),
+            cores: (0..5).map(|_| r.within(1, most_cores) as usize).collect(),
+            shards: shards(r, busy),
+            keys: *r.pick(&[2, 3, 6, MOST_KEYS - 1]),
+            turn_us: *r.pick(&[0, 100, 2000]),
+            meddle_ms: *r.pick(&[0, 200, 500, 1500]),
+            is_reckless: r.chance(150),
+            goes_solo: r.chance(700),
+            closes_links: r.chance(700),
+            reads: *r.pick(&[200, 450, 700]),
+            expiries: *r.pick(&[0, 30, 200]),
+            clears: *r.pick(&[0, 0, 3, 30]),
+            other_levels: *r.pick(&[0, 200, 600]),
+            calm_ms: if r.chance(100) { 12_000 } else { 500 },
+        }
+    }
+}
+
+fn shards(r: &mut Random, most: usize) -> Vec<u16> {
+    let mut shards: Vec<u16> = (0..most).map(|_| r.below(32) as u16).collect();
+    shards.sort_unstable();
+    shards.dedup();
+    shards
+}
+
+fn limits(r: &mut Random) -> LogLimits {
+    let usual = LogLimits::default();
+    LogLimits {
+        timeout_ms: *r.pick(&[400, 1500, 1500, 4000]),
+        backlog_bytes: *r.pick(&[300, 1000, 5000, usual.backlog_bytes]),
+        shard_tail_bytes: *r.pick(&[200, 2000, usual.shard_tail_bytes]),
+        core_tail_bytes: *r.pick(&[3000, usual.core_tail_bytes, usual.core_tail_bytes]),
+        window_bytes: *r.pick(&[300, 3000, usual.window_bytes]),
+        page_bytes: *r.pick(&[100, 400, usual.page_bytes]),
+        page_entries: *r.pick(&[1, 2, 5, usual.page_entries]),
+        syncs_at_once: *r.pick(&[1, usual.syncs_at_once, 32]),
+        message_bytes: if r.chance(100) { 1500 } else { usual.message_bytes },
+        record_bytes: if r.chance(100) { 700 } else { usual.record_bytes },
+        check_ms: *r.pick(&[300, 2000, usual.check_ms]),
+    }
+}
+
+/// The length of a fault: mostly about as long as a failover takes.
+fn length_ms(r: &mut Random) -> Millis {
+    if r.chance(100) { r.within(2_000, 9_000) } else { r.within(30, 2_000) }
+}
+
+fn faults(r: &mut Random, options: &Options) -> Vec<Fault> {
+    type Draw = fn(&mut Random, &Options) -> Kind;
+    let cut: Draw = |r, o| match partition(r, o) {
+        Kind::Partition { cut, far, .. } => Kind::Partition { cut, far, ms: length_ms(r) },
+        other => other,
+    };
+    let clog: Draw = |r, o| Kind::Clog { from: node(r, o), to: node(r, o), ms: length_ms(r) };
+    let common: [(u64, Draw); 7] = [
+        (700, |r, o| Kind::Kill { node: node(r, o), down_ms: length_ms(r) }),
+        (300, |r, _| Kind::KillMover { pick: r.below(8) as usize, down_ms: length_ms(r) }),
+        (500, |r, o| Kind::Pause { node: node(r, o), ms: length_ms(r) }),
+        (300, |r, o| Kind::Slow { node: node(r, o), extra_ms: r.within(5, 500), ms: length_ms(r) }),
+        (700, cut),
+        (500, clog),
+        (300, |r, _| Kind::Restart { pick: r.below(8) as usize, down_ms: length_ms(r) }),
+    ];
+    let rare: [(u64, Draw); 4] = [
+        (500, |_, _| Kind::Join),
+        (250, |r, o| Kind::Drain { node: node(r, o) }),
+        (250, |r, _| Kind::Redeploy { pick: r.below(8) as usize, polite: true, down_ms: length_ms(r) }),
+        (250, |r, o| Kind::Replace { node: node(r, o), down_ms: length_ms(r) }),
+    ];
+    let mut drawn: Vec<Draw> = common.iter().filter(|(share, _)| r.chance(*share)).map(|(_, draw)| *draw).collect();
+    if drawn.len() < 3 {
+        drawn.extend([common[0].1, cut, clog]);
+    }
+    let count = r.within(options.seconds, 2 * options.seconds);
+    let mut draws: Vec<Draw> = (0..count).map(|_| *r.pick(&drawn)).collect();
+    draws.extend(rare.iter().filter(|(share, _)| r.chance(*share)).map(|(_, draw)| *draw));
+    if options.outlier {
+        let jump: Draw = |r, o| {
+            let most = *r.pick(&[0, 2_000, 5 * HOUR_MS, 5 * HOUR_MS]);
+            Kind::Clock { node: node(r, o), offset_ms: r.signed(-most, most) }
+        };
+        draws.extend(std::iter::repeat_n(jump, r.within(2, 10) as usize));
+    }
+    let end = (options.seconds * 1000).saturating_sub(300);
+    let first = if r.chance(150) { 0 } else { FOUNDING_MS.min(end) };
+    let mut faults: Vec<Fault> =
+        draws.into_iter().map(|draw| Fault { at: r.within(first, end), kind: draw(r, options) }).collect();
+    faults.sort_by_key(|fault| fault.at);
+    faults
+}

@@ -1,0 +1,137 @@
+//! The checks that look into the replicas, after each turn that changes one.
+//!
+//! They find a fault when it happens, and also where no client looks: a committed position never leaves the log,
+//! replicas at one position have the same contents, and no replica has found its digest different.
+
+use std::collections::BTreeMap;
+
+use gridkv_cluster::ids::LogPosition;
+use gridkv_cluster::log::LogShards;
+use gridkv_cluster::map::Map;
+use gridkv_engine::hash::ShardId;
+
+use crate::history::{Rule, Violation};
+use crate::log::history::ShardContents;
+use crate::node::Core;
+use crate::world::World;
+
+/// What the replicas of a shard have called committed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Commits {
+    /// How many losses the map had counted. Each one begins another log.
+    losses: u32,
+    /// The epoch in which it counted the last one.
+    since: u64,
+    /// For each index, the term and the node that said so.
+    terms: BTreeMap<u64, (u64, usize)>,
+    /// For each position, the contents and the node that had them.
+    contents: BTreeMap<LogPosition, (ShardContents, usize)>,
+}
+
+impl Commits {
+    /// Takes the records that a replica has committed after `known`.
+    fn add(&mut self, log: &LogShards, shard: ShardId, node: usize, known: u64) -> Result<(), String> {
+        let commit = log.copy(shard).commit;
+        for index in known.min(commit.index - 1) + 1..=commit.index {
+            let term = if index == commit.index { Some(commit.term) } else { log.term_at(shard, index) };
+            let Some(term) = term else { continue };
+            let (first, other) = *self.terms.entry(index).or_insert((term, node));
+            if first != term {
+                return Err(format!("index {index} is committed in term {first} on n{other}, in {term} on n{node}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A primary that serves has all that earlier ones have committed.
+    fn check_primary(&self, log: &LogShards, shard: ShardId, node: usize) -> Result<(), String> {
+        let last = log.copy(shard).last;
+        let Some((&index, &(term, other))) = self.terms.iter().rev().find(|(_, (term, _))| *term < last.term) else {
+            return Ok(());
+        };
+        if index >= last.index || log.term_at(shard, index).is_some_and(|own| own != term) {
+            return Err(format!(
+                "n{node} serves at {last:?} without index {index} of term {term}, which n{other} committed"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    pub(super) fn look_at_copies(&mut self, node: usize, core: usize) {
+        for at in 0..self.log_options().shards.len() {
+            let shard = self.log_options().shards[at];
+            if let Err((rule, what)) = self.look_at_copy(node, core, ShardId(shard)) {
+                let (what, key) = (format!("shard {shard}: {what}"), Some((shard.into(), false)));
+                self.violation.get_or_insert(Violation { rule, what, at: self.time, key });
+                self.over |= !self.options.is_patient;
+            }
+        }
+    }
+
+    fn look_at_copy(&mut self, node: usize, core: usize, shard: ShardId) -> Result<(), (Rule, String)> {
+        let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+        let Some(log) = shards.log().filter(|log| log.view().owned.contains(&shard.0)) else { return Ok(()) };
+        let copy = log.copy(shard);
+        let before = driver.copies[shard.index()].replace(copy);
+        if before == Some(copy) {
+            return Ok(());
+        }
+        self.trace.note(self.time, node, Some(shard.0), || {
+            let (commit, last) = (copy.commit, copy.last);
+            let role = if copy.is_serving {
+                " serves"
+            } else if copy.is_whole {
+                ""
+            } else {
+                " not whole"
+            };
+            let positions = format!("c {}.{} l {}.{}", commit.term, commit.index, last.term, last.index);
+            format!("s{} {positions} a {}{role}", shard.0, copy.applied)
+        });
+        let commits = &mut self.log.commits[shard.index()];
+        let placement = log.view().map.placement(shard);
+        // After a loss, a replica may hold the former log until it has heard of the new primary.
+        let is_current =
+            placement.losses == commits.losses && (commits.losses == 0 || copy.commit.term >= commits.since);
+        if driver.is_solo || copy.commit.index == 0 || !is_current {
+            return Ok(());
+        }
+        let known = before.filter(|before| before.is_whole).map_or(u64::MAX, |before| before.commit.index);
+        commits.add(log, shard, node, known).map_err(|what| (Rule::Committed, what))?;
+        if copy.is_serving && before.is_none_or(|before| !before.is_serving) {
+            commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what))?;
+        }
+        if copy.is_whole && copy.applied == copy.commit.index && !store.has_changes() {
+            let contents = self.log.keys[shard.index()].contents(store);
+            let (first, other) = *commits.contents.entry(copy.commit).or_insert((contents, node));
+            if first != contents || store.digest(shard).count != contents.count() as u64 {
+                let what = format!("at {:?} n{other} has {first:x?}, and n{node} has {contents:x?}", copy.commit);
+                return Err((Rule::EqualCopies, what));
+            }
+        }
+        Ok(())
+    }
+
+    /// No replica has found itself different from its primary.
+    pub(in crate::world) fn look_for_mismatches(&mut self, node: usize) {
+        let logs = self.nodes[node].cores.iter().filter_map(|core| core.shards.log());
+        if logs.map(|log| log.stats().mismatches).sum::<u64>() > 0 {
+            let what = format!("n{node} has counted a mismatch");
+            self.violation.get_or_insert(Violation { rule: Rule::EqualCopies, what, at: self.time, key: None });
+            self.over |= !self.options.is_patient;
+        }
+    }
+
+    /// Notes the losses that a new map counts. False if this world must have none.
+    pub(in crate::world) fn bears_losses(&mut self, map: &Map) -> bool {
+        for (shard, (placement, commits)) in (0..).zip(map.placements.iter().zip(&mut self.log.commits)) {
+            if placement.losses > commits.losses {
+                *commits = Commits { losses: placement.losses, since: map.epoch, ..Commits::default() };
+                self.log.losses.entry(shard).or_insert(self.time);
+            }
+        }
+        self.options.log.as_ref().is_some_and(|log| log.is_reckless)
+    }
+}

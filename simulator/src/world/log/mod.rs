@@ -1,0 +1,221 @@
+//! The driver of a core under the replicated log.
+//!
+//! ```text
+//!   requests, messages, maps, timers, the sweep ──▶ (a while) ──▶ turn ──▶ replies, messages, doubts
+//! ```
+//!
+//! | file | |
+//! |---|---|
+//! | `clients.rs` | which requests are begun, and what their ends mean |
+//! | `copies.rs` | the checks that look into the replicas |
+//! | `operator.rs` | moves and changes of primaries without a cause |
+//! | `rest.rs` | the checks after healing |
+//!
+//! The mode is that of each core, not of the world: a core without a map has no log yet.
+
+mod clients;
+mod copies;
+mod operator;
+mod rest;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::map::{Map, Placement};
+use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
+use rkyv::util::AlignedVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{MS, What, World};
+use crate::history::Rule;
+use crate::log::commands::{CommandRunner, ShardKeys};
+use crate::log::history::LogHistory;
+use crate::log::options::LogOptions;
+use crate::node::Core;
+use crate::options::Options;
+
+/// Turns in a row after which a core that still has work is taken to spin.
+const SPINS: usize = 10_000;
+
+/// An event that only a world with the log has.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LogEvent {
+    /// A core has collected enough inputs.
+    Turn { node: usize, boot: u64, core: usize },
+    /// A core notices that the links to a life are closed.
+    Closed { node: usize, boot: u64, core: usize, life: NodeNo },
+    /// The requests of a client reach a node.
+    Submit { node: usize, boot: u64, client: usize },
+    /// The operator changes a placement.
+    Meddle,
+}
+
+/// What a world knows about its logs.
+#[derive(Debug, Default)]
+pub(super) struct LogWorld {
+    history: LogHistory,
+    /// By shard.
+    keys: Vec<ShardKeys>,
+    clients: Vec<clients::LogClient>,
+    /// By shard.
+    commits: Vec<copies::Commits>,
+    /// For each shard whose loss the map has counted, the time of the first one.
+    losses: BTreeMap<u16, u64>,
+    /// The first of the requests that are begun after healing.
+    first_probe: Option<usize>,
+    rests: bool,
+}
+
+impl LogWorld {
+    pub(super) fn new(options: &Options) -> LogWorld {
+        let Some(log) = &options.log else { return LogWorld::default() };
+        let shards = ShardCount::new(options.shards.into()).expect("a world has a valid number of shards");
+        LogWorld {
+            keys: ShardKeys::all(Keyspace { seed: options.seed, shards, by_slots: true }, log),
+            clients: vec![clients::LogClient::default(); options.clients],
+            commits: vec![copies::Commits::default(); options.shards.into()],
+            ..LogWorld::default()
+        }
+    }
+
+    /// The number of requests so far.
+    pub(super) fn requests(&self) -> usize {
+        self.history.ops.len()
+    }
+}
+
+fn is_alone(placement: &Placement, me: NodeNo) -> bool {
+    placement.written().all(|no| no == me) && !placement.is_filling(me)
+}
+
+impl World {
+    fn log_options(&self) -> &LogOptions {
+        self.options.log.as_ref().expect("only worlds with the log come here")
+    }
+
+    pub(super) fn on_log_event(&mut self, event: LogEvent) {
+        let again = || What::Log(event);
+        match event {
+            LogEvent::Turn { node, boot, core } => {
+                if self.is_life(node, boot) && self.awake(node, again) {
+                    self.nodes[node].cores[core].driver.is_turn_due = true;
+                    self.drain(node, core);
+                }
+            }
+            LogEvent::Closed { node, boot, core, life } => {
+                if self.is_life(node, boot) && self.awake(node, again) {
+                    let now = self.nodes[node].now(self.time);
+                    let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
+                    driver.closed.push(life);
+                    let mut alive = shards.view().alive.clone();
+                    if alive.remove(&life) {
+                        shards.on_alive(now, store, alive, out);
+                        self.drain(node, core);
+                    }
+                }
+            }
+            LogEvent::Submit { node, boot, client } if !self.is_life(node, boot) => self.next_requests(client),
+            LogEvent::Submit { node, client, .. } => {
+                if self.awake(node, again) {
+                    self.submit(client, node);
+                }
+            }
+            LogEvent::Meddle => self.meddle(),
+        }
+    }
+
+    pub(super) fn deliver_to_log(&mut self, to: usize, core: usize, from: NodeNo, bytes: &Rc<AlignedVec<16>>) {
+        self.trace.hash(&[8, self.time, to as u64, xxh3_64(bytes)]);
+        let now = self.nodes[to].now(self.time);
+        let Core { shards, store, out, .. } = &mut self.nodes[to].cores[core];
+        let Some(log) = shards.log_mut() else { return };
+        if let Err(error) = log.on_message(now, store, from, bytes, out) {
+            return self.violate(Rule::Invariants, format!("a message that cannot be read: {error}"));
+        }
+        self.drain(to, core);
+    }
+
+    /// Runs the turns of a core that has work, now or after more inputs.
+    pub(super) fn turn_log(&mut self, node: usize, core: usize) {
+        let (boot, now) = (self.nodes[node].boot, self.nodes[node].now(self.time));
+        let Some(Core { shards, store, out, driver, .. }) = self.nodes[node].cores.get_mut(core) else { return };
+        let (Some(log), Some(options)) = (shards.log_mut(), &self.options.log) else { return };
+        if std::mem::take(&mut driver.is_turn_due) {
+            driver.is_collecting = false;
+        } else if driver.is_collecting || !log.has_work() && !store.has_changes() {
+            return;
+        } else if options.turn_us > 0 && self.random.chance(300) {
+            driver.is_collecting = true;
+            let after = self.random.within(1, options.turn_us);
+            return self.push(after, What::Log(LogEvent::Turn { node, boot, core }));
+        }
+        let map = log.view().map.clone();
+        let (history, keys, value_bytes) = (&mut self.log.history, &self.log.keys[..], self.options.value_bytes);
+        let first_run = history.runs.len();
+        let mut runner =
+            CommandRunner { history, keys, node, map: &map, value_bytes, is_solo: false, ended: Vec::new() };
+        for turns in 0.. {
+            assert!(turns < SPINS, "the work of a core does not end");
+            log.turn(now, store, &mut runner, out);
+            if !log.has_work() {
+                break;
+            }
+        }
+        let ended = runner.ended;
+        self.note_runs(core, first_run);
+        self.look_at_copies(node, core);
+        ended.into_iter().for_each(|(op, told, error)| self.end_request(op, told, error));
+    }
+
+    /// Whether a core runs its requests without the log. It begins to as soon as it may.
+    fn goes_solo(&mut self, node: usize, core: usize) -> bool {
+        let may = self.log_options().goes_solo;
+        let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+        let Some(log) = shards.log_mut() else { return false };
+        let view = log.view();
+        let mut owned = view.owned.clone().map(ShardId);
+        if may && !driver.is_solo && owned.all(|shard| is_alone(view.map.placement(shard), view.me)) && log.is_idle() {
+            driver.is_solo = true;
+            log.set_solo(store, true);
+            self.trace.note(self.time, node, None, || format!("core {core} is solo"));
+        }
+        driver.is_solo
+    }
+
+    /// Called before a core adopts a map.
+    pub(super) fn end_solo(&mut self, node: usize, core: usize, map: &Map, me: NodeNo) {
+        let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+        let Some(log) = shards.log_mut().filter(|_| driver.is_solo) else { return };
+        if log.view().me != me || !log.view().owned.clone().all(|shard| is_alone(map.placement(ShardId(shard)), me)) {
+            driver.is_solo = false;
+            log.set_solo(store, false);
+        }
+    }
+
+    /// A process ends. Its clients hear nothing more, and its links close.
+    pub(super) fn end_log_life(&mut self, node: usize) {
+        let Some(options) = &self.options.log else { return };
+        let (life, closes_links) = (self.nodes[node].no, options.closes_links);
+        self.abandon_requests(node);
+        for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
+            for core in 0..self.nodes[peer].cores.len() {
+                if let [Some(at), _] = self.network.arrivals(self.time, node, peer, true) {
+                    let closed = LogEvent::Closed { node: peer, boot: self.nodes[peer].boot, core, life };
+                    self.push(at - self.time + MS, What::Log(closed));
+                }
+            }
+        }
+    }
+
+    fn note_runs(&mut self, core: usize, first: usize) {
+        let history = &mut self.log.history;
+        for (no, run) in (first + 1..).zip(&mut history.runs[first..]) {
+            let (view, shard) = (self.nodes[run.node].cores[core].shards.view(), ShardId(history.ops[run.op].shard));
+            let mut later = self.maps.range(view.map.epoch + 1..).map(|(_, map)| map.placement(shard));
+            run.is_dismissed = later.any(|placement| placement.replicas.iter().all(|r| r.node != view.me));
+            let text = || format!("run {no} of {} after {}", run.op, run.before.last_change);
+            self.trace.note(self.time, run.node, Some(shard.0), text);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! An operator who moves shards and names primaries without a cause.
+//!
+//! The planner alone does so only after a fault, and always chooses well. The log must be safe with any choice that
+//! the map accepts, also with a primary that is far behind.
+
+use gridkv_cluster::map::{MapChange, ShardStep, Stage, Standing, Transition};
+use gridkv_engine::hash::ShardId;
+
+use super::LogEvent;
+use crate::node::Core;
+use crate::world::{MS, What, World};
+
+impl World {
+    pub(in crate::world) fn meddle(&mut self) {
+        let Some(options) = self.options.log.as_ref().filter(|log| log.meddle_ms > 0 && !self.healed) else { return };
+        let (map, r) = (self.newest.clone(), &mut self.random);
+        let (shard, after) = (*r.pick(&options.shards), r.exponential(options.meddle_ms * MS));
+        let placement = map.placement(ShardId(shard));
+        let holder = r.pick(&placement.replicas).node;
+        let is_up = |no| map.member(no).is_some_and(|member| member.standing == Standing::Up);
+        let is_whole =
+            placement.stage == Stage::Normal && placement.replicas.iter().all(|r| !r.filling && is_up(r.node));
+        let others: Vec<_> = map.present().map(|m| m.no).filter(|&no| is_up(no) && !placement.names(no)).collect();
+        let transition = match () {
+            () if !is_whole || r.chance(400) => Transition::First { node: holder },
+            () if !others.is_empty() => Transition::Begin { joining: Some(*r.pick(&others)), leaving: Some(holder) },
+            () if placement.replicas.len() > 1 && r.chance(300) => {
+                Transition::Begin { joining: None, leaving: Some(holder) }
+            }
+            () => Transition::First { node: holder },
+        };
+        self.propose(MapChange::Steps(vec![ShardStep { shard, epoch: placement.epoch, transition }]));
+        if self.random.chance(200) {
+            self.compare_replicas(shard);
+        }
+        self.push(after, What::Log(LogEvent::Meddle));
+    }
+
+    /// `admin repair` of one shard, at any node.
+    fn compare_replicas(&mut self, shard: u16) {
+        let node = self.random.below(self.nodes.len() as u64) as usize;
+        let now = self.nodes[node].now(self.time);
+        let Some(core) = self.nodes[node].core_of(shard).filter(|_| self.nodes[node].paused_until <= self.time) else {
+            return;
+        };
+        let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
+        if let Some(log) = shards.log_mut().filter(|_| !driver.is_solo) {
+            log.check_now(now, store, Some(ShardId(shard)));
+            self.drain(node, core);
+        }
+    }
+}

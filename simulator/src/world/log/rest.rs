@@ -1,0 +1,103 @@
+//! The end of a world with the log: the cluster comes to rest, serves every level, and its history is judged.
+
+use gridkv_cluster::quorum::Level;
+use gridkv_engine::hash::ShardId;
+
+use crate::history::{Rule, Violation};
+use crate::log::history::{LogCommand, Told};
+use crate::log::serial::{self, ShardFate};
+use crate::world::{LAST, MS, PATIENCE, What, World};
+
+impl World {
+    /// Waits for rest, asks every node about every shard, and waits for rest again.
+    pub(in crate::world) fn look_at_logs(&mut self) {
+        let waited = self.time - self.options.seconds * 1000 * MS;
+        match (self.unrest().or_else(|| self.log_unrest()), self.log.first_probe) {
+            (Some(why), _) if waited > PATIENCE => {
+                return self.violate(Rule::Liveness, format!("{} s after healing, {why}", PATIENCE / 1_000_000));
+            }
+            (Some(_), _) => {}
+            (None, None) => {
+                (self.stats.settled, self.looked_at) = (waited, self.time);
+                self.probe();
+            }
+            (None, Some(first)) => {
+                let failed =
+                    self.log.history.ops[first..].iter().find(|op| matches!(op.told, Told::Failed | Told::Nothing));
+                match failed {
+                    None => return self.rest(),
+                    Some(_) if self.changed_at > self.looked_at => self.log.first_probe = None,
+                    Some(op) => return self.violate(Rule::Liveness, format!("at rest, shard {}: {op}", op.shard)),
+                }
+            }
+        }
+        self.push(250 * MS, What::Settled);
+    }
+
+    fn probe(&mut self) {
+        self.log.first_probe = Some(self.log.history.ops.len());
+        let probes =
+            [(LogCommand::GetAll, Level::All), (LogCommand::Get, Level::One), (LogCommand::Increment, Level::All)];
+        for shard in self.log_options().shards.clone() {
+            for node in self.running_nodes() {
+                let ops = probes.map(|(command, level)| self.request(LAST, shard, [0, 1], command, level));
+                self.begin_requests(node, &ops);
+            }
+        }
+    }
+
+    fn rest(&mut self) {
+        for node in self.running_nodes() {
+            self.look_for_mismatches(node);
+            self.nodes[node].cores.iter_mut().for_each(|core| core.store.invariants());
+        }
+        (self.log.rests, self.over) = (true, true);
+    }
+
+    /// Why the logs are not at rest, although the map is.
+    fn log_unrest(&mut self) -> Option<String> {
+        let map = self.newest.clone();
+        let mut first_copies = vec![None; map.placements.len()];
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            for core in &mut node.cores {
+                let Some(log) = core.shards.log() else { return Some(format!("n{index} has no log")) };
+                if !core.driver.requests.is_empty() || log.under_way() > 0 || log.request_bytes() > 0 {
+                    return Some(format!("n{index} holds requests: {:?}", core.driver.requests));
+                }
+                for shard in log.view().owned.clone().map(ShardId) {
+                    let (placement, copy, digest) = (map.placement(shard), log.copy(shard), core.store.digest(shard));
+                    let unrest = |what: &str| Some(format!("shard {} {what} on n{index}: {copy:?}", shard.0));
+                    if !placement.names(node.no) {
+                        if digest.count > 0 {
+                            return unrest("is not dropped");
+                        }
+                    } else if core.driver.is_solo {
+                        continue;
+                    } else if !copy.is_whole || copy.commit != copy.last || copy.applied != copy.last.index {
+                        return unrest("is not complete");
+                    } else if copy.is_serving != (placement.primary == node.no) {
+                        return unrest("has the wrong role");
+                    } else if *first_copies[shard.index()].get_or_insert((copy.last, digest)) != (copy.last, digest) {
+                        return unrest("differs");
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// The earliest fault in what the clients were told.
+    pub(in crate::world) fn judge_log_history(&mut self) -> Option<Violation> {
+        self.log.history.ops.iter_mut().for_each(|op| op.end = op.end.min(self.time + 1));
+        let shards = self.options.log.iter().flat_map(|log| &log.shards);
+        let violations = shards.filter_map(|&shard| {
+            let fate = match self.log.losses.get(&shard) {
+                Some(&at) => ShardFate::JudgedUntil(at),
+                None if self.log.rests => ShardFate::Rests(self.newest.placement(ShardId(shard)).primary_epoch),
+                None => ShardFate::JudgedUntil(u64::MAX),
+            };
+            serial::check(&self.log.history, self.options.quorums, shard, fate).err()
+        });
+        violations.min_by_key(|violation| violation.at)
+    }
+}
