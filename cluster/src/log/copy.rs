@@ -114,7 +114,8 @@ impl ShardCopy {
         token: Option<u64>,
     ) -> Vec<u8> {
         let (mut reply, shard, wall) = (cx.core.buffer(), cx.shard, cx.now.wall);
-        runner.run(RequestRun { store: cx.store, shard, kind, request, wall, token, history: self }, &mut reply);
+        let history: &dyn ShardHistory = if cx.core.is_solo { &Unrecorded } else { self };
+        runner.run(RequestRun { store: cx.store, shard, kind, request, wall, token, history }, &mut reply);
         reply
     }
 
@@ -134,6 +135,19 @@ impl ShardHistory for ShardCopy {
         // A key that is created and cleared shows in the record that creates it.
         !(self.log.base()..=self.applied).contains(&index)
             || (index + 1..=self.applied).flat_map(changes).any(|change| key_of(&change) == Some(key))
+    }
+}
+
+/// The history of a solo core, for requests of other nodes: any key may have changed.
+struct Unrecorded;
+
+impl ShardHistory for Unrecorded {
+    fn index(&self) -> u64 {
+        0
+    }
+
+    fn has_changed(&self, _: &[u8], _: u64) -> bool {
+        true
     }
 }
 
