@@ -141,8 +141,8 @@ impl Promotion {
         let may_answer = |node| node != me && counts(node) && cx.view.is_alive(node) && !self.has_answered(node);
         let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
             || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)
-            // After an accepted loss void replicas count. They must not outvote one that has data.
-            || best.1.last == LogPosition::default() && replicas.iter().any(|r| may_answer(r.node));
+            // After an accepted loss void replicas count. They must not outvote one that has more data.
+            || answers().any(|answer| answer.1.last == LogPosition::default()) && replicas.iter().any(|r| may_answer(r.node));
         (!waits).then_some(*best)
     }
 }
