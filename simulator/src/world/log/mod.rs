@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `clients.rs` | which requests are begun, and what their ends mean |
 //! | `copies.rs` | the checks that look into the replicas |
-//! | `operator.rs` | moves and changes of primaries without a cause |
+//! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
 //! | `rest.rs` | the checks after healing |
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.

@@ -1,9 +1,9 @@
-//! An operator who moves shards and names primaries without a cause.
+//! An operator who moves shards and names primaries without a cause, and accepts the losses that block a shard.
 //!
 //! The planner alone does so only after a fault, and always chooses well. The log must be safe with any choice that
 //! the map accepts, also with a primary that is far behind.
 
-use gridkv_cluster::map::{MapChange, ShardStep, Stage, Standing, Transition};
+use gridkv_cluster::map::{MapChange, Placement, Replica, ShardStep, Stage, Standing, Transition};
 use gridkv_engine::hash::ShardId;
 
 use super::LogEvent;
@@ -34,6 +34,24 @@ impl World {
             self.compare_replicas(shard);
         }
         self.push(after, What::Log(LogEvent::Meddle));
+    }
+
+    /// `admin accept-loss all`, once the map has stood still for a while. A primary that still serves needs none.
+    pub(super) fn accept_losses(&mut self) {
+        let map = self.newest.clone();
+        if self.time < self.changed_at.max(self.options.seconds * 1000 * MS) + 3_000 * MS {
+            return;
+        }
+        let is_blocked = |placement: &Placement| {
+            let is_left = |replica: &&Replica| !replica.filling && map.present().any(|m| m.no == replica.node);
+            placement.replicas.iter().filter(is_left).count() < map.sources(placement.replicas.len())
+        };
+        let blocked = (0..).zip(&map.placements).filter(|(_, placement)| is_blocked(placement));
+        let transition = Transition::AcceptLoss;
+        let steps: Vec<_> = blocked.map(|(shard, p)| ShardStep { shard, epoch: p.epoch, transition }).collect();
+        if !steps.is_empty() {
+            self.propose(MapChange::Steps(steps));
+        }
     }
 
     /// `admin repair` of one shard, at any node.

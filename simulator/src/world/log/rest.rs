@@ -16,7 +16,7 @@ impl World {
             (Some(why), _) if waited > PATIENCE => {
                 return self.violate(Rule::Liveness, format!("{} s after healing, {why}", PATIENCE / 1_000_000));
             }
-            (Some(_), _) => {}
+            (Some(_), _) => self.accept_losses(),
             (None, None) => {
                 (self.stats.settled, self.looked_at) = (waited, self.time);
                 self.probe();
