@@ -15,7 +15,7 @@
 //! | [`founding`] | instances that start together, and agree on one cluster |
 //! | [`history`] | the results that clients got, and the check of the promises |
 //! | [`linearizable`] | the same results, for the linearizability checker |
-//! | [`log`] | the options, commands and checker of worlds with the replicated log |
+//! | [`log`] | the commands and the checker of worlds with the replicated log |
 //! | [`forged`] | wrong histories, to test the checkers |
 //! | [`trace`] | the events of a run, as a hash and as a drawing |
 //!

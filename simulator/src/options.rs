@@ -4,9 +4,11 @@
 //! first draws *which* kinds of trouble exist, and then how strong they are. A run with all kinds at once hides
 //! faults that a run with one kind shows (Groce et al., "Swarm Testing", ISSTA 2012).
 
+mod log;
+
 use gridkv_engine::Millis;
 
-use crate::log::options::LogOptions;
+pub use self::log::{LogOptions, MOST_KEYS};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
@@ -635,11 +637,11 @@ fn faults(r: &mut Random, options: &Options) -> Vec<Fault> {
     faults
 }
 
-pub(crate) fn node(r: &mut Random, options: &Options) -> usize {
+fn node(r: &mut Random, options: &Options) -> usize {
     r.below(options.max_nodes as u64) as usize
 }
 
-pub(crate) fn partition(r: &mut Random, o: &Options) -> Kind {
+fn partition(r: &mut Random, o: &Options) -> Kind {
     let all = o.max_nodes;
     let mut cut = Vec::new();
     let both = |cut: &mut Vec<(usize, usize)>, a: usize, b: usize| cut.extend([(a, b), (b, a)]);

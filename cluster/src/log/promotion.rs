@@ -139,10 +139,11 @@ impl Promotion {
         let rank = |at: LogPosition| if planted.has(Bug::LongestLogWins) { (0, at.index) } else { (at.term, at.index) };
         let best = answers().filter(|answer| answer.1.claim.is_none()).max_by_key(|answer| rank(answer.1.last))?;
         let may_answer = |node| node != me && counts(node) && cx.view.is_alive(node) && !self.has_answered(node);
+        // After an accepted loss void replicas count. They must not outvote one that has more data.
+        let has_void = answers().any(|answer| answer.1.last == LogPosition::default());
         let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
             || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)
-            // After an accepted loss void replicas count. They must not outvote one that has more data.
-            || answers().any(|answer| answer.1.last == LogPosition::default()) && replicas.iter().any(|r| may_answer(r.node));
+            || has_void && replicas.iter().any(|r| may_answer(r.node));
         (!waits).then_some(*best)
     }
 }

@@ -10,8 +10,7 @@ use gridkv_cluster::log::RequestKind;
 use gridkv_cluster::quorum::{Level, Quorums};
 use gridkv_engine::Millis;
 
-/// Most keys of a shard.
-pub const MOST_KEYS: usize = 12;
+use crate::options::MOST_KEYS;
 
 /// The number of a run. Runs count from 1, in the order of true time.
 pub type RunNo = usize;

@@ -1,8 +1,7 @@
-//! What worlds with the replicated log need besides the world itself.
+//! What worlds with the replicated log need besides their options and the world itself.
 //!
 //! | file | |
 //! |---|---|
-//! | [`options`] | their limits, clients and faults |
 //! | [`commands`] | what a request does to a store |
 //! | [`history`] | the requests, their runs and their replies |
 //! | [`serial`] | whether a single copy of each shard explains that history |
@@ -11,5 +10,4 @@
 
 pub mod commands;
 pub mod history;
-pub mod options;
 pub mod serial;

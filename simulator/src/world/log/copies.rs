@@ -60,6 +60,10 @@ impl Commits {
 
 impl World {
     pub(super) fn look_at_copies(&mut self, node: usize, core: usize) {
+        if let Some(shard) = self.trace.only().filter(|shard| !self.log_options().shards.contains(shard)) {
+            // A shard without keys is only drawn.
+            let _ = self.look_at_copy(node, core, ShardId(shard));
+        }
         for at in 0..self.log_options().shards.len() {
             let shard = self.log_options().shards[at];
             if let Err((rule, what)) = self.look_at_copy(node, core, ShardId(shard)) {

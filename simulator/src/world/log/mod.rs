@@ -31,9 +31,8 @@ use super::{MS, What, World};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, ShardKeys};
 use crate::log::history::LogHistory;
-use crate::log::options::LogOptions;
 use crate::node::Core;
-use crate::options::Options;
+use crate::options::{LogOptions, Options};
 
 /// Turns in a row after which a core that still has work is taken to spin.
 const SPINS: usize = 10_000;

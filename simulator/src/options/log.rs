@@ -8,10 +8,11 @@ use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
-use super::history::MOST_KEYS;
-use crate::options::{Control, Fault, Gossip, Kind, Options, node, partition};
+use super::{Control, Fault, Gossip, Kind, Options, node, partition};
 use crate::random::Random;
 
+/// Most keys of a shard.
+pub const MOST_KEYS: usize = 12;
 /// The random stream of these options.
 const LOG: u64 = 20;
 /// Time in which a cluster usually has its first copies.
