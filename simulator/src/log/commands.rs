@@ -207,6 +207,7 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
+        self.history.runs.last_mut().into_iter().for_each(|run| run.may_be_refused = true);
         reply.push(b'-');
     }
 

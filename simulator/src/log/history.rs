@@ -175,6 +175,8 @@ pub struct CommandRun {
     pub index: Option<u64>,
     /// Whether it was told that its watched key had not changed.
     pub is_watch_intact: bool,
+    /// Whether a request was refused as too large before the next run. If that was its own, it was taken back.
+    pub may_be_refused: bool,
     /// A hash of its reply.
     pub reply: u64,
 }

@@ -91,7 +91,7 @@ fn answers(history: &LogHistory, shard: u16, fate: ShardFate) -> BTreeMap<usize,
             Told::Done if op.command != LogCommand::Clear => {
                 let mut runs = history.runs.iter().zip(1..).filter(|(run, _)| run.op == number);
                 match (runs.next(), runs.next()) {
-                    (Some((_, no)), None) => Told::Reply(no),
+                    (Some((run, no)), None) if !run.may_be_refused => Told::Reply(no),
                     _ => Told::Done,
                 }
             }

@@ -435,8 +435,7 @@ impl World {
                         core.store.sweep(wall, 64);
                     }
                     if self.options.log.is_some() {
-                        (0..self.nodes[node].cores.len()).for_each(|core| self.drain(node, core));
-                        self.look_for_mismatches(node);
+                        self.after_sweep(node);
                     }
                     self.push(500 * MS, What::Sweep { node, boot });
                 }

@@ -68,6 +68,8 @@ pub(super) enum Note {
     Filled(u16, u64),
     /// A core has met a peer with that epoch.
     Wanted(u64),
+    /// A replica that is complete in the map is in a full sync.
+    Syncing,
     /// A core doubts these primaries.
     Doubts(Vec<PrimaryDoubt>),
 }
@@ -151,7 +153,7 @@ impl World {
         self.turn(node);
     }
 
-    fn note(&mut self, node: usize, after: u64, note: Note) {
+    pub(super) fn note(&mut self, node: usize, after: u64, note: Note) {
         let boot = self.nodes[node].boot;
         self.push(after, What::Plane { node, boot, note });
     }
@@ -198,6 +200,7 @@ impl World {
             },
             Note::Filled(shard, epoch) => plane.control.on_filled(now, shard, epoch),
             Note::Wanted(epoch) => plane.control.on_wanted(epoch, &mut plane.out),
+            Note::Syncing => plane.control.on_syncing(now),
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),
             Note::Alive(core, mut alive, isolated) => {

@@ -119,7 +119,7 @@ impl World {
     }
 
     /// No replica has found itself different from its primary.
-    pub(in crate::world) fn look_for_mismatches(&mut self, node: usize) {
+    pub(super) fn look_for_mismatches(&mut self, node: usize) {
         let logs = self.nodes[node].cores.iter().filter_map(|core| core.shards.log());
         if logs.map(|log| log.stats().mismatches).sum::<u64>() > 0 {
             let what = format!("n{node} has counted a mismatch");

@@ -22,11 +22,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{Map, Placement};
+use gridkv_cluster::log::LogShards;
+use gridkv_cluster::map::{Map, Placement, Replica};
 use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::planes::Note;
 use super::{MS, What, World};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, ShardKeys};
@@ -165,6 +167,20 @@ impl World {
         self.note_runs(core, first_run);
         self.look_at_copies(node, core);
         ended.into_iter().for_each(|(op, told, error)| self.end_request(op, told, error));
+    }
+
+    /// The sweep may have removed keys. This is also the time for the driver's regular reports.
+    pub(super) fn after_sweep(&mut self, node: usize) {
+        (0..self.nodes[node].cores.len()).for_each(|core| self.drain(node, core));
+        self.look_for_mismatches(node);
+        let is_catching_up = |log: &LogShards| {
+            let (view, mut owned) = (log.view(), log.view().owned.clone().map(ShardId));
+            let complete = Replica { node: view.me, filling: false };
+            owned.any(|shard| !log.copy(shard).is_whole && view.map.placement(shard).replicas.contains(&complete))
+        };
+        if self.nodes[node].cores.iter().filter_map(|core| core.shards.log()).any(is_catching_up) {
+            self.note(node, 1, Note::Syncing);
+        }
     }
 
     /// Whether a core runs its requests without the log. It begins to as soon as it may.
