@@ -32,6 +32,7 @@ pub mod node;
 pub mod options;
 pub mod plane;
 pub mod random;
+pub mod small;
 pub mod trace;
 pub mod world;
 

@@ -10,7 +10,7 @@ use clap::{Parser, ValueEnum};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_simulator::history::Rule;
 use gridkv_simulator::options::{Control, Options};
-use gridkv_simulator::{self as sim, Run, forged};
+use gridkv_simulator::{self as sim, Run, forged, small};
 
 /// Fewest faults that each seed must have.
 const FAULTS: u64 = 12;
@@ -63,6 +63,9 @@ struct Args {
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
+    /// Instead, all schedules of the log's small worlds with at most so many departures from the calm one.
+    #[arg(long, value_name = "DEPARTURES")]
+    small_worlds: Option<usize>,
     /// Also demand that the history of each key is linearizable. The leaderless mode fails that.
     #[arg(long, conflicts_with_all = ["founding", "planted"])]
     linearizable: bool,
@@ -114,6 +117,9 @@ fn main() -> ExitCode {
     let args = Args::parse();
     // Panics are caught and reported; their message would only disturb the output.
     std::panic::set_hook(Box::new(|_| {}));
+    if let Some(departures) = args.small_worlds {
+        return small_worlds(&args, departures);
+    }
     if args.founding {
         return founding(&args);
     }
@@ -135,6 +141,25 @@ fn rejects_forged_histories() -> bool {
     blind.iter().take(5).for_each(|spot| println!("checkers: {spot}"));
     println!("checkers: 1000 wrong histories, {} blind spots", blind.len());
     blind.is_empty()
+}
+
+/// With `--planted`, the small worlds must notice the bugs that they are known to show with one departure.
+fn small_worlds(args: &Args, departures: usize) -> ExitCode {
+    let mut is_well = true;
+    for story in &small::STORIES {
+        let result = small::explore(story, departures, args.planted());
+        is_well &= result.is_ok();
+        match result {
+            Ok(schedules) => println!("{}: {schedules} schedules", story.name),
+            Err(broken) => println!("{}, with {}: {}", story.name, broken.schedule, broken.why),
+        }
+    }
+    for bug in small::NOTICED.into_iter().filter(|_| args.planted) {
+        let is_found = small::STORIES.iter().any(|story| small::explore(story, 1, Planted::with(bug)).is_err());
+        println!("{bug:?}: {}", if is_found { "found" } else { "NOT FOUND" });
+        is_well &= is_found;
+    }
+    if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Lets instances found clusters. Each seed runs twice: once without faults, and once with all kinds.
