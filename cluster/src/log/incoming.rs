@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use gridkv_engine::Millis;
 
 use super::api::{RequestKind, RequestRunner};
-use super::context::ShardContext;
+use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
 use super::primary::Primary;
 use super::wire::{Demand, Forward, ReplyKind, Section};
@@ -56,6 +56,9 @@ impl IncomingRequests {
         if all >= limits.core_tail_bytes || all >= limits.core_tail_bytes / 2 && self.bytes >= limits.shard_tail_bytes {
             return;
         }
+        if !self.queue.is_empty() && asks.is_ok_and(|request| self.has_read(cx, from, term, &request)) {
+            return;
+        }
         let bytes = asks.map_or(Vec::new(), |request| {
             cx.core.prefetch(cx.store, request.hash);
             cx.core.copy_of(request.bytes)
@@ -71,6 +74,18 @@ impl IncomingRequests {
         let request = IncomingRequest { from, term, expires_at: cx.now.mono + cx.core.limits.timeout_ms, asks, bytes };
         self.bytes += request.size();
         self.queue.push_back(request);
+    }
+
+    /// Whether a read repeats one that has waited here. Each copy would get its own reply, and long replies would then
+    /// make further reads wait for the window, and be repeated.
+    fn has_read(&self, cx: &ShardContext<'_>, from: NodeNo, term: u64, read: &Forward<'_>) -> bool {
+        let latest = cx.now.mono + cx.core.limits.timeout_ms;
+        let mut waited = self.queue.iter().take_while(|known| known.expires_at + RETRY_MS / 2 <= latest);
+        read.kind == RequestKind::Read
+            && waited.any(|known| {
+                (known.from, known.term) == (from, term)
+                    && known.asks.is_ok_and(|known| (known.id, known.demand) == (read.id, read.demand))
+            })
     }
 
     /// Runs requests in their order, until one must wait.

@@ -274,6 +274,8 @@ impl Primary {
         {
             return false;
         }
+        // A `WATCH` must not see these removals as later changes.
+        record_upkeep(cx, copy);
         let mut bytes = copy.run(cx, runner, (request.kind, request.bytes), token);
         if token.is_none() && bytes.len() > cx.core.limits.message_bytes {
             bytes = Vec::new();
