@@ -17,8 +17,8 @@ use crate::data::work::{self, TOO_MUCH_WORK};
 #[derive(Clone, Copy)]
 pub(crate) struct ShardPast<'a> {
     pub(crate) history: &'a dyn ShardHistory,
-    /// Another primary may give the same indexes to other records.
-    pub(crate) term: u64,
+    /// How often the shard has lost its data. After a loss, other records may get the indexes of committed ones.
+    pub(crate) losses: u32,
     /// Whether the request must change nothing.
     pub(crate) is_read: bool,
 }
@@ -26,7 +26,7 @@ pub(crate) struct ShardPast<'a> {
 impl ShardPast<'_> {
     /// The state for a WATCH of a key with this version.
     pub(crate) fn state_of(&self, version: Option<Version>) -> WatchedState {
-        let absent = || WatchedState::AbsentAt { index: self.history.index(), term: self.term as u16 };
+        let absent = || WatchedState::AbsentAt { index: self.history.index(), losses: self.losses as u16 };
         version.map_or_else(absent, WatchedState::Present)
     }
 }
@@ -36,8 +36,8 @@ fn is_unchanged(past: Option<ShardPast<'_>>, key: &[u8], watched: WatchedState, 
     match (watched, past) {
         (WatchedState::Present(watched), _) => version == Some(watched),
         (WatchedState::Absent, None) => version.is_none(),
-        (WatchedState::AbsentAt { index, term }, Some(past)) => {
-            let is_known = term == past.term as u16 && index <= past.history.index();
+        (WatchedState::AbsentAt { index, losses }, Some(past)) => {
+            let is_known = losses == past.losses as u16 && index <= past.history.index();
             version.is_none() && is_known && !past.history.has_changed(key, index)
         }
         // The shard has got a log since the WATCH, or has ceased to write one.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! All integers are little endian. A raw step is a reply that the session has already made (PING and the like).
-//! The state of a watched key is a [`WatchedState`]: 0 absent, 1 present, 2 absent at that index and term.
+//! The state of a watched key is a [`WatchedState`]: 0 absent, 1 present, 2 absent at that index and count of losses.
 //! Reading checks every length, and reserves no memory for announced numbers.
 
 use gridkv_engine::command::{self, CommandId, Spec};
@@ -24,10 +24,10 @@ pub enum WatchedState {
     Present(Version),
     /// It did not exist at this position of its shard's replicated log.
     AbsentAt {
-        /// The last record.
+        /// The last record, which is committed.
         index: u64,
-        /// The low bits of the primary's term.
-        term: u16,
+        /// How often the shard had lost its data, in 16 bits.
+        losses: u16,
     },
 }
 
@@ -43,7 +43,7 @@ impl WatchedState {
         let (version, state) = match self {
             WatchedState::Absent => (Version::default(), 0),
             WatchedState::Present(version) => (version, 1),
-            WatchedState::AbsentAt { index, term } => (Version { hlc: Hlc(index), node: term }, 2),
+            WatchedState::AbsentAt { index, losses } => (Version { hlc: Hlc(index), node: losses }, 2),
         };
         let mut bytes = [state; 11];
         bytes[..10].copy_from_slice(&version_bytes(version));
@@ -54,7 +54,7 @@ impl WatchedState {
     pub(super) fn from_bytes(bytes: &[u8]) -> WatchedState {
         match (bytes.get(..10).and_then(version_of), bytes.get(10)) {
             (None, _) | (_, Some(0)) => WatchedState::Absent,
-            (Some(at), Some(2)) => WatchedState::AbsentAt { index: at.hlc.0, term: at.node },
+            (Some(at), Some(2)) => WatchedState::AbsentAt { index: at.hlc.0, losses: at.node },
             (Some(version), _) => WatchedState::Present(version),
         }
     }
@@ -229,7 +229,7 @@ mod tests {
     fn what_is_packed_is_read_back_and_every_cut_is_noticed() {
         let version = Version { hlc: Hlc(77), node: 3 };
         let states =
-            [WatchedState::Present(version), WatchedState::Absent, WatchedState::AbsentAt { index: 9, term: 4 }];
+            [WatchedState::Present(version), WatchedState::Absent, WatchedState::AbsentAt { index: 9, losses: 4 }];
         let watched = [
             Watched { key: b"a".to_vec(), hash: KeyHash(1), state: states[0] },
             Watched { key: b"b".to_vec(), hash: KeyHash(2), state: states[1] },

@@ -186,7 +186,8 @@ impl DirectRequests {
                 lent.store.heat().note(hash, frame.payload, KeyUse::Write);
                 plain(RequestKind::Conditional, level, nothing)
             }
-            FrameKind::Version => plain(RequestKind::Read, Level::Quorum, nothing),
+            // Linearizable whatever the quorums are, so that its position in the log outlasts a failover.
+            FrameKind::Version => plain(RequestKind::Read, Level::All, nothing),
             FrameKind::Exec => enter_transaction(lent, frame),
             FrameKind::Command => return self.begin_command(lent, frame, origin),
             FrameKind::Group | FrameKind::Reply => return Err(origin),

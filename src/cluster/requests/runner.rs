@@ -107,8 +107,8 @@ impl LogRunner<'_> {
             }
             _ => (None, false, MemoryNeed::default()),
         };
-        let term = self.map.placement(run.shard).primary_epoch;
-        let past = ShardPast { history: run.history, term, is_read: run.kind == RequestKind::Read };
+        let losses = self.map.placement(run.shard).losses;
+        let past = ShardPast { history: run.history, losses, is_read: run.kind == RequestKind::Read };
         let room = is_client.then(|| TransactionRoom::new(self.ending.budget, need.bytes));
         let (start, (hits, misses)) = (reply.len(), run.store.take_reads());
         let mut answer = AppendedReply::new(protocol, reply);
