@@ -47,9 +47,14 @@ impl Place {
 
     /// Starts a node without waiting until it is ready.
     fn begin(&self, seeds: &[&Place]) -> Node {
+        self.begin_with(seeds, &[])
+    }
+
+    fn begin_with(&self, seeds: &[&Place], more: &[&str]) -> Node {
         let dir = self.dir.to_str().expect("a plain path");
         let mut flags = vec!["--cores", "1", "--shards", SHARDS, "--peer-listen", &self.peer, "--dir", dir];
         seeds.iter().for_each(|seed| flags.extend(["--seed", &seed.peer]));
+        flags.extend(more);
         Node::begin(&flags)
     }
 
@@ -75,8 +80,14 @@ impl Drop for Place {
 
 /// Three nodes with all copies of their shards.
 fn three() -> ([Place; 3], [Node; 3]) {
+    three_with(&[])
+}
+
+/// The same, with these flags for the node that founds the cluster.
+fn three_with(flags: &[&str]) -> ([Place; 3], [Node; 3]) {
     let places = [Place::new(), Place::new(), Place::new()];
-    let first = places[0].start(&[]);
+    let mut first = places[0].begin_with(&[], flags);
+    first.until_ready();
     let second = places[1].start(&[&places[0]]);
     let third = places[2].start(&[&places[0], &places[1]]);
     let nodes = [first, second, third];
@@ -571,7 +582,7 @@ fn a_node_that_stood_still_answers_no_read_from_its_old_copy() {
 /// The commands are sent before the other nodes notice that the orderer has stopped.
 #[test]
 fn a_command_whose_orderer_stands_still_says_so() {
-    let (_places, nodes) = three();
+    let (_places, nodes) = three_with(&["--replication", "leaderless"]);
     until("it orders some shards", || {
         let members = nodes[1].connect().call(&["CLUSTER", "GRIDKV", "MEMBERS"]);
         let members: Vec<Value> = serde_json::from_slice(members.bytes()).expect("a list of members");

@@ -8,7 +8,7 @@ use futures_lite::StreamExt;
 use futures_lite::future::block_on;
 use gridkv::cluster::{ClusterEvent, ClusterView};
 use gridkv::config::ClusterConfig;
-use gridkv::{Builder, Config, CoreHandle, Error, GridKv, Level, SetOptions};
+use gridkv::{Builder, Config, CoreHandle, Error, GridKv, Level, ReplicationMode, SetOptions};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -64,7 +64,15 @@ fn full(view: &ClusterView, copies: usize) -> bool {
 }
 
 fn three() -> Vec<GridKv> {
-    let first = builder().start().unwrap();
+    three_founded_by(builder())
+}
+
+fn three_leaderless() -> Vec<GridKv> {
+    three_founded_by(builder().replication(ReplicationMode::Leaderless))
+}
+
+fn three_founded_by(first: Builder) -> Vec<GridKv> {
+    let first = first.start().unwrap();
     let seed = first.peer_addr().unwrap().to_string();
     let others = (0..2).map(|_| builder().seeds([seed.clone()]).start().unwrap());
     let nodes: Vec<GridKv> = std::iter::once(first.clone()).chain(others).collect();
@@ -147,8 +155,9 @@ fn a_node_is_ready_with_all_its_copies_and_counts_in_one_step_with_the_others() 
     block_on(async {
         for node in &nodes {
             node.ready().await.unwrap();
-            assert!(full(&status(node), 3));
         }
+        // The others may have been ready before the last one came.
+        assert!(full(&status(&nodes[2]), 3));
         let count = |node: GridKv| async move { node.incr_with_ttl("hits", 1, Duration::from_secs(1000)).await };
         let counting: Vec<_> = (0..60).map(|i| smol::spawn(count(nodes[i % 3].clone()))).collect();
         let mut counts = Vec::new();
@@ -231,7 +240,7 @@ fn a_node_is_emptied_as_a_whole_or_not_at_all() {
 
 #[test]
 fn the_metrics_page_shows_the_cluster() {
-    let nodes = three();
+    let nodes = three_leaderless();
     block_on(async {
         for i in 0..30 {
             nodes[0].set(format!("key:{i}"), "v").await.unwrap();
@@ -271,7 +280,8 @@ fn a_listener_is_told_what_happens_from_then_on() {
 
 #[test]
 fn a_node_that_leaves_is_noticed_and_quorums_go_on_without_it() {
-    let mut nodes = three();
+    // Under the log a read at `all` needs only a majority.
+    let mut nodes = three_leaderless();
     let mut events = nodes[0].cluster_events();
     block_on(async {
         nodes[0].set("kept", "yes").await.unwrap();
