@@ -415,8 +415,10 @@ fn the_only_primary_that_can_mend_a_shard_is_kept() {
     let mut world = LogWorld::new(8, Quorums { n: 5, w: 3, r: 3 }, 5);
     (2..=5).for_each(|n| world.depose(NodeNo(n), |_| Some(NodeNo(1))));
     world.turn(|_| false);
+    world.now += 10_000;
     (3..=5).for_each(|n| world.start(n));
     world.view.quarantined.insert(NodeNo(1));
+    while world.turn(|no| no > NodeNo(5)) {}
     world.rest();
     assert!(world.map.placements.iter().all(|p| p.losses == 0 && p.replicas.iter().all(|r| !r.filling)));
 }
