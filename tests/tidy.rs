@@ -179,10 +179,12 @@ fn imports_of_parts(folder: &str, module: &str) -> BTreeMap<String, BTreeSet<Str
 
 /// So no shared module depends on a replication mode, and no mode on another one.
 #[test]
-fn only_the_seam_imports_from_a_replication_mode() {
-    let mut imports = imports_of_parts("cluster/src", "crate::");
-    imports.retain(|_, names| names.contains("leaderless"));
-    assert_eq!(Vec::from_iter(imports.keys()), ["replication"], "move what is shared out of {LEADERLESS}");
+fn only_the_seam_and_the_switch_import_from_a_replication_mode() {
+    for mode in ["leaderless", "log"] {
+        let mut imports = imports_of_parts("cluster/src", "crate::");
+        imports.retain(|_, names| names.contains(mode));
+        assert_eq!(Vec::from_iter(imports.keys()), ["replication", "switch"], "move what is shared out of {mode}/");
+    }
 }
 
 #[test]

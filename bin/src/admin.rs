@@ -13,9 +13,11 @@ use serde_json::{Value, json};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess};
 use crate::refusal::Refusal;
+use crate::switch;
 
 /// Long-running orders: the tool starts them, then asks for their progress.
 const REPAIR: &str = "repair";
+const REPLICATION: &str = "replication";
 const LINKS: &str = "links";
 const PROGRESS: Duration = Duration::from_millis(200);
 /// How long the tool waits for the next link to be replaced.
@@ -30,7 +32,7 @@ const COSTLY: [&str; 4] = ["drain", "remove", "accept-loss", TAKEOVER];
 const DRY_RUN: &str = "dry-run";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 13] = [
+const WORDS: [(&str, Option<&str>, &str); 14] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -54,6 +56,11 @@ const WORDS: [(&str, Option<&str>, &str); 13] = [
         UPGRADE,
         None,
         "Raise the cluster version, once all nodes run this program. Older programs are then refused, for good",
+    ),
+    (
+        REPLICATION,
+        Some("log"),
+        "`replication log`: switch a leaderless cluster to the replicated log, for good. Requests wait for a moment",
     ),
     (
         LINKS,
@@ -181,6 +188,19 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             answer = ask(&["CLUSTER", "GRIDKV", "REPAIR-STATUS"])?;
         }
     }
+    if let (REPLICATION, FeedReply::Value(Some(text))) = (request.word.as_str(), &answer) {
+        let first: Value = serde_json::from_slice(text).unwrap_or_default();
+        let mut last = first.clone();
+        while switch::is_under_way(&last) && first["already"] != true {
+            std::thread::sleep(PROGRESS);
+            last = match ask(&["CLUSTER", "GRIDKV", "REPLICATION-STATUS"])? {
+                FeedReply::Value(Some(text)) => serde_json::from_slice(&text).unwrap_or_default(),
+                FeedReply::Error(text) => return Err(refused(text)),
+                _ => Value::Null,
+            };
+        }
+        return switch::outcome(&first, &last, plain).map(|text| if request.json { as_json(&last) } else { text });
+    }
     if request.word == LINKS && matches!(answer, FeedReply::Number(1..)) {
         // The operator must know when a thief is out.
         let (mut least, mut since) = (u64::MAX, Instant::now());
@@ -197,6 +217,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
     }
     match answer {
+        FeedReply::Error(text) if request.word == REPLICATION && text.contains("unknown word") => {
+            Err(Refusal::new(format!("{} runs an older program, which has no replicated log", access.node))
+                .with_hint("restart each node with the new program, and run `gridkv-node admin upgrade`"))
+        }
         FeedReply::Error(text) if request.word == UPGRADE && text.contains("unknown word") => {
             Err(Refusal::new(format!("{} runs an older program, which cannot raise the cluster version", access.node))
                 .with_hint("restart each node with the new program first"))

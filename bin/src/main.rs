@@ -27,6 +27,7 @@ mod reload;
 mod secret;
 mod settings;
 mod settings_file;
+mod switch;
 mod systemd;
 
 use std::cmp::Ordering;

@@ -15,6 +15,7 @@
 //! | [`replication`] | the machines of a core: which replication mode gets their inputs |
 //! | [`log`] | one mode: a replicated log per shard, with its primary, promotion, full sync and retries |
 //! | [`leaderless`] | the other: coordinators, replicas, hints, filling, repair, purging |
+//! | `switch` | when a core is ready for a step of the switch between the modes, and what the log starts from |
 //! | [`quorum`] | when enough replicas have answered, for every level; hints and filling replicas never count |
 //!
 //! # Purity
@@ -51,6 +52,7 @@ pub mod planted;
 pub mod quorum;
 pub mod register;
 pub mod replication;
+mod switch;
 pub mod view;
 
 /// Keeps the paths under which a release has shown counters, through `gridkv::cluster::ClusterView`.

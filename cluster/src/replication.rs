@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A driver holds a [`Replication`], never the machines of a mode. The seam passes each input on, and decides nothing.
-//! No other module of this crate imports from a mode, which `tests/tidy.rs` checks.
+//! Besides it only `switch.rs` imports from a mode, which `tests/tidy.rs` checks.
 //!
 //! Not here: what an input does ([`Shards`], [`LogShards`]).
 
@@ -18,6 +18,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
+use crate::control::CoreReady;
 use crate::ids::{NodeNo, Now};
 use crate::leaderless::repair::SweepStats;
 use crate::leaderless::shards::{Limits, Operation, OrderRequest, ShardStats, Shards};
@@ -26,6 +27,7 @@ use crate::log::{CheckProgress, LogLimits, LogShards};
 use crate::map::{Map, ReplicationMode};
 use crate::outbox::{Failure, Found, Outbox};
 use crate::planted::Planted;
+use crate::switch;
 use crate::view::View;
 
 /// The machines of one core, in the replication mode of its cluster.
@@ -78,8 +80,8 @@ impl Replication {
 
     /// This core adopts a map. `me` is this node's present life.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
-        if let (Replication::Leaderless(shards, (limits, planted)), ReplicationMode::Log) = (&*self, map.replication) {
-            *self = Replication::Log(Box::new(LogShards::new(shards.view().clone(), *limits, *planted)));
+        if let (Replication::Leaderless(shards, for_log), ReplicationMode::Log) = (&mut *self, map.replication) {
+            *self = Replication::Log(Box::new(switch::into_log(shards, (now, me), store, *for_log, out)));
         }
         match self {
             Replication::Leaderless(shards, _) => shards.on_map(now, store, map, me, out),
@@ -229,6 +231,16 @@ impl Replication {
     pub fn filled(&self) -> impl Iterator<Item = (ShardId, u64)> + '_ {
         let leaderless = if let Replication::Leaderless(shards, _) = self { Some(shards.filled()) } else { None };
         leaderless.into_iter().flatten().chain(self.log().into_iter().flat_map(LogShards::filled))
+    }
+
+    /// What to tell the control plane, once for each epoch, if this core has done its part of a stage of the switch to
+    /// the log. `is_idle`: the driver has no request under way. It must begin none while the map
+    /// [pauses](crate::map::ModeSwitch::is_pausing), but for those of peers.
+    pub fn switch_readiness(&self, store: &Store, is_idle: bool) -> Option<CoreReady> {
+        match self {
+            Replication::Leaderless(shards, _) => switch::readiness(shards, store, is_idle),
+            Replication::Log(_) => None,
+        }
     }
 
     /// Bytes that the operations under way hold.

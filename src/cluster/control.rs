@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::control::{
-    ClusterEvent, Control, ControlOutput, ControlSettings, Disk as Vote, NewCluster, Remembered, Start,
+    ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, Remembered, Start,
+    SwitchEnd,
 };
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
-use gridkv_cluster::map::{Candidate, Map, MapChange};
+use gridkv_cluster::map::{Candidate, Map, MapProposal};
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -35,7 +36,7 @@ use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
 use crate::cluster::holdings::Holdings;
-use crate::cluster::mode::ModeChoice;
+use crate::cluster::mode::{ModeChoice, SwitchWatch};
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
@@ -101,12 +102,14 @@ pub(crate) enum ControlInput {
     Doubts(Vec<PrimaryDoubt>),
     /// A complete replica of a core is in a full sync.
     Syncing,
+    /// A core has done its part of a stage of the switch to the replicated log.
+    SwitchReady(CoreReady),
     /// A core has no room for further shards.
     Full,
     /// A core has met a peer with a map of this epoch.
     Wanted(u64),
     /// A request to change the map. The sender gets the reason if the change is refused.
-    Propose(MapChange, oneshot::Sender<Result<(), String>>),
+    Propose(MapProposal, oneshot::Sender<Result<(), String>>),
     /// An operator's order to go on without the voters. The sender gets the reason if it is refused.
     TakeOver(oneshot::Sender<Result<(), String>>),
     /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.
@@ -159,6 +162,7 @@ pub(crate) struct ControlDriver {
     seeds: Seeds,
     door: JoinDoor,
     history: MapHistory,
+    switch: SwitchWatch,
     started: Instant,
     gossip: Gossip,
     disk: DiskThread,
@@ -224,6 +228,7 @@ impl ControlDriver {
             seeds: opening.seeds,
             door: JoinDoor::default(),
             history: MapHistory::default(),
+            switch: SwitchWatch::default(),
             started: Instant::now(),
             gossip,
             disk: opening.disk,
@@ -490,6 +495,13 @@ impl ControlDriver {
                     Some("the only voter of its cluster is gone: start it again to join another cluster");
             }
         }
+        if let Some((map, _)) = &out.adopt
+            && !self.switch.on_map(map, self.control.switch_end())
+        {
+            lifecycle
+                .fail("a takeover has gone back to a map from before the switch to the log: start this node again");
+            return false;
+        }
         let is_new_map = out.adopt.is_some();
         if let Some((map, me)) = &out.adopt {
             if *me != NodeNo(0) {
@@ -592,6 +604,7 @@ impl ControlDriver {
                 doubts.into_iter().for_each(|doubt| self.control.on_doubt(now, doubt, &mut self.out));
             }
             ControlInput::Syncing => self.control.on_syncing(now),
+            ControlInput::SwitchReady(ready) => self.control.on_core_ready(now, ready),
             ControlInput::Full => {
                 if self.control.on_full(now) {
                     tracing::warn!("this node has no room for further shards: raise maxmemory, or free its disk");
@@ -694,6 +707,11 @@ impl ControlDriver {
     /// See [`Control::full_members`].
     pub(crate) fn full_members(&self) -> Vec<NodeNo> {
         self.control.full_members()
+    }
+
+    /// See [`Control::switch_end`].
+    pub(crate) fn switch_end(&self) -> Option<SwitchEnd> {
+        self.control.switch_end()
     }
 
     /// How long the node has been a member.

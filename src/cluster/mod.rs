@@ -17,6 +17,7 @@
 //! | `routes` | which link leads to the copy of a shard on another node |
 //! | `backlog` | questions of peers that wait, because their answers may be long |
 //! | `requests` | how client requests on replicated data reach their replication mode, and their results become replies |
+//! | `paused` | requests that wait while the cluster switches to the replicated log |
 //! | `control` | input and output of the control plane |
 //! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |
@@ -41,6 +42,7 @@ mod history;
 pub(crate) mod holdings;
 pub(crate) mod mode;
 pub(crate) mod part;
+mod paused;
 pub(crate) mod requests;
 mod routes;
 pub(crate) mod seeds;

@@ -2,7 +2,8 @@
 //!
 //! The choice counts only on the node that founds the cluster. All others find the mode in the map.
 
-use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
+use gridkv_cluster::control::SwitchEnd;
+use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode, SwitchStage};
 
 use crate::config::ClusterConfig;
 
@@ -52,6 +53,36 @@ impl ModeChoice {
         if self.is_given && replication != own {
             tracing::warn!("the cluster has replication {replication}; this node's setting, {own}, has no effect");
         }
+    }
+}
+
+/// Follows the mode and the switch from map to map, for the log.
+#[derive(Default)]
+pub(crate) struct SwitchWatch(Option<(ReplicationMode, Option<SwitchStage>)>);
+
+impl SwitchWatch {
+    /// Logs what a map changes; `end` is that of a switch that this node has begun. Returns false if the map takes the
+    /// replicated log back: no core can follow that.
+    pub(crate) fn on_map(&mut self, map: &Map, end: Option<SwitchEnd>) -> bool {
+        let Some((mode, stage)) = self.0.replace((map.replication, map.switch.stage)) else { return true };
+        match (mode, map.replication, map.switch.stage) {
+            (ReplicationMode::Log, ReplicationMode::Leaderless, _) => {
+                self.0 = Some((mode, stage));
+                return false;
+            }
+            (ReplicationMode::Leaderless, ReplicationMode::Log, _) => {
+                tracing::info!("the cluster has switched to the replicated log");
+            }
+            (.., Some(next)) if stage != Some(next) => {
+                tracing::info!(stage = next.name(), by = map.switch.by.0, "the cluster switches to the replicated log");
+            }
+            (.., None) if stage.is_some() => {
+                let why = end.and_then(|end| end.failure).map(|failure| failure.to_string());
+                tracing::warn!(why, "the switch to the replicated log was cancelled; the cluster stays leaderless");
+            }
+            _ => {}
+        }
+        true
     }
 }
 

@@ -34,6 +34,7 @@ use crate::Error;
 use crate::clock::{unix_ms, unix_us};
 use crate::cluster::backlog::Backlog;
 use crate::cluster::control::{self, ControlInput, ControlNews};
+use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
     EndedRequests, MAX_MESSAGE, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder,
 };
@@ -80,6 +81,9 @@ pub(crate) struct ClusterPart {
     solo_after: Option<u64>,
     /// Requests of foreign threads that wait for room.
     waiting: VecDeque<BegunBatch>,
+    paused: PausedRequests,
+    /// The last epoch in whose stage of the switch this core has said that it is ready.
+    switch_ready: u64,
     backlog: Backlog,
     started: Instant,
     routes: Routes,
@@ -158,6 +162,8 @@ impl ClusterPart {
             begin_time: None,
             solo_after: None,
             waiting: VecDeque::new(),
+            paused: PausedRequests::default(),
+            switch_ready: 0,
             backlog: Backlog::default(),
             config,
             started: Instant::now(),
@@ -230,8 +236,37 @@ impl ClusterPart {
         (&mut self.requests, lent)
     }
 
-    /// Begins one request, or serves it at once if it needs no replicas.
+    /// Begins one request, unless it must wait for the switch to the replicated log.
+    #[inline]
     pub(crate) fn begin(&mut self, state: &mut CoreState, frame: &Frame<'_>, origin: Origin) {
+        match self.paused.holds() {
+            true => self.paused.push(self.mono(), frame, origin),
+            false => self.begin_now(state, frame, origin),
+        }
+    }
+
+    /// Begins the requests that have waited for the switch, as far as there is room. While it lasts, refuses those that
+    /// have waited too long. Returns whether there were any.
+    #[cold]
+    fn resume(&mut self, state: &mut CoreState) -> bool {
+        let (now, mut any) = (self.mono(), false);
+        while (self.paused.is_pausing || self.requests.has_room())
+            && let Some(PausedRequest { batch, origin, .. }) = self.paused.pop(now)
+        {
+            let frame = batch.frames().flatten().next().expect("it was written whole");
+            if self.paused.is_pausing {
+                let answer = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: STILL_PAUSED.as_bytes() };
+                self.replies.put(origin, &frame.head, answer, Default::default());
+            } else {
+                self.begin_now(state, &frame, origin);
+            }
+            any = true;
+        }
+        any
+    }
+
+    /// Begins one request, or serves it at once if it needs no replicas.
+    fn begin_now(&mut self, state: &mut CoreState, frame: &Frame<'_>, origin: Origin) {
         let time = self.begin_time.unwrap_or_else(|| self.time(state));
         self.begin_time = self.is_logged().then_some(time);
         let (requests, mut lent) = self.lend_at(state, time);
@@ -305,7 +340,7 @@ impl ClusterPart {
         while let Some(BegunBatch { batch, at, mut next, group }) = self.waiting.pop_front() {
             for frame in Frames::from(batch.bytes(), at) {
                 let frame = frame.expect("batches inside a node are whole");
-                if !self.requests.has_room_for_foreign() {
+                if !self.requests.has_room_for_foreign() || !self.paused.has_room() {
                     let at = frame.at();
                     return self.waiting.push_front(BegunBatch { batch, at, next, group });
                 }
@@ -318,12 +353,12 @@ impl ClusterPart {
 
     /// Whether a session of this core may send one more request.
     pub(crate) fn has_room(&self) -> bool {
-        self.requests.has_room() && !self.is_disk_behind
+        self.requests.has_room() && !self.is_disk_behind && self.paused.has_room()
     }
 
     /// How many requests a task of this core may begin at once.
     pub(crate) fn room_for_task(&self) -> usize {
-        self.requests.room_for_task()
+        if self.paused.has_room() { self.requests.room_for_task() } else { 0 }
     }
 
     /// Ends operations, runs commands that peers want ordered, and checks deadlines. Returns whether there was any
@@ -355,6 +390,9 @@ impl ClusterPart {
             for op in std::mem::take(&mut self.held_up) {
                 self.shards.on_unsent(now, &mut state.store, op, &mut self.out);
             }
+        }
+        if self.paused.holds() {
+            work |= self.resume(state);
         }
         if self.is_logged() {
             work |= self.turn_log(state);
@@ -401,7 +439,7 @@ impl ClusterPart {
 
     /// Makes the core solo if it is alone and its log has ended all work. Returns the answer to the map then.
     pub(crate) fn become_solo(&mut self, state: &mut CoreState) -> Option<ControlInput> {
-        let is_through = self.requests.under_way() == 0 && self.waiting.is_empty();
+        let is_through = self.requests.under_way() == 0 && self.waiting.is_empty() && !self.paused.holds();
         let log = self.shards.log_mut().filter(|_| self.solo_after.is_some() && is_through)?;
         let epoch = self.solo_after.take_if(|_| log.is_idle())?;
         log.set_solo(&mut state.store, true);
@@ -424,7 +462,17 @@ impl ClusterPart {
             .chain(wanted)
             .chain(doubts)
             .chain(is_syncing.then_some(ControlInput::Syncing))
+            .chain(self.take_switch_report(&state.store))
             .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
+    }
+
+    /// Says once in each stage of the switch to the log that this core is ready.
+    fn take_switch_report(&mut self, store: &Store) -> Option<ControlInput> {
+        let map = &self.shards.view().map;
+        map.switch.stage.filter(|_| self.switch_ready != map.epoch)?;
+        let ready = self.shards.switch_readiness(store, self.requests.under_way() == 0)?;
+        self.switch_ready = ready.epoch;
+        Some(ControlInput::SwitchReady(ready))
     }
 
     /// Whether further shards do not fit into this core. It says so a few times a second.
@@ -444,7 +492,7 @@ impl ClusterPart {
 
     /// Whether deadlines may be near, because requests or walks through shards are running.
     pub(crate) fn is_busy(&self) -> bool {
-        self.requests.under_way() > 0 || self.shards.is_walking()
+        self.requests.under_way() > 0 || self.shards.is_walking() || self.paused.holds()
     }
 
     /// How long the core may go without a look at its deadlines, if it is not busy.
@@ -620,6 +668,9 @@ impl ClusterPart {
             self.identity.boot = member.about.boot;
         }
         links.set_identity(self.identity);
+        #[cfg(feature = "fault-injection")]
+        crate::fault::maybe_freeze(map);
+        self.paused.is_pausing = map.switch.is_pausing() && me != NodeNo(0);
         let is_lonely = self.is_solo_in(map, me);
         if map.replication == ReplicationMode::Log {
             let stays_solo = is_lonely && state.solo && self.is_logged() && self.shards.view().me == me;

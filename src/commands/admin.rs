@@ -11,6 +11,7 @@
 //! | `ACCEPT-LOSS shard`, `ACCEPT-LOSS all` | how many shards serve again with their remaining copies |
 //! | `COST order …` | JSON: what that order would cost in copies and data, or why it is refused; changes nothing |
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
+//! | `REPLICATION LOG`, `REPLICATION-STATUS` | JSON: this node begins the switch to the log; how far that is |
 //! | `UPGRADE` | the cluster version, once it is this program's highest; older programs are then refused |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
@@ -36,7 +37,7 @@ use crate::cluster::ClusterView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
 use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere, with_full_members};
 use crate::commands::cluster::node_id;
-use crate::commands::{Answered, Refused, cost, lag, view, word};
+use crate::commands::{Answered, Refused, cost, lag, switch, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -46,7 +47,8 @@ const STEPS: usize = 1024;
 
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
-                     TAKEOVER | UPGRADE | LINKS RESET | COST order | HOTKEYS [count]";
+                     TAKEOVER | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | COST order | \
+                     HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -127,6 +129,10 @@ async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Re
             view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();
         }
+        [what, mode] if word(what, "replication") => {
+            out.bulk(switch::begin(core, view, mode).await?.to_string().as_bytes());
+        }
+        [what] if word(what, "replication-status") => out.bulk(switch::status(core).await.to_string().as_bytes()),
         [what] if word(what, "upgrade") => {
             view::upgrade(core).await.map_err(|why| format!("ERR {why}"))?;
             out.integer(HIGHEST_VERSION.into());

@@ -31,7 +31,8 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
         "slaveof",
         "slowlog|reset",
     ];
-    const QUESTIONS: &[&str] = &["cost", "hotkeys", "members", "repair-status", "shards", "status"];
+    const QUESTIONS: &[&str] =
+        &["cost", "hotkeys", "members", "repair-status", "replication-status", "shards", "status"];
     match spec.name {
         "cluster|gridkv" => !QUESTIONS.iter().any(|question| word(args[2], question)),
         "acl|log" => args.len() > 2 && word(args[2], "reset"),

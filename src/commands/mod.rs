@@ -30,6 +30,7 @@
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
+//! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
 //! | `hot_keys` | `CLUSTER GRIDKV HOTKEYS` |
 //! | `cost` | what such a command costs in copies and data |
 
@@ -56,6 +57,7 @@ mod replication;
 mod restart;
 pub(crate) mod saving;
 pub(crate) mod slow;
+mod switch;
 pub(crate) mod view;
 
 use std::borrow::Cow;

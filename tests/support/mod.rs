@@ -266,7 +266,8 @@ impl Node {
         }
     }
 
-    fn stands_still(&self) -> bool {
+    /// Whether the process is stopped.
+    pub fn stands_still(&self) -> bool {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).expect("the node lives");
         let mut states =
             threads.flatten().filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());

@@ -7,7 +7,7 @@
 //! The node that got the operator's order takes the steps. The voters cancel the switch if that node fails. Time only
 //! decides when to cancel, which is always safe: each step names its map epoch, and the register chooses one of them.
 //!
-//! Not here: what a step changes (`map/switching.rs`), and when a core is ready ([`crate::switch`]).
+//! Not here: what a step changes (`map/switching.rs`), and when a core is ready (`switch.rs`).
 
 // The text of each failure is its documentation.
 #![allow(missing_docs)]
@@ -111,7 +111,7 @@ impl Switching {
     /// A new map has ended the stage, if there was one.
     pub(super) fn on_map(&mut self, now: Now, map: &Map, me: NodeNo) {
         let is_mine = map.switch.stage.is_some() && map.switch.by == me;
-        let mut end = self.end.filter(|_| !is_mine);
+        let mut end = self.end.filter(|_| map.switch.stage.is_none());
         if self.is_mine && !is_mine {
             let failure = self.failure.unwrap_or(SwitchFailure::Interrupted);
             let paused_ms = self.paused_at.map_or(0, |at| now.mono - at);

@@ -14,8 +14,8 @@
 //! | [`cold`] | questions that wait for the disk |
 //! | [`wire`] | the bytes of the messages |
 //!
-//! In this crate only [`crate::replication`] uses this folder. Not here: the map, the [`View`](crate::view::View) and
-//! the [`Outbox`](crate::outbox::Outbox), which do not depend on how data is replicated.
+//! In this crate only [`crate::replication`] and `switch.rs` use this folder. Not here: the map, the
+//! [`View`](crate::view::View) and the [`Outbox`](crate::outbox::Outbox), which do not depend on the mode.
 
 pub mod cold;
 pub mod context;

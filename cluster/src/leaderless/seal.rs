@@ -12,7 +12,7 @@
 //! A digest does not tell an expired entry from its tombstone. So the wall clock stands still for a sealed store:
 //! [`Sealing::wall`] bounds what it has taken for expired.
 //!
-//! Not here: when a core is sealed, and what follows ([`crate::switch`]).
+//! Not here: when a core is sealed, and what follows (`switch.rs`).
 
 use std::collections::BTreeMap;
 

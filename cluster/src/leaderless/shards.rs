@@ -561,8 +561,14 @@ impl Shards {
         self.seal.as_ref().filter(|seal| seal.is_done()).map(|seal| seal.wall)
     }
 
+    /// Ends the operations under way, because this mode ends.
+    pub(crate) fn close(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
+        self.coordinator.expire_all(&mut lend!(self, now, store, out));
+        self.unseal(store);
+    }
+
     /// Lets entries expire again, if this core was sealed.
-    pub(crate) fn unseal(&mut self, store: &mut Store) {
+    fn unseal(&mut self, store: &mut Store) {
         if self.seal.take().is_some_and(|seal| seal.stops_expiry) {
             store.keep_expired(false);
         }

@@ -18,6 +18,7 @@
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
 //! | `progress` | nothing: how far the full syncs are |
+//! | `tombstones` | when those of a cluster that was leaderless are removed |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
 //! | `api`, `context` | nothing: what the driver sees, and what the hubs lend to the machines |
 //!
@@ -43,6 +44,7 @@ mod requests;
 mod shard;
 mod shards;
 mod sync;
+mod tombstones;
 mod waiters;
 mod wire;
 

@@ -19,6 +19,7 @@ use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
 use super::progress::SyncPace;
 use super::shard::LoggedShard;
+use super::tombstones::TombstoneRemoval;
 use super::wire::{BatchHead, LogWireError, Section};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
@@ -54,6 +55,7 @@ pub struct LogShards {
     check: CheckProgress,
     memory: SharedMemory,
     pace: SyncPace,
+    tombstones: TombstoneRemoval,
 }
 
 /// The shard at a place, and what it is lent.
@@ -94,7 +96,19 @@ impl LogShards {
             check: CheckProgress::default(),
             memory: SharedMemory::default(),
             pace: SyncPace::default(),
+            tombstones: TombstoneRemoval::default(),
         }
+    }
+
+    /// As [`LogShards::new`], for a store whose copies are equal to all others that the view's map names. Each is
+    /// whole, at a position that only they have: all terms of the log come after that map.
+    pub(crate) fn from_equal_copies(view: View, limits: LogLimits, planted: Planted) -> LogShards {
+        let (map, me) = (view.map.clone(), view.me);
+        let mut log = LogShards::new(view, limits, planted);
+        for shard in log.shards.iter_mut().filter(|shard| map.placement(shard.id).names(me)) {
+            shard.copy.skip(map.epoch);
+        }
+        log
     }
 
     #[inline]
@@ -265,6 +279,9 @@ impl LogShards {
                 self.mark(at);
             }
         }
+        if self.view.map.switch.expired_until > 0 {
+            self.is_busy |= self.tombstones.on_tick(store, &self.view, &self.core.limits);
+        }
     }
 
     /// Whether [`LogShards::turn`] has something to do, besides the store's own changes.
@@ -275,6 +292,8 @@ impl LogShards {
 
     /// Runs requests, applies records, ends requests, and sends one batch on each link that has something to say.
     pub fn turn(&mut self, now: Now, store: &mut Store, runner: &mut impl RequestRunner, out: &mut Outbox) {
+        // After the switch, an entry that is a tombstone on any replica must be expired on all.
+        let now = Now { wall: now.wall.max(self.view.map.switch.expired_until), ..now };
         self.core.wanted.drain(..).for_each(|hash| store.prefetch_entry(hash));
         let before = self.core.usage;
         self.limit_memory(now, store);

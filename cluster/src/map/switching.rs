@@ -10,7 +10,7 @@
 //! A stage lasts for exactly one map epoch. So a member that is ready in that epoch is ready in that stage, and a step
 //! that names it cannot come late. `Seal` and its cancellation each begin a new epoch of every shard.
 //!
-//! Not here: when a step is due (`control/switching.rs`), and what a core does in a stage ([`crate::switch`]).
+//! Not here: when a step is due (`control/switching.rs`), and what a core does in a stage (`switch.rs`).
 
 use gridkv_engine::Millis;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -466,7 +466,7 @@ impl RightsSelector {
 /// Whether the command shows the cluster and changes nothing. Whoever may run `CLUSTER INFO` may run it: the usual
 /// rules for monitors name that command, and cannot name words behind a subcommand.
 fn only_shows_cluster(spec: &Spec, args: &[&[u8]]) -> bool {
-    const SHOWING: [&str; 4] = ["status", "members", "shards", "repair-status"];
+    const SHOWING: [&str; 5] = ["status", "members", "shards", "repair-status", "replication-status"];
     spec.name == "cluster|gridkv"
         && args.get(2).is_some_and(|word| SHOWING.iter().any(|shows| word.eq_ignore_ascii_case(shows.as_bytes())))
 }

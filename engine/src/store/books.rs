@@ -83,12 +83,15 @@ pub(super) struct Graves {
     pub(super) bytes: u64,
     /// No tombstone is older than this, if there are any.
     pub(super) oldest: Version,
+    /// No tombstone has a later expiry, if there are any.
+    pub(super) latest_expiry: Millis,
     /// The purge in progress: its position, and the oldest tombstone that it has kept or that was added since.
     pub(super) round: Option<(KeyHash, Version)>,
 }
 
 impl Graves {
-    pub(super) fn came(&mut self, version: Version, bytes: u64) {
+    pub(super) fn came(&mut self, Meta { version, expires_at, .. }: Meta, bytes: u64) {
+        self.latest_expiry = if self.count == 0 { expires_at } else { self.latest_expiry.max(expires_at) };
         self.oldest = if self.count == 0 { version } else { self.oldest.min(version) };
         self.count += 1;
         self.bytes += bytes;
@@ -154,7 +157,7 @@ impl Store {
             graves.went(grave_bytes(key, old));
         }
         if let Some(new) = new.filter(|new| new.tombstone) {
-            graves.came(new.version, grave_bytes(key, new));
+            graves.came(new, grave_bytes(key, new));
         }
     }
 

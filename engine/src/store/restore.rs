@@ -86,7 +86,7 @@ impl Store {
                     state.next_expiry = state.next_expiry.min(entry.expires_at);
                 }
                 if entry.tombstone {
-                    graves.came(entry.version, entry.footprint() as u64);
+                    graves.came(entry.meta(), entry.footprint() as u64);
                 }
             });
             state.graves = graves;

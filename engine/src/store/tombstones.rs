@@ -7,9 +7,12 @@
 //! That version is the shard's floor, which never sinks. Below it, absence proves nothing. So [`Store::merge`]
 //! refuses an entry that is absent here and not above the floor.
 //!
+//! A replicated log needs none of this: [`Store::remove_tombstones`] takes out those from before it.
+//!
 //! Not here: when all replicas agree (the crate `gridkv-cluster`).
 
-use super::{Store, StoreError};
+use super::{RemovalCause, Store, StoreError};
+use crate::Millis;
 use crate::backend::Backend;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
@@ -164,6 +167,37 @@ impl Store {
     pub fn oldest_tombstone(&self, shard: ShardId) -> Option<Version> {
         let graves = &self.state(shard).graves;
         (graves.count > 0).then_some(graves.oldest)
+    }
+
+    /// An upper limit for the expiry times of the entries that have become tombstones. It lies in the future if a clock
+    /// was ahead.
+    pub fn expired_until(&self) -> Millis {
+        let graves = self.shards.iter().map(|shard| &shard.graves).filter(|graves| graves.count > 0);
+        graves.map(|graves| graves.latest_expiry).max().unwrap_or(0)
+    }
+
+    /// Removes tombstones whatever their age, because no merge will come any more. An open shard records that. This
+    /// is a slice as in [`Store::purge_below`].
+    ///
+    /// # Errors
+    /// [`StoreError::Backend`]. The slice can be repeated.
+    pub fn remove_tombstones(&mut self, shard: ShardId, from: KeyHash, budget: usize) -> Result<Purged, StoreError> {
+        let mut purged = Purged::default();
+        let mut dead: Vec<(KeyHash, Vec<u8>, RemovalCause)> = Vec::new();
+        purged.next = self.backend.list(shard, from, budget.max(1), &mut |hash, entry| {
+            purged.looked += 1;
+            if entry.tombstone {
+                let cause = if entry.expires_at == 0 { RemovalCause::Deleted } else { RemovalCause::Expired };
+                dead.push((hash, entry.key.to_vec(), cause));
+            }
+        });
+        for (hash, key, cause) in dead {
+            if let Some(old) = self.remove_recorded(cause, shard, hash, &key)? {
+                self.forget(shard, hash, &key, old.meta);
+                purged.forgotten += 1;
+            }
+        }
+        Ok(purged)
     }
 }
 
