@@ -85,6 +85,8 @@ pub enum Bug {
     PageShowsTail,
     /// In the last stage of a move, commits need only the old set.
     MoveCommitsOldOnly,
+    /// The cluster switches to the log without comparing digests.
+    SwitchesUnequal,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -133,6 +135,9 @@ impl Bug {
         Bug::PageShowsTail,
         Bug::MoveCommitsOldOnly,
     ];
+
+    /// Those of the switch from leaderless replication to the log.
+    pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];
 }
 
 /// Which rule is broken, if any.

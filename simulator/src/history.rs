@@ -188,6 +188,7 @@ impl Rule {
             Bug::JointUnion | Bug::VoterForgets => &[OneMap],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
+            Bug::SwitchesUnequal => &[Durability, Monotonic, Resurrection, Counters, Linearizable, EqualCopies],
             Bug::RetryRunsTwice => &[ExactlyOnce],
             Bug::UnconfirmedRead
             | Bug::UncommittedRead

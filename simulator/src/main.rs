@@ -25,6 +25,8 @@ const OF_CONTROL: [Bug; 4] = [Bug::HastyMove, Bug::SameLife, Bug::JointUnion, Bu
 enum Mode {
     Leaderless,
     Log,
+    /// Leaderless at first; an operator switches to the log.
+    Switch,
 }
 
 /// Whole clusters in one thread, under virtual time, from one seed.
@@ -39,7 +41,7 @@ struct Args {
     /// Run this seed alone, and tell more.
     #[arg(long)]
     seed: Option<u64>,
-    /// Simulated seconds of faults in each run [default: 60; 15 under the log, but for weeks]
+    /// Simulated seconds of faults in each run [default: 60; 15 under the log, but for weeks; 30 with a switch]
     #[arg(long)]
     seconds: Option<u64>,
     /// The replication mode of the clusters.
@@ -94,7 +96,11 @@ struct Args {
 
 impl Args {
     fn usual_seconds(&self) -> u64 {
-        if self.replication == Mode::Log && !self.week { 15 } else { 60 }
+        match self.replication {
+            Mode::Log if !self.week => 15,
+            Mode::Switch => 30,
+            _ => 60,
+        }
     }
 
     fn seconds(&self) -> u64 {
@@ -104,6 +110,7 @@ impl Args {
     fn bugs(&self) -> Vec<Bug> {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
+            Mode::Switch => Bug::OF_SWITCH.to_vec(),
             Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
         }
     }
@@ -129,7 +136,7 @@ fn main() -> ExitCode {
     if args.planted {
         return planted(&args);
     }
-    let checkers_see = args.replication == Mode::Log || rejects_forged_histories();
+    let checkers_see = args.replication != Mode::Leaderless || rejects_forged_histories();
     match many(&args, args.planted()) == 0 && checkers_see {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
@@ -215,6 +222,9 @@ fn draw_world(seed: u64, args: &Args) -> Options {
         } else {
             Options::of_log(seed, args.seconds())
         };
+    }
+    if args.replication == Mode::Switch {
+        return Options::of_switch(seed, args.seconds());
     }
     if args.week {
         return Options::week(seed, args.seconds());
@@ -313,7 +323,13 @@ fn many(args: &Args, planted: Planted) -> usize {
                     let differs = seed.is_multiple_of(20) && sim::run(&options, planted).hash != run.hash;
                     let mut sum = sum.lock().expect("no panic");
                     sum.planes += u64::from(options.control == Control::Planes);
-                    add(&mut sum, seed, &run, differs, !args.week && args.seconds() >= args.usual_seconds());
+                    add(
+                        &mut sum,
+                        seed,
+                        &run,
+                        differs,
+                        !args.week && !options.switches && args.seconds() >= args.usual_seconds(),
+                    );
                     if let (Some(violation), true) = (&run.violation, true) {
                         println!("seed {seed}: {violation}");
                         if args.verbose {

@@ -277,6 +277,8 @@ pub struct Options {
     pub linearizable: bool,
     /// Set if the cluster is founded with the replicated log.
     pub log: Option<LogOptions>,
+    /// Whether an operator switches the leaderless cluster to the log.
+    pub switches: bool,
     /// Whether the world goes on after a check inside the replicas has failed, to see what the clients notice.
     pub is_patient: bool,
     /// The faults, by time.
@@ -369,6 +371,7 @@ impl Options {
             is_on_disk: false,
             linearizable: false,
             log: None,
+            switches: false,
             is_patient: false,
             faults: Vec::new(),
         };

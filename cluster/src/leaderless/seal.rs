@@ -25,6 +25,7 @@ use crate::leaderless::context::Context;
 use crate::leaderless::sync::{Bucket, Kind, Progress, Session, Shared, SyncStats, differing};
 use crate::leaderless::wire::{Ask, Message};
 use crate::outbox::Class;
+use crate::planted::Bug;
 
 /// Marks the operation numbers of sealing. The questions for digests have no other bit.
 pub(crate) const SEAL: u64 = 3 << 60;
@@ -69,7 +70,7 @@ impl Sealing {
     /// Begins to compare.
     pub(crate) fn new(cx: &mut Context<'_>) -> Sealing {
         let is_first = |shard: &ShardId| match cx.view.map.placement(*shard).replicas[..] {
-            [first, _, ..] => first.node == cx.view.me,
+            [first, _, ..] => first.node == cx.view.me && !cx.planted.has(Bug::SwitchesUnequal),
             _ => false,
         };
         let is_shared = |shard| cx.view.map.placement(ShardId(shard)).replicas.len() > 1;

@@ -68,6 +68,9 @@ impl World {
         let now = state.now(time);
         let shard = state.cores[core].shards.view().shard(hash).0;
         self.trace.note(time, node, Some(shard), || format!("call {op}: {asked:?} {key} {level:?}"));
+        if self.begin_around_switch(op, core) {
+            return;
+        }
         if asked == Asked::Count {
             let me = self.number(node, core);
             let state = &mut self.nodes[node];
@@ -84,6 +87,7 @@ impl World {
             }
             return self.drain(node, core);
         }
+        let state = &mut self.nodes[node];
         let token = state.token(Pending::Plain(op));
         let Core { shards, store, out, .. } = &mut state.cores[core];
         let bytes;

@@ -129,7 +129,7 @@ impl World {
             return Some("the map still changes".into());
         }
         if self.has_planes() {
-            return self.planes_unrest();
+            return self.planes_unrest().or_else(|| self.switch_unrest());
         }
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.gone) {
             if !node.up || node.no == NodeNo(0) || node.adopted() < map.epoch {

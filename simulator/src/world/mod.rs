@@ -18,6 +18,7 @@ mod log;
 mod planes;
 #[cfg(test)]
 mod promises;
+mod switch;
 pub mod week;
 
 use std::cmp::Reverse;
@@ -130,6 +131,7 @@ enum What {
         at: usize,
     },
     Log(log::LogEvent),
+    OrderSwitch,
     Heal,
     Settled,
 }
@@ -227,6 +229,7 @@ pub struct World {
     draining: Vec<usize>,
     history: History,
     log: log::LogWorld,
+    switch: switch::SwitchWorld,
     /// Random numbers for the world, and for the clients.
     random: Random,
     chooser: Random,
@@ -286,6 +289,7 @@ impl World {
                 sane_ahead_ms: (options.quorums.w >= 2 && options.nodes >= 2).then_some(options.skew_ms as u64),
             },
             log: log::LogWorld::new(options),
+            switch: switch::SwitchWorld::default(),
             random,
             chooser: Random::new(options.seed, 4),
             next_value: 1,
@@ -316,6 +320,9 @@ impl World {
         }
         self.push(self.options.seconds * 1000 * MS, What::Heal);
         self.meddle();
+        if self.options.switches {
+            self.order_switch();
+        }
     }
 
     fn begin_with_authority(&mut self) {
@@ -390,10 +397,11 @@ impl World {
             op.end = op.end.min(self.time + 1);
         }
         self.stats.checked = self.history.checked() as u64;
+        let after_switch = self.judge_switched();
         let broken = self.history.check().err();
         // An increment with a version from the future stays above all others until that time has come.
         let poisoned = |violation: &Violation| violation.rule == Rule::Counters && self.options.clocks_are_apart();
-        let broken = broken.filter(|violation| !poisoned(violation)).or(self.violation.take());
+        let broken = broken.filter(|violation| !poisoned(violation)).or(after_switch).or(self.violation.take());
         broken.or_else(|| self.options.linearizable.then(|| crate::linearizable::violation(&self.history))?)
     }
 
@@ -434,7 +442,7 @@ impl World {
                     for core in &mut self.nodes[node].cores {
                         core.store.sweep(wall, 64);
                     }
-                    if self.options.log.is_some() {
+                    if self.options.log.is_some() || self.options.switches {
                         self.after_sweep(node);
                     }
                     self.push(500 * MS, What::Sweep { node, boot });
@@ -480,6 +488,7 @@ impl World {
             What::Fault { at, tries } => self.fault(at, tries),
             What::FaultEnd { at } => self.fault_end(at),
             What::Heal => self.heal(),
+            What::OrderSwitch => self.order_switch(),
             What::Log(event) => self.on_log_event(event),
             What::Settled if self.options.log.is_some() => self.look_at_logs(),
             What::Settled => self.look(),
@@ -554,6 +563,7 @@ impl World {
     /// Performs all work that a core requests.
     fn drain(&mut self, node: usize, core: usize) {
         self.turn_log(node, core);
+        self.turn_switched(node, core);
         loop {
             let Some(state) = self.nodes[node].cores.get_mut(core) else { return };
             let orders = state.shards.take_orders();
@@ -602,6 +612,7 @@ impl World {
                 self.on_done(node, core, token, outcome);
             }
         }
+        self.report_readiness(node, core);
         let time = self.time;
         let state = &mut self.nodes[node];
         let (now, boot) = (state.now(time), state.boot);

@@ -27,7 +27,7 @@ use super::{AUTHORITY, MS, What, World};
 use crate::history::Rule;
 use crate::node::Core;
 use crate::plane::{Disk, Job, Plane, address, index_of, no_map};
-use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput};
+use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, CoreReady};
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Map, MapChange, Member, Standing};
 use gridkv_cluster::membership;
@@ -68,6 +68,8 @@ pub(super) enum Note {
     Filled(u16, u64),
     /// A core has met a peer with that epoch.
     Wanted(u64),
+    /// A core has done its part of a stage of the switch.
+    SwitchReady(CoreReady),
     /// A replica that is complete in the map is in a full sync.
     Syncing,
     /// A core doubts these primaries.
@@ -199,6 +201,7 @@ impl World {
                 _ => {}
             },
             Note::Filled(shard, epoch) => plane.control.on_filled(now, shard, epoch),
+            Note::SwitchReady(ready) => plane.control.on_core_ready(now, ready),
             Note::Wanted(epoch) => plane.control.on_wanted(epoch, &mut plane.out),
             Note::Syncing => plane.control.on_syncing(now),
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
@@ -222,7 +225,7 @@ impl World {
     }
 
     /// Runs the control plane's part of a turn.
-    fn turn(&mut self, node: usize) {
+    pub(super) fn turn(&mut self, node: usize) {
         let (time, boot) = (self.time, self.nodes[node].boot);
         let now = self.nodes[node].now(time);
         loop {
@@ -396,6 +399,7 @@ impl World {
         self.newest = map.clone();
         self.changed_at = self.time;
         self.look_for_losses(map);
+        self.on_switch_map(map);
         match self.trace.only() {
             Some(shard) => {
                 let placement = &map.placements[usize::from(shard)];
@@ -523,7 +527,7 @@ impl World {
     }
 
     /// A member that an operator can reach.
-    fn shell(&mut self) -> Option<usize> {
+    pub(super) fn shell(&mut self) -> Option<usize> {
         let can = |node: &usize| self.nodes[*node].up && self.nodes[*node].paused_until <= self.time;
         let member = |node: &usize| self.nodes[*node].plane.as_ref().is_some_and(|plane| plane.me() != NodeNo(0));
         let shells: Vec<usize> = (0..self.nodes.len()).filter(can).filter(member).collect();
