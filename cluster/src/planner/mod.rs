@@ -189,6 +189,10 @@ impl Planner {
 
     /// The stopping lives that may end as soon as their votes are not needed.
     fn spared(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Vec<NodeNo> {
+        if map.has_log() && self.primaries.look_for_loss(now, map, view) {
+            // However long a node has waited, there are copies to wait for now.
+            self.farewells = Farewells::default();
+        }
         self.farewells.look(now, view);
         if view.leaving.is_empty() {
             return Vec::new();

@@ -102,8 +102,10 @@ pub(super) struct Primaries {
     named: BTreeMap<u16, NodeNo>,
     named_at: u64,
     shunned: BTreeMap<NodeNo, Shunning>,
-    /// When each node has last handed over a shard that answers writes early.
+    /// When each node has last handed over a shard that answers writes early, or was left with one after a loss.
     handed_over: BTreeMap<NodeNo, Millis>,
+    /// The losses of all shards at the last look.
+    losses: Option<u64>,
 }
 
 impl Primaries {
@@ -140,6 +142,17 @@ impl Primaries {
         self.shunned.retain(|no, shunning| !is_lost(map, *no) && shunning.until + REMEMBERED_MS > now);
         let waiting = self.shunned.iter().filter(|(no, shunning)| view.alive.contains(no) && shunning.until > now);
         waiting.map(|(_, shunning)| shunning.until).min()
+    }
+
+    /// Whether a loss was accepted since the last call. Empty replicas count as complete then, and have yet to say that
+    /// they are in a full sync. So any stopping node may have the only copy of what is left.
+    pub(super) fn look_for_loss(&mut self, now: Millis, map: &Map, view: &PlannerView) -> bool {
+        let losses = map.placements.iter().map(|placement| u64::from(placement.losses)).sum();
+        let is_news = self.losses.replace(losses).is_some_and(|before| before < losses);
+        if is_news {
+            self.handed_over.extend(view.leaving.keys().map(|&no| (no, now)));
+        }
+        is_news
     }
 
     fn depose(&mut self, now: Millis, no: NodeNo, shard: u16) {

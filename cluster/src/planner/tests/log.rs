@@ -375,6 +375,23 @@ fn a_stopping_primary_stays_a_second_only_if_it_answers_writes_early() {
     }
 }
 
+/// The others count as complete from the loss on, but have still to get the node's data.
+#[test]
+fn a_stopping_node_stays_after_a_loss_until_the_others_can_report_their_sync() {
+    let mut world = LogWorld::new(8, Q, 3);
+    (2..=3).for_each(|n| world.start(n));
+    world.view.leaving.insert(NodeNo(1), true);
+    while world.turn(|_| true) {}
+    world.now += 25_000;
+    let accept =
+        |(shard, p): (u16, &Placement)| ShardStep { shard, epoch: p.epoch, transition: Transition::AcceptLoss };
+    world.apply(&MapChange::Steps((0..).zip(&world.map.placements).map(accept).collect()));
+    world.hurry(|_| false);
+    assert_eq!(world.life(1), Some(NodeNo(1)));
+    world.rest();
+    assert_eq!(world.life(1), None);
+}
+
 /// Only the dead node's copy is needed. A move for its sake is aborted for the node that still waits.
 #[test]
 fn a_node_that_has_died_while_stopping_does_not_keep_another_from_leaving() {
