@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{LinkId, Links};
 
-use crate::cluster::Map;
 use crate::data::owners::shards_of;
 
 /// How long a node that has left gets answers: while it may still wait for them, for its last clients.

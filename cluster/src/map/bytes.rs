@@ -1,8 +1,8 @@
 //! The bytes of a map, for the register, for disk and for peers.
 //!
 //! ```text
-//!   version 6   archive of the map
-//!   version 7   archive of the map | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
+//!   version 6   archive of a ReleasedMap
+//!   version 7   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
@@ -13,12 +13,12 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, ReplicationMode};
+use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, ReleasedMap, ReplicationMode};
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
 
-/// The fields that the archive of a [`Map`] skips.
+/// The fields of a [`Map`] that version 6 lacks.
 #[derive(Archive, Serialize, Deserialize)]
 struct MapAdditions {
     /// By shard: the primary and its epoch. Empty in a leaderless cluster.
@@ -71,7 +71,7 @@ impl Map {
 
     /// Serialises the map for the register, for disk and for peers.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = rkyv::to_bytes::<Failure>(self).expect("a map is plain data").to_vec();
+        let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
         if self.version >= LOG_VERSION {
             let additions = rkyv::to_bytes::<Failure>(&MapAdditions::of(self)).expect("they are plain data");
             bytes.extend_from_slice(&additions);
@@ -97,7 +97,7 @@ impl Map {
             Some((_, version)) => return Err(format!("a map of version {version}, which this program does not speak")),
             None => (bytes, None),
         };
-        let mut map = rkyv::from_bytes::<Map, Failure>(&aligned(first)).map_err(wrong)?;
+        let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
         map.version = Map::version_of(bytes);
         if let Some(additions) = additions {
             rkyv::from_bytes::<MapAdditions, Failure>(&aligned(additions)).map_err(wrong)?.add_to(&mut map)?;

@@ -368,7 +368,7 @@ impl ScratchRequests {
                         let level = match class {
                             CommandClass::Read => level,
                             CommandClass::Ordered => {
-                                level.ordered(view.placement_of(KeyHash(head.hash)), view.map.quorums)
+                                level.ordered_in(view.placement_of(KeyHash(head.hash)), view.map.quorums)
                             }
                             CommandClass::Blind | CommandClass::Loose => level.at_least(quorums(lent, &head).1),
                         };
