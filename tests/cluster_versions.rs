@@ -6,7 +6,11 @@ mod support;
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures_lite::future::block_on;
+use gridkv::{GridKv, ReplicationMode};
 use serde_json::Value;
 use support::resp::Reply;
 use support::{Node, free_peer_address, node_command, refused, until};
@@ -46,6 +50,30 @@ fn the_founder_sets_the_mode_and_a_joiner_with_the_other_one_warns() {
         let warning = format!("the cluster has replication {mode}; this node's setting, {other}, has no effect");
         assert!(differing.output().contains(&warning));
         assert!(!indifferent.output().contains("has no effect") && !founder.output().contains("has no effect"));
+    }
+}
+
+#[test]
+fn an_application_sees_the_mode_the_version_and_the_primaries() {
+    let start = |mode, seeds: &[String]| {
+        let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().shutdown_timeout(Duration::ZERO);
+        builder.peer_listen("127.0.0.1:0".parse().unwrap()).seeds(seeds.to_vec()).replication(mode).start().unwrap()
+    };
+    let view = |db: &GridKv| block_on(db.cluster_status()).unwrap().unwrap();
+    let alone = start(ReplicationMode::Leaderless, &[]);
+    let seen = view(&alone);
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Leaderless, 6, 0));
+    assert!(Arc::ptr_eq(&seen.map, &view(&alone).map), "a map is converted once");
+
+    let first = start(ReplicationMode::Log, &[]);
+    let second = start(ReplicationMode::Log, &[first.peer_addr().unwrap().to_string()]);
+    let seen = until("the joiner is a primary", || {
+        Some(view(&second)).filter(|seen| seen.primaries.iter().any(|primary| primary.node == seen.me))
+    });
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Log, 7, 32));
+    for (placement, primary) in seen.map.placements.iter().zip(seen.primaries.iter()) {
+        assert_eq!(placement.orderer(), Some(primary.node));
+        assert!((1..=placement.epoch).contains(&primary.term));
     }
 }
 

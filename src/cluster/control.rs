@@ -40,7 +40,7 @@ use crate::cluster::mode::{ModeChoice, SwitchWatch};
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
 use crate::cluster::view::serves_nothing;
-use crate::cluster::{ClusterPart, ClusterView, SecretView};
+use crate::cluster::{ClusterPart, NodeView, SecretView};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::{Error, StartError};
@@ -675,7 +675,7 @@ impl ControlDriver {
     }
 
     /// The cluster as the control plane sees it, without the cores' metrics.
-    pub(crate) fn view(&self) -> Option<ClusterView> {
+    pub(crate) fn view(&self) -> Option<NodeView> {
         let control = &self.control;
         let map = control.map()?.clone();
         let secret = self.gossip.seal().map(|seal| {
@@ -687,7 +687,7 @@ impl ControlDriver {
             }
         });
         let isolated = control.is_isolated() || control.was_cut_off();
-        Some(ClusterView {
+        Some(NodeView {
             me: control.me(),
             map,
             secret,

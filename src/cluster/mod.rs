@@ -27,7 +27,7 @@
 //! | `sharing` | when a core with values on disk stops being solo |
 //! | `standstill` | whether the process has just stood still |
 //! | `unlogged` | answers and reports that wait for the log on disk |
-//! | `view` | the cluster as one node sees it |
+//! | `view`, `public_view` | the cluster as one node sees it; the same for applications |
 //!
 //! Not here: the turns that run all this on the cores (`turn/`).
 //!
@@ -43,6 +43,7 @@ pub(crate) mod holdings;
 pub(crate) mod mode;
 pub(crate) mod part;
 mod paused;
+pub(crate) mod public_view;
 pub(crate) mod requests;
 mod routes;
 pub(crate) mod seeds;
@@ -54,7 +55,9 @@ pub(crate) mod view;
 pub use gridkv_cluster::control::ClusterEvent;
 pub use gridkv_cluster::control::watch::Moved;
 pub use gridkv_cluster::ids::{NodeId, NodeNo};
-pub use gridkv_cluster::map::{Map, Placement, ReplicationMode};
+pub use gridkv_cluster::map::{ReleasedMap as Map, ReleasedPlacement as Placement, ReplicationMode};
 pub use gridkv_cluster::quorum::Level;
 pub(crate) use part::{ClusterPart, begin_here};
-pub use view::{ClusterView, SecretView};
+pub use public_view::{ClusterView, ShardPrimary};
+pub(crate) use view::NodeView;
+pub use view::SecretView;

@@ -10,33 +10,33 @@ use gridkv_cluster::map::{Map, Placement, Replica, Stage};
 use gridkv_cluster::quorum::{self, Level, Quorums, Tally};
 use gridkv_net::trust::SecretStage;
 
-/// The cluster as one node sees it.
+/// The cluster as one node sees it. Applications get a [`super::ClusterView`] instead.
 #[derive(Clone, Debug)]
-pub struct ClusterView {
+pub(crate) struct NodeView {
     /// The number of this node's present life; 0 before it is admitted.
-    pub me: NodeNo,
+    pub(crate) me: NodeNo,
     /// The map that this node has adopted.
-    pub map: Arc<Map>,
+    pub(crate) map: Arc<Map>,
     /// Reachable nodes, including this one.
-    pub alive: BTreeSet<NodeNo>,
+    pub(crate) alive: BTreeSet<NodeNo>,
     /// The node that plans changes of the map, as far as this node knows.
-    pub leader: Option<NodeNo>,
+    pub(crate) leader: Option<NodeNo>,
     /// Whether this node must assume that it is cut off.
-    pub isolated: bool,
+    pub(crate) isolated: bool,
     /// A seed or member that refuses this node, and why. It may belong to another cluster.
-    pub refused_by: Option<(SocketAddr, String)>,
+    pub(crate) refused_by: Option<(SocketAddr, String)>,
     /// Whether this node's clock differs too much from most others. It then coordinates no writes.
-    pub quarantined: bool,
+    pub(crate) quarantined: bool,
     /// The largest difference in milliseconds between this node's clock and another node's.
-    pub clock_offset_ms: u64,
+    pub(crate) clock_offset_ms: u64,
     /// Whether writing to the node's directory has failed, so that it no longer votes.
-    pub disk_failed: bool,
+    pub(crate) disk_failed: bool,
     /// Whether this node has refused writes for lack of memory within the last minute.
-    pub memory_full: bool,
+    pub(crate) memory_full: bool,
     /// The cluster's secret, if it has one.
-    pub secret: Option<SecretView>,
+    pub(crate) secret: Option<SecretView>,
     /// Metrics of each core's state machines.
-    pub cores: Vec<ShardStats>,
+    pub(crate) cores: Vec<ShardStats>,
 }
 
 /// How far a change of the cluster's secret is.
@@ -52,7 +52,7 @@ pub struct SecretView {
 }
 
 /// Whether a quorum of reachable nodes can serve reads, and whether one can serve writes.
-pub(crate) fn quorums_of(placement: &Placement, view: &ClusterView) -> (bool, bool) {
+pub(crate) fn quorums_of(placement: &Placement, view: &NodeView) -> (bool, bool) {
     if view.map.has_log() {
         return quorums_under_log(placement, view);
     }
@@ -71,7 +71,7 @@ pub(crate) fn quorums_of(placement: &Placement, view: &ClusterView) -> (bool, bo
 }
 
 /// The same under the replicated log. A new set counts only in the last stage of a move.
-fn quorums_under_log(placement: &Placement, view: &ClusterView) -> (bool, bool) {
+fn quorums_under_log(placement: &Placement, view: &NodeView) -> (bool, bool) {
     let map = &view.map;
     let new_set = (placement.stage == Stage::ReadNew).then(|| placement.new_set());
     let reached = |need: fn(&Map, usize) -> usize| {
@@ -85,26 +85,26 @@ fn quorums_under_log(placement: &Placement, view: &ClusterView) -> (bool, bool) 
 }
 
 /// Whether a shard lacks a quorum for reads or for writes.
-pub(crate) fn is_blocked(placement: &Placement, view: &ClusterView) -> bool {
+pub(crate) fn is_blocked(placement: &Placement, view: &NodeView) -> bool {
     quorums_of(placement, view) != (true, true)
 }
 
 /// Whether no shard can be used through this node: it is cut off or no member, or no shard has its quorums.
-pub(crate) fn serves_nothing(view: &ClusterView) -> bool {
+pub(crate) fn serves_nothing(view: &NodeView) -> bool {
     view.isolated || view.me.0 == 0 || view.map.placements.iter().all(|placement| is_blocked(placement, view))
 }
 
 /// Number of complete and reachable copies of a shard.
-pub(crate) fn serving(placement: &Placement, view: &ClusterView) -> usize {
+pub(crate) fn serving(placement: &Placement, view: &NodeView) -> usize {
     complete(&placement.replicas, view)
 }
 
-fn complete(set: &[Replica], view: &ClusterView) -> usize {
+fn complete(set: &[Replica], view: &NodeView) -> usize {
     set.iter().filter(|replica| !replica.filling && view.alive.contains(&replica.node)).count()
 }
 
 /// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
-pub(crate) fn spare_votes(view: &ClusterView) -> Option<usize> {
+pub(crate) fn spare_votes(view: &NodeView) -> Option<usize> {
     view.map.spare_votes(&view.map.voters, |no| view.alive.contains(&no))
 }
 
@@ -129,7 +129,7 @@ pub(crate) struct ShardCounts {
 }
 
 /// Counts the shards.
-pub(crate) fn shard_counts(view: &ClusterView) -> ShardCounts {
+pub(crate) fn shard_counts(view: &NodeView) -> ShardCounts {
     let map = &view.map;
     let copies = usize::from(map.quorums.n).min(map.present().count());
     let count = |of: &dyn Fn(&Placement) -> bool| map.placements.iter().filter(|placement| of(placement)).count();

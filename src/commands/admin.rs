@@ -33,7 +33,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
 use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere, with_full_members};
 use crate::commands::cluster::node_id;
@@ -51,7 +51,7 @@ const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRID
                      HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
-pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(crate) async fn answer(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     run(core, view, args, out).await?;
     if let Ok(Some(cost)) = cost_of(view, args) {
         tracing::warn!(order = %String::from_utf8_lossy(args[0]).to_lowercase(), "{cost}");
@@ -60,7 +60,7 @@ pub(crate) async fn answer(core: &CoreRc, view: &ClusterView, args: &[&[u8]], ou
 }
 
 /// What an order costs, if anything.
-fn cost_of(view: &ClusterView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
+fn cost_of(view: &NodeView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
     Ok(match args {
         [what] if word(what, "takeover") => cost::of_takeover(view),
         [what, shards] if word(what, "accept-loss") => Some(cost::of_loss(view, &accept_loss(view, shards)?)),
@@ -75,7 +75,7 @@ fn cost_of(view: &ClusterView, args: &[&[u8]]) -> Result<Option<String>, Refused
     })
 }
 
-async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     match args {
         [what, order @ ..] if word(what, "cost") => {
             out.bulk(json!({ "cost": cost_of(view, order)? }).to_string().as_bytes());
@@ -150,7 +150,7 @@ async fn run(core: &CoreRc, view: &ClusterView, args: &[&[u8]], out: &mut dyn Re
 
 /// Starts to compare this node's copies, of one shard or of all, with the others. A repeated request returns the
 /// progress.
-async fn repair(core: &CoreRc, view: &ClusterView, shard: Option<&[u8]>) -> Result<SweepStats, Refused> {
+async fn repair(core: &CoreRc, view: &NodeView, shard: Option<&[u8]>) -> Result<SweepStats, Refused> {
     let only = shard.map(|shard| shard_here(view, shard)).transpose()?;
     let now = view::sweep(core).await;
     if now.running && now.only != only {
@@ -183,7 +183,7 @@ fn parse_shard(map: &Map, text: &[u8]) -> Option<u16> {
 }
 
 /// Parses a shard of which this node has a copy.
-fn shard_here(view: &ClusterView, text: &[u8]) -> Result<u16, Refused> {
+fn shard_here(view: &NodeView, text: &[u8]) -> Result<u16, Refused> {
     let map = &view.map;
     let shard = parse_shard(map, text)
         .ok_or_else(|| format!("ERR the shard must be a number from 0 to {}", map.placements.len() - 1))?;
@@ -242,7 +242,7 @@ fn find<'a>(map: &'a Map, id: &[u8]) -> Result<&'a Member, Refused> {
 }
 
 /// The change of the map for an order about a member.
-fn order(view: &ClusterView, what: &[u8], id: &[u8]) -> Result<MapChange, Refused> {
+fn order(view: &NodeView, what: &[u8], id: &[u8]) -> Result<MapChange, Refused> {
     let refuse = |why: String| Err(Refused::from(format!("ERR {why}")));
     if ![&b"drain"[..], b"undrain", b"remove"].iter().any(|known| known.eq_ignore_ascii_case(what)) {
         return Err(USAGE.into());
@@ -276,7 +276,7 @@ fn order(view: &ClusterView, what: &[u8], id: &[u8]) -> Result<MapChange, Refuse
 }
 
 /// The steps that let shards without a quorum continue with their remaining copies.
-fn accept_loss(view: &ClusterView, which: &[u8]) -> Result<Vec<ShardStep>, Refused> {
+fn accept_loss(view: &NodeView, which: &[u8]) -> Result<Vec<ShardStep>, Refused> {
     let map = &view.map;
     let wanted = if word(which, "all") {
         0..map.placements.len()
@@ -308,7 +308,7 @@ fn accept_loss(view: &ClusterView, which: &[u8]) -> Result<Vec<ShardStep>, Refus
     Ok(blocked.into_iter().map(step).collect())
 }
 
-fn status(view: &ClusterView) -> Value {
+fn status(view: &NodeView) -> Value {
     let map = &view.map;
     let shards = shard_counts(view);
     let present = map.present().count();
@@ -401,7 +401,7 @@ fn number(no: NodeNo) -> Option<u16> {
     (no.0 > 0).then_some(no.0)
 }
 
-fn members(view: &ClusterView) -> Value {
+fn members(view: &NodeView) -> Value {
     let map = &view.map;
     let of = |member: &Member| {
         let (no, about) = (member.no, &member.about);
@@ -434,7 +434,7 @@ fn members(view: &ClusterView) -> Value {
     map.members.iter().map(of).collect()
 }
 
-fn shards(view: &ClusterView) -> Value {
+fn shards(view: &NodeView) -> Value {
     let of = |(shard, placement): (usize, &Placement)| {
         let (readable, writable) = quorums_of(placement, view);
         json!({
@@ -466,12 +466,12 @@ mod tests {
     use super::*;
     use crate::commands::cluster::tests::three;
 
-    fn after(view: &ClusterView, change: MapChange) -> ClusterView {
-        ClusterView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
+    fn after(view: &NodeView, change: MapChange) -> NodeView {
+        NodeView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
     }
 
-    fn alive(view: &ClusterView, alive: &[u16]) -> ClusterView {
-        ClusterView { alive: alive.iter().copied().map(NodeNo).collect(), ..view.clone() }
+    fn alive(view: &NodeView, alive: &[u16]) -> NodeView {
+        NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..view.clone() }
     }
 
     fn refusal<T: std::fmt::Debug>(result: Result<T, Refused>) -> String {
@@ -545,22 +545,22 @@ mod tests {
         assert!(refusal(shard_here(&view, b"32")).contains("from 0 to 31"));
         let mut elsewhere = (*view.map).clone();
         elsewhere.placements[4].replicas.retain(|replica| replica.node != view.me);
-        let view = ClusterView { map: Arc::new(elsewhere), ..view };
+        let view = NodeView { map: Arc::new(elsewhere), ..view };
         assert!(refusal(shard_here(&view, b"4")).ends_with("1 or 3"));
     }
 
     #[test]
     fn the_state_says_the_worst_of_it() {
         let view = three();
-        let state = |view: &ClusterView| status(view)["state"].as_str().unwrap().to_owned();
+        let state = |view: &NodeView| status(view)["state"].as_str().unwrap().to_owned();
         assert_eq!(state(&view), "ok");
         assert_eq!(state(&alive(&view, &[1, 2])), "degraded");
         assert_eq!(state(&alive(&view, &[2])), "blocked");
-        assert_eq!(state(&ClusterView { isolated: true, ..view.clone() }), "isolated");
-        assert_eq!(state(&ClusterView { quarantined: true, ..view.clone() }), "wrong clock");
-        assert_eq!(state(&ClusterView { me: NodeNo(0), ..view.clone() }), "joining");
+        assert_eq!(state(&NodeView { isolated: true, ..view.clone() }), "isolated");
+        assert_eq!(state(&NodeView { quarantined: true, ..view.clone() }), "wrong clock");
+        assert_eq!(state(&NodeView { me: NodeNo(0), ..view.clone() }), "joining");
         assert_eq!(super::status(&alive(&view, &[2]))["shards"]["at_risk"], 32);
-        let marked = super::status(&ClusterView { quarantined: true, disk_failed: true, ..view.clone() });
+        let marked = super::status(&NodeView { quarantined: true, disk_failed: true, ..view.clone() });
         assert_eq!((&marked["quarantined"], &marked["disk_failed"]), (&json!(true), &json!(true)));
         let status = status(&alive(&view, &[1, 2]));
         assert_eq!(status["members"], json!({"present": 3, "alive": 2, "draining": 0}));

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{Map, Member, Placement, Standing};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 use crate::commands::cost::fewer_copies;
 
@@ -21,7 +21,7 @@ pub(super) const DISK_FULL: &str =
     "this node's disk is nearly full, and it refuses writes: free space on it, or add nodes";
 
 /// The next step; none if there is nothing to do but to wait.
-pub(crate) fn advice(view: &ClusterView) -> Option<String> {
+pub(crate) fn advice(view: &NodeView) -> Option<String> {
     let map = &view.map;
     let is_away = |member: &&Member| !view.alive.contains(&member.no);
     let away: Vec<&Member> = map.remembering().filter(is_away).collect();
@@ -101,7 +101,7 @@ pub(crate) fn advice(view: &ClusterView) -> Option<String> {
 }
 
 /// Adds to the next step what to do about other members that are `full`: no shard can move to them.
-pub(super) fn with_full_members(first: Option<&str>, view: &ClusterView, full: &[NodeNo]) -> Option<String> {
+pub(super) fn with_full_members(first: Option<&str>, view: &NodeView, full: &[NodeNo]) -> Option<String> {
     let is_named = |no: NodeNo| no != view.me && view.alive.contains(&no) && full.contains(&no);
     let at = list(view.map.present().filter(|member| is_named(member.no)).map(|member| member.about.peer));
     let room = format!("no shard can move to {at}, for lack of room: raise maxmemory there, or free its disk");
@@ -114,7 +114,7 @@ pub(super) fn with_full_members(first: Option<&str>, view: &ClusterView, full: &
 
 /// How to order a takeover at the member that may take over, unless that is this node. All nodes that reach each other
 /// name the same member.
-pub(crate) fn takeover_elsewhere(view: &ClusterView) -> Option<String> {
+pub(crate) fn takeover_elsewhere(view: &NodeView) -> Option<String> {
     let member = view.map.present().find(|member| view.alive.contains(&member.no)).filter(|m| m.no != view.me)?;
     Some(format!("`gridkv-node admin --node {} takeover`, at member {}", member.about.client, member.no))
 }
@@ -126,13 +126,13 @@ pub(crate) fn is_awaited(map: &Map, member: &Member) -> bool {
 }
 
 /// What to do if a member runs, but has no link with this node.
-fn refusing_member(view: &ClusterView) -> Option<String> {
+fn refusing_member(view: &NodeView) -> Option<String> {
     let (at, why) = view.refused_by.as_ref().filter(|(at, _)| view.map.present().any(|m| m.about.peer == *at))?;
     Some(format!("compare the settings of this node and {at}, which runs; they refuse each other: {why}"))
 }
 
 /// What to do if members have different secret files. Their links go on, but a node that restarts may get none.
-pub(crate) fn other_secret(view: &ClusterView) -> Option<String> {
+pub(crate) fn other_secret(view: &NodeView) -> Option<String> {
     let differing = &view.secret.as_ref().filter(|secret| !secret.differing.is_empty())?.differing;
     let at = list(differing.iter().copied());
     Some(format!("give all nodes the same secret file: {at} and this node differ, or UDP does not pass between them"))
@@ -159,38 +159,38 @@ mod tests {
     fn each_state_names_the_way_out() {
         let whole = three();
         assert_eq!(advice(&whole), None);
-        let seen = |alive: &[u16]| ClusterView { alive: alive.iter().copied().map(NodeNo).collect(), ..whole.clone() };
+        let seen = |alive: &[u16]| NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..whole.clone() };
         assert_eq!(advice(&seen(&[1, 2])).unwrap(), "start 10.0.0.3:7380 again, or another node in its place");
         assert_eq!(
             advice(&seen(&[1])).unwrap(),
             "start 10.0.0.2:7380, 10.0.0.3:7380 again; if its memory is gone for good: `gridkv-node admin remove 2`, \
              `gridkv-node admin remove 3`, then `gridkv-node admin accept-loss all` goes on with the data that is left"
         );
-        let full = ClusterView { memory_full: true, ..whole.clone() };
+        let full = NodeView { memory_full: true, ..whole.clone() };
         assert!(advice(&full).unwrap().contains("raise maxmemory"), "{:?}", advice(&full));
-        let split = ClusterView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
+        let split = NodeView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
         let look = "look at the seed 10.0.0.9:7380, which is not in this cluster and cannot talk to it: two clusters";
         assert_eq!(advice(&split).unwrap(), look);
         let refused_by = Some((([10, 0, 0, 2], 7380).into(), "it has another secret".to_owned()));
-        let compare = advice(&ClusterView { refused_by, isolated: true, ..seen(&[1]) }).unwrap();
+        let compare = advice(&NodeView { refused_by, isolated: true, ..seen(&[1]) }).unwrap();
         assert!(compare.starts_with("compare the settings") && compare.ends_with("another secret"), "{compare}");
         let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
-        let away = ClusterView { map: Arc::new(away), ..seen(&[1, 2]) };
+        let away = NodeView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");
-        let cut_off = ClusterView { isolated: true, ..seen(&[2]) };
+        let cut_off = NodeView { isolated: true, ..seen(&[2]) };
         assert!(advice(&cut_off).unwrap().starts_with("start 10.0.0.1:7380"), "{:?}", advice(&cut_off));
 
         let map = [2, 3]
             .into_iter()
             .fold((*whole.map).clone(), |map, no| map.apply(&MapChange::Lose(NodeNo(no))).expect("it is away"));
-        let removed = ClusterView { map: Arc::new(map), ..seen(&[1]) };
+        let removed = NodeView { map: Arc::new(map), ..seen(&[1]) };
         assert!(advice(&removed).unwrap().starts_with("`gridkv-node admin accept-loss all`"), "{:?}", advice(&removed));
     }
 
     /// Broken links show the loss of the voter before gossip does. The advice was `remove`, which needs that voter.
     #[test]
     fn without_the_voters_it_names_the_node_that_may_take_over() {
-        let left = |me| ClusterView { me: NodeNo(me), alive: [NodeNo(2), NodeNo(3)].into(), ..three() };
+        let left = |me| NodeView { me: NodeNo(me), alive: [NodeNo(2), NodeNo(3)].into(), ..three() };
         let [first, second] = [2, 3].map(|me| advice(&left(me)).unwrap());
         assert!(first.starts_with("start 10.0.0.1:7380") && first.ends_with("`gridkv-node admin takeover`"), "{first}");
         assert!(second.ends_with("`gridkv-node admin --node 10.0.0.2:7379 takeover`, at member 2"), "{second}");

@@ -23,7 +23,7 @@
 //! | cluster bus port | the port for peers |
 //! | `cluster_state:fail` | the node is cut off, or no shard at all has its quorums |
 //!
-//! Everything but the counting of keys is a function of a [`ClusterView`]. Not here: `CLUSTER GRIDKV` (`admin`).
+//! Everything but the counting of keys is a function of a [`NodeView`]. Not here: `CLUSTER GRIDKV` (`admin`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -38,7 +38,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, slot_of};
 use gridkv_engine::reply::Reply;
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::serves_nothing;
 use crate::commands::{Answered, Refused, admin, integer, view};
 use crate::config::Config;
@@ -88,7 +88,7 @@ pub(crate) async fn answer(
 
 /// This node's view of its cluster. A node that stands alone shows its cores as a cluster if they have ports of
 /// their own.
-async fn of(core: &CoreRc, sub: &str) -> Result<ClusterView, Refused> {
+async fn of(core: &CoreRc, sub: &str) -> Result<NodeView, Refused> {
     if core.clustered {
         return view::gather(core).await.ok_or(JOINING.into());
     }
@@ -101,7 +101,7 @@ async fn of(core: &CoreRc, sub: &str) -> Result<ClusterView, Refused> {
 }
 
 /// The view of a node that stands alone, as a cluster of itself.
-fn alone(config: &Config, keyspace: Keyspace, cores: u16, listen: Option<SocketAddr>) -> ClusterView {
+fn alone(config: &Config, keyspace: Keyspace, cores: u16, listen: Option<SocketAddr>) -> NodeView {
     let client = config.advertise_client.or(listen).unwrap_or(SocketAddr::from(([0; 4], 0)));
     let about = Candidate {
         id: NodeId(u128::from(keyspace.seed)),
@@ -115,7 +115,7 @@ fn alone(config: &Config, keyspace: Keyspace, cores: u16, listen: Option<SocketA
         storage: Default::default(),
     };
     let quorums = Quorums { n: 1, w: 1, r: 1 };
-    ClusterView {
+    NodeView {
         me: NodeNo(1),
         map: Arc::new(Map::create(keyspace.seed, keyspace.seed, keyspace.shards.get(), quorums, about)),
         alive: BTreeSet::from([NodeNo(1)]),
@@ -204,13 +204,13 @@ impl Endpoint<'_> {
     }
 
     /// Whether this endpoint is the one that a client of core `here` of this node has used.
-    fn is_here(self, view: &ClusterView, here: u16) -> bool {
+    fn is_here(self, view: &NodeView, here: u16) -> bool {
         self.member.no == view.me && self.core.is_none_or(|core| core == here)
     }
 }
 
 /// All addresses that clients could connect to.
-fn endpoints(view: &ClusterView) -> Vec<Endpoint<'_>> {
+fn endpoints(view: &NodeView) -> Vec<Endpoint<'_>> {
     let mut endpoints = Vec::new();
     for member in view.map.present() {
         match member.about.core_ports {
@@ -221,7 +221,7 @@ fn endpoints(view: &ClusterView) -> Vec<Endpoint<'_>> {
     endpoints
 }
 
-fn my_id(view: &ClusterView, here: u16) -> Option<String> {
+fn my_id(view: &NodeView, here: u16) -> Option<String> {
     endpoints(view).into_iter().find(|endpoint| endpoint.is_here(view, here)).map(|endpoint| endpoint.id(&view.map))
 }
 
@@ -236,7 +236,7 @@ fn most_shards(member: &Member, all: &[&Member], shards: usize) -> usize {
 }
 
 /// Where clients should send requests, in the order of the slots. Empty only if no node serves clients.
-fn routes(view: &ClusterView) -> Vec<(Range<u16>, Endpoint<'_>)> {
+fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
     let serves = |member: &&Member| view.alive.contains(&member.no) && member.about.client.port() != 0;
     let alive: Vec<&Member> = view.map.present().filter(serves).collect();
     let staying: Vec<&Member> = alive.iter().filter(|member| member.standing == Standing::Up).copied().collect();
@@ -269,7 +269,7 @@ fn routes(view: &ClusterView) -> Vec<(Range<u16>, Endpoint<'_>)> {
 }
 
 /// `CLUSTER INFO`.
-fn info(view: &ClusterView) -> String {
+fn info(view: &NodeView) -> String {
     let (routes, endpoints) = (routes(view), endpoints(view));
     let assigned = if routes.is_empty() { 0 } else { SLOTS };
     let failing = serves_nothing(view);
@@ -288,7 +288,7 @@ fn info(view: &ClusterView) -> String {
 }
 
 /// `CLUSTER NODES`, asked on core `here`.
-fn nodes(view: &ClusterView, here: u16) -> String {
+fn nodes(view: &NodeView, here: u16) -> String {
     let routes = routes(view);
     let mut text = String::new();
     for endpoint in endpoints(view) {
@@ -311,7 +311,7 @@ fn nodes(view: &ClusterView, here: u16) -> String {
 }
 
 /// `CLUSTER SLOTS`.
-fn slots(view: &ClusterView, out: &mut dyn Reply) {
+fn slots(view: &NodeView, out: &mut dyn Reply) {
     let routes = routes(view);
     out.array(routes.len());
     for (slots, endpoint) in routes {
@@ -327,7 +327,7 @@ fn slots(view: &ClusterView, out: &mut dyn Reply) {
 }
 
 /// `CLUSTER SHARDS`: each endpoint is a shard in Redis's sense, even without slots.
-fn shards(view: &ClusterView, out: &mut dyn Reply) {
+fn shards(view: &NodeView, out: &mut dyn Reply) {
     let (routes, endpoints) = (routes(view), endpoints(view));
     out.array(endpoints.len());
     for endpoint in endpoints {
@@ -399,7 +399,7 @@ pub(crate) mod tests {
     }
 
     /// A cluster of three nodes as the second one sees it; every shard is on all of them.
-    pub(crate) fn three() -> ClusterView {
+    pub(crate) fn three() -> NodeView {
         let quorums = Quorums { n: 3, w: 2, r: 2 };
         let mut map = Map::create(0xabcd_0000_0001, 5, 32, quorums, candidate(1));
         for n in 2..=3 {
@@ -407,7 +407,7 @@ pub(crate) mod tests {
             let begin = Transition::Begin { joining: Some(NodeNo(n)), leaving: None };
             map = [begin, Transition::ReadNew, Transition::Finish].into_iter().fold(map, |map, t| step_all(&map, t));
         }
-        ClusterView {
+        NodeView {
             me: NodeNo(2),
             map: Arc::new(map),
             alive: (1..=3).map(NodeNo).collect(),
@@ -423,12 +423,12 @@ pub(crate) mod tests {
         }
     }
 
-    fn after(view: &ClusterView, change: MapChange) -> ClusterView {
-        ClusterView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
+    fn after(view: &NodeView, change: MapChange) -> NodeView {
+        NodeView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
     }
 
     /// As [`three`], but each node orders a third of the shards.
-    fn shared() -> ClusterView {
+    fn shared() -> NodeView {
         let view = three();
         let shards = view.map.placements.len();
         let first = |(shard, placement): (usize, &Placement)| ShardStep {
@@ -443,7 +443,7 @@ pub(crate) mod tests {
     /// A step that changes nothing is invalid.
     const FIRST: Transition = Transition::First { node: NodeNo(1) };
 
-    fn ranges(view: &ClusterView) -> Vec<(u16, u16, u16)> {
+    fn ranges(view: &NodeView) -> Vec<(u16, u16, u16)> {
         routes(view).into_iter().map(|(slots, to)| (to.member.no.0, slots.start, slots.end - 1)).collect()
     }
 
@@ -457,7 +457,7 @@ pub(crate) mod tests {
     fn slots_lead_to_who_orders_their_shard_or_else_holds_it() {
         let view = shared();
         assert_eq!(ranges(&view), [(1, 0, 5631), (2, 5632, 11263), (3, 11264, 16383)]);
-        let one_away = ClusterView { alive: [NodeNo(2), NodeNo(3)].into(), ..view.clone() };
+        let one_away = NodeView { alive: [NodeNo(2), NodeNo(3)].into(), ..view.clone() };
         assert_eq!(ranges(&one_away), [(2, 0, 9215), (3, 9216, 16383)]);
         // As in a cluster's first seconds: the first node orders every shard.
         assert_eq!(ranges(&three()), [(1, 0, 6143), (2, 6144, 12287), (3, 12288, 16383)]);
@@ -474,11 +474,11 @@ pub(crate) mod tests {
 
     #[test]
     fn under_the_log_slots_lead_to_the_primary_while_it_can_be_used() {
-        let logged = |view: ClusterView| ClusterView { map: Arc::new((*view.map).clone().with_log()), ..view };
+        let logged = |view: NodeView| NodeView { map: Arc::new((*view.map).clone().with_log()), ..view };
         assert_eq!(ranges(&logged(three())), [(1, 0, 16383)]);
         let view = logged(shared());
         assert_eq!(ranges(&view), [(1, 0, 5631), (2, 5632, 11263), (3, 11264, 16383)]);
-        let one_away = ClusterView { alive: [NodeNo(2), NodeNo(3)].into(), ..view };
+        let one_away = NodeView { alive: [NodeNo(2), NodeNo(3)].into(), ..view };
         assert_eq!(ranges(&one_away), [(2, 0, 11263), (3, 11264, 16383)]);
     }
 
@@ -488,7 +488,7 @@ pub(crate) mod tests {
             let (view, numbers) = (three(), |numbers: &[u16]| numbers.iter().copied().map(NodeNo).collect::<Vec<_>>());
             let map =
                 Map { quorums: Quorums { n: 3, w, r }, voters: numbers(voters), ..(*view.map).clone().with_log() };
-            let view = ClusterView { map: Arc::new(map), alive: numbers(alive).into_iter().collect(), ..view };
+            let view = NodeView { map: Arc::new(map), alive: numbers(alive).into_iter().collect(), ..view };
             quorums_of(&view.map.placements[0], &view)
         };
         assert_eq!(quorums((2, 2), &[1, 2, 3], &[2, 3]), (true, true));
@@ -519,7 +519,7 @@ pub(crate) mod tests {
 
     #[test]
     fn nodes_and_their_slots_are_told_in_the_words_of_redis() {
-        let view = ClusterView { alive: [NodeNo(1), NodeNo(2)].into(), ..shared() };
+        let view = NodeView { alive: [NodeNo(1), NodeNo(2)].into(), ..shared() };
         let epoch = view.map.epoch;
         let id = |n: u16| format!("{n:032x}00000001");
         let text = nodes(&view, 0);
@@ -553,16 +553,16 @@ pub(crate) mod tests {
 
     #[test]
     fn the_cluster_has_failed_when_nothing_can_be_done() {
-        let field = |view: &ClusterView, line: &str| info(view).split("\r\n").any(|found| found == line);
+        let field = |view: &NodeView, line: &str| info(view).split("\r\n").any(|found| found == line);
         let view = shared();
         for line in ["cluster_state:ok", "cluster_slots_assigned:16384", "cluster_slots_ok:16384", "cluster_size:3"] {
             assert!(field(&view, line), "{line}");
         }
-        let one_away = ClusterView { alive: [NodeNo(2), NodeNo(3)].into(), ..view.clone() };
+        let one_away = NodeView { alive: [NodeNo(2), NodeNo(3)].into(), ..view.clone() };
         assert!(field(&one_away, "cluster_state:ok") && field(&one_away, "cluster_known_nodes:3"));
-        let two_away = ClusterView { alive: [NodeNo(2)].into(), ..view.clone() };
+        let two_away = NodeView { alive: [NodeNo(2)].into(), ..view.clone() };
         assert!(field(&two_away, "cluster_state:fail") && field(&two_away, "cluster_slots_fail:16384"));
         assert_eq!(quorums_of(&view.map.placements[0], &two_away), (false, false));
-        assert!(field(&ClusterView { isolated: true, ..view }, "cluster_state:fail"));
+        assert!(field(&NodeView { isolated: true, ..view }, "cluster_state:fail"));
     }
 }

@@ -12,7 +12,7 @@ use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::log::LogStats;
 use gridkv_net::peer::{LinkCounters, Priority};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::control::Gossiped;
 use crate::cluster::view::shard_counts;
 use crate::commands::lag;
@@ -162,7 +162,7 @@ static NUMBERS: [Number<CoreNumbers>; 60] = [
     number!(Counter "cluster_links_full_total" "Messages not sent because a link was full.", links.full),
 ];
 
-fn write(page: &mut MetricsPage, view: &ClusterView, gossiped: &Gossiped, cores: &[CoreNumbers]) {
+fn write(page: &mut MetricsPage, view: &NodeView, gossiped: &Gossiped, cores: &[CoreNumbers]) {
     use MetricKind::{Counter, Gauge};
     let shards = shard_counts(view);
     let present = view.map.present().count();
@@ -282,7 +282,7 @@ fn write(page: &mut MetricsPage, view: &ClusterView, gossiped: &Gossiped, cores:
     page.numbers(&NUMBERS, cores, &total);
 }
 
-fn leads(view: &ClusterView) -> bool {
+fn leads(view: &NodeView) -> bool {
     view.leader == Some(view.me)
 }
 
@@ -344,8 +344,7 @@ mod tests {
 
     #[test]
     fn all_is_well_where_all_copies_are() {
-        let view =
-            ClusterView { isolated: true, disk_failed: true, quarantined: true, clock_offset_ms: 900, ..three() };
+        let view = NodeView { isolated: true, disk_failed: true, quarantined: true, clock_offset_ms: 900, ..three() };
         let mut page = page(&node());
         write(&mut page, &view, &Gossiped::default(), &[]);
         let samples = parse_page(&page.text());

@@ -6,11 +6,11 @@
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{Placement, ShardStep, Standing};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::serving;
 
 /// The cost of moving all shards away from a member.
-pub(super) fn of_drain(view: &ClusterView, no: NodeNo) -> Option<String> {
+pub(super) fn of_drain(view: &NodeView, no: NodeNo) -> Option<String> {
     let undo = format!("start another node, or undo it with `gridkv-node admin undrain {no}`");
     Some(format!("{}; {undo}", fewer_copies(view, &[no])?))
 }
@@ -21,7 +21,7 @@ pub(super) fn of_removing_live(no: NodeNo) -> String {
 }
 
 /// The cost of going on without these members.
-pub(super) fn of_removal(view: &ClusterView, gone: &[NodeNo]) -> Option<String> {
+pub(super) fn of_removal(view: &NodeView, gone: &[NodeNo]) -> Option<String> {
     let map = &view.map;
     let can_return = |no: NodeNo| !gone.contains(&no) && map.remembering().any(|member| member.no == no);
     let left =
@@ -47,7 +47,7 @@ pub(super) fn of_removal(view: &ClusterView, gone: &[NodeNo]) -> Option<String> 
 }
 
 /// The cost of going on without all members that this node does not reach.
-pub(super) fn of_takeover(view: &ClusterView) -> Option<String> {
+pub(super) fn of_takeover(view: &NodeView) -> Option<String> {
     let is_gone = |no: &NodeNo| *no != view.me && !view.alive.contains(no);
     let gone: Vec<NodeNo> = view.map.remembering().map(|member| member.no).filter(is_gone).collect();
     let names: Vec<String> = gone.iter().map(ToString::to_string).collect();
@@ -64,7 +64,7 @@ pub(super) fn of_takeover(view: &ClusterView) -> Option<String> {
 }
 
 /// The cost of letting these shards go on with what is left.
-pub(super) fn of_loss(view: &ClusterView, steps: &[ShardStep]) -> String {
+pub(super) fn of_loss(view: &NodeView, steps: &[ShardStep]) -> String {
     let map = &view.map;
     let bare = steps.iter().filter(|step| serving(&map.placements[usize::from(step.shard)], view) == 0).count();
     format!(
@@ -76,7 +76,7 @@ pub(super) fn of_loss(view: &ClusterView, steps: &[ShardStep]) -> String {
 }
 
 /// How many copies the other members can hold, if that is fewer than there should be.
-pub(super) fn fewer_copies(view: &ClusterView, without: &[NodeNo]) -> Option<String> {
+pub(super) fn fewer_copies(view: &NodeView, without: &[NodeNo]) -> Option<String> {
     let map = &view.map;
     let holds = |no: NodeNo, standing| standing == Standing::Up && !without.contains(&no);
     let holders: Vec<NodeNo> = map.present().filter(|m| holds(m.no, m.standing)).map(|member| member.no).collect();
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
     use crate::commands::cluster::tests::{candidate, three};
 
-    fn after(view: &ClusterView, change: MapChange, alive: &[u16]) -> ClusterView {
+    fn after(view: &NodeView, change: MapChange, alive: &[u16]) -> NodeView {
         let alive = alive.iter().copied().map(NodeNo).collect();
-        ClusterView { map: Arc::new(view.map.apply(&change).unwrap()), alive, ..view.clone() }
+        NodeView { map: Arc::new(view.map.apply(&change).unwrap()), alive, ..view.clone() }
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
         let mut sole = three();
         Arc::make_mut(&mut sole.map).placements[4].replicas.truncate(1);
         assert!(of_removal(&sole, &[NodeNo(1)]).unwrap().starts_with("1 of 32 shards have no other complete copy"));
-        let takeover = of_takeover(&ClusterView { alive: [NodeNo(2)].into(), ..three() }).unwrap();
+        let takeover = of_takeover(&NodeView { alive: [NodeNo(2)].into(), ..three() }).unwrap();
         assert!(takeover.contains("given up: 1, 3;") && takeover.contains("may lack acknowledged"), "{takeover}");
         assert!(of_takeover(&three()).unwrap().starts_with("a takeover is refused"));
     }

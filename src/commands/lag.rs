@@ -15,7 +15,7 @@ use gridkv_cluster::map::Member;
 use gridkv_engine::Millis;
 use serde_json::{Value, json};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 use crate::metrics::{MetricKind, MetricsPage};
@@ -59,7 +59,7 @@ pub(crate) fn report_mismatches(core: &CoreRc, before: &mut u64) {
 }
 
 /// The lag of each member that has a replica of a shard whose primary is this node.
-fn by_member<'a>(view: &'a ClusterView, cores: &[CoreLogReport]) -> Vec<(&'a Member, ReplicaLag)> {
+fn by_member<'a>(view: &'a NodeView, cores: &[CoreLogReport]) -> Vec<(&'a Member, ReplicaLag)> {
     let follows = |member: &&Member| {
         member.no != view.me && view.map.placements.iter().any(|p| p.primary == view.me && p.names(member.no))
     };
@@ -80,11 +80,11 @@ fn seconds(lag: &ReplicaLag) -> f64 {
 }
 
 /// Adds the replicated log to the JSON of `admin status`.
-pub(crate) async fn add_to_status(core: &CoreRc, view: &ClusterView, status: &mut Value) {
+pub(crate) async fn add_to_status(core: &CoreRc, view: &NodeView, status: &mut Value) {
     add(view, &each_core(core, of_core).await, status);
 }
 
-fn add(view: &ClusterView, cores: &[CoreLogReport], status: &mut Value) {
+fn add(view: &NodeView, cores: &[CoreLogReport], status: &mut Value) {
     if !view.map.has_log() {
         status["lag"] = Value::Null;
         return;
@@ -117,7 +117,7 @@ fn add(view: &ClusterView, cores: &[CoreLogReport], status: &mut Value) {
 }
 
 /// Writes the lag of each replica. Its label is its address, which unlike its number outlasts a restart.
-pub(crate) fn write_metrics(page: &mut MetricsPage, view: &ClusterView, cores: &[CoreLogReport]) {
+pub(crate) fn write_metrics(page: &mut MetricsPage, view: &NodeView, cores: &[CoreLogReport]) {
     let lags: BTreeMap<SocketAddr, ReplicaLag> =
         by_member(view, cores).into_iter().map(|(member, lag)| (member.about.peer, lag)).collect();
     let mut family = |name: &str, help: &str, value: fn(&ReplicaLag) -> f64| {
@@ -141,9 +141,9 @@ mod tests {
     use crate::metrics::tests::{node, parse_page, value};
 
     /// The view of the first node, which is the primary of all shards.
-    fn of_primary() -> ClusterView {
+    fn of_primary() -> NodeView {
         let view = three();
-        ClusterView { me: NodeNo(1), map: Arc::new((*view.map).clone().with_log()), ..view }
+        NodeView { me: NodeNo(1), map: Arc::new((*view.map).clone().with_log()), ..view }
     }
 
     /// A core behind which the third node lags.
@@ -153,7 +153,7 @@ mod tests {
         CoreLogReport { lags: [(NodeNo(3), lag)].into(), ..CoreLogReport::default() }
     }
 
-    fn status(view: &ClusterView, cores: &[CoreLogReport]) -> Value {
+    fn status(view: &NodeView, cores: &[CoreLogReport]) -> Value {
         let mut status = json!({ "to_do": null });
         add(view, cores, &mut status);
         status
@@ -168,7 +168,7 @@ mod tests {
         ]);
         assert_eq!(seen["lag"], json!({ "primary_of": 32, "replicas": replicas }));
         assert_eq!(seen["to_do"], Value::Null);
-        let of_replica = ClusterView { me: NodeNo(2), ..of_primary() };
+        let of_replica = NodeView { me: NodeNo(2), ..of_primary() };
         assert_eq!(status(&of_replica, &[])["lag"], json!({ "primary_of": 0, "replicas": [] }));
         assert_eq!(status(&three(), &[])["lag"], Value::Null, "a leaderless cluster has no lag");
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use gridkv_cluster::map::Placement;
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::{serves_nothing, serving, shard_counts};
 use crate::commands::view;
 use crate::cores::CoreRc;
@@ -49,7 +49,7 @@ impl Readiness {
     }
 }
 
-fn readiness(view: &ClusterView, member_for: Duration, going_on: u64) -> Option<Readiness> {
+fn readiness(view: &NodeView, member_for: Duration, going_on: u64) -> Option<Readiness> {
     let member = view.map.member(view.me)?;
     let count = |of: &dyn Fn(&Placement) -> bool| view.map.placements.iter().filter(|placement| of(placement)).count();
     // Under the log a copy is filled by its primary, which enough complete replicas must have promoted.
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use crate::commands::cluster::tests::three;
 
-    fn soon(view: &ClusterView) -> bool {
+    fn soon(view: &NodeView) -> bool {
         readiness(view, Duration::ZERO, 0).is_some_and(Readiness::is_ready)
     }
 
@@ -115,7 +115,7 @@ mod tests {
         let mut view = three();
         assert!(soon(&view), "all copies are there");
         let me = view.me;
-        assert!(!soon(&ClusterView { me: NodeNo(0), ..view.clone() }), "not a member");
+        assert!(!soon(&NodeView { me: NodeNo(0), ..view.clone() }), "not a member");
         // The node returns under another number, and the map gives it its copies back.
         let map = Arc::make_mut(&mut view.map);
         map.members.iter_mut().filter(|member| member.no == me).for_each(|member| member.seat = NodeNo(77));
@@ -152,7 +152,7 @@ mod tests {
         let mut map = (*view.map).clone().with_log();
         map.placements[0].replicas.iter_mut().for_each(|replica| replica.filling = replica.node == NodeNo(3));
         (view.map, view.me) = (Arc::new(map), NodeNo(3));
-        let late = |view: &ClusterView, syncing| readiness(view, READY_PATIENCE, syncing).unwrap().is_ready();
+        let late = |view: &NodeView, syncing| readiness(view, READY_PATIENCE, syncing).unwrap().is_ready();
         assert!(!late(&view, 0));
         view.alive.remove(&NodeNo(1));
         assert!(late(&view, 1), "its sync cannot go on");

@@ -9,7 +9,7 @@
 
 use gridkv_engine::Millis;
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::cluster::view::shard_counts;
 use crate::commands::advice::{is_awaited, other_secret};
 use crate::cores::CoreRc;
@@ -55,7 +55,7 @@ pub(crate) fn replicas_keep_up(cores: &[ReplicaBacklog]) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason against it, in one line.
-pub(crate) fn safe_to_restart(view: &ClusterView) -> Result<(), String> {
+pub(crate) fn safe_to_restart(view: &NodeView) -> Result<(), String> {
     let map = &view.map;
     let (shards, present) = (shard_counts(view), map.present().count());
     let in_reach = map.present().filter(|member| view.alive.contains(&member.no)).count();
@@ -111,10 +111,10 @@ mod tests {
 
         let mut drained = whole.map.apply(&MapChange::Admit(candidate(4))).unwrap();
         drained.members[3].standing = Standing::Away;
-        let drained = ClusterView { map: Arc::new(drained), ..whole.clone() };
+        let drained = NodeView { map: Arc::new(drained), ..whole.clone() };
         assert_eq!(safe_to_restart(&drained), Ok(()), "nothing waits for a node without copies");
 
-        let refused = |change: &dyn Fn(&mut ClusterView)| {
+        let refused = |change: &dyn Fn(&mut NodeView)| {
             let mut view = whole.clone();
             change(&mut view);
             safe_to_restart(&view).expect_err("not safe")
@@ -122,10 +122,10 @@ mod tests {
         let third = whole.map.members[2].no;
         assert!(refused(&|view| view.alive.retain(|no| *no != third)).contains("is away (2 of 3 nodes"));
         assert!(refused(&|view| Arc::make_mut(&mut view.map).members[2].standing = Standing::Away).contains("is away"));
-        let fill = |view: &mut ClusterView| Arc::make_mut(&mut view.map).placements[5].replicas[1].filling = true;
+        let fill = |view: &mut NodeView| Arc::make_mut(&mut view.map).placements[5].replicas[1].filling = true;
         assert!(refused(&fill).starts_with("1 of "));
         assert!(refused(&|view| view.isolated = true).contains("cut off"));
-        let alone = |view: &mut ClusterView| {
+        let alone = |view: &mut NodeView| {
             let map = Arc::make_mut(&mut view.map);
             map.quorums.n = 1;
             map.placements.iter_mut().for_each(|placement| placement.replicas.truncate(1));

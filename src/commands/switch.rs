@@ -8,13 +8,13 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{MapProposal, ReplicationMode, SwitchStage, SwitchStep};
 use serde_json::{Value, json};
 
-use crate::cluster::ClusterView;
+use crate::cluster::NodeView;
 use crate::commands::{Refused, view, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 
 /// Begins the switch, unless the cluster has that mode or this node is switching it. Returns the [`status`].
-pub(crate) async fn begin(core: &CoreRc, view: &ClusterView, mode: &[u8]) -> Result<Value, Refused> {
+pub(crate) async fn begin(core: &CoreRc, view: &NodeView, mode: &[u8]) -> Result<Value, Refused> {
     let has_log = view.map.replication == ReplicationMode::Log;
     let wants_log = word(mode, "log");
     if !wants_log && !word(mode, "leaderless") {
@@ -39,7 +39,7 @@ pub(crate) async fn begin(core: &CoreRc, view: &ClusterView, mode: &[u8]) -> Res
 }
 
 /// What this node knows against a switch. The other members tell theirs before any request waits.
-fn obstacle(view: &ClusterView) -> Option<String> {
+fn obstacle(view: &NodeView) -> Option<String> {
     if view.me == NodeNo(0) || view.isolated {
         return Some("this node is not in contact with its cluster: ask another one".into());
     }

@@ -9,18 +9,18 @@ use gridkv_cluster::map::MapProposal;
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
 use crate::cluster::control::ControlInput;
-use crate::cluster::{ClusterPart, ClusterView};
+use crate::cluster::{ClusterPart, NodeView};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 
 /// The cluster as this node sees it; `None` for a node that stands alone.
-pub(crate) async fn gather(core: &CoreRc) -> Option<ClusterView> {
+pub(crate) async fn gather(core: &CoreRc) -> Option<NodeView> {
     core.cluster_part.borrow().as_ref()?;
     let stats = each_core(core, |core| core.cluster_part.borrow().as_ref().map(ClusterPart::stats)).await;
     let view = on_core(core, 0, seen).await??;
     let has_refused = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
     let memory_full = has_refused && each_core(core, is_nearly_full).await.contains(&true);
-    Some(ClusterView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
+    Some(NodeView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
 }
 
 /// False as soon as the limit was raised or keys were deleted. A core that hovers at its limit stays full.
@@ -31,7 +31,7 @@ fn is_nearly_full(core: &CoreRc) -> bool {
 }
 
 /// The cluster as core 0 sees it. A node whose link is broken is not in reach, whatever gossip still says.
-pub(crate) fn seen(core: &CoreRc) -> Option<ClusterView> {
+pub(crate) fn seen(core: &CoreRc) -> Option<NodeView> {
     let (mut view, part) = (core.control.borrow().as_ref()?.view()?, core.cluster_part.borrow());
     let part = part.as_ref()?;
     view.alive.retain(|node| !part.has_lost(*node));

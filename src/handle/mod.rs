@@ -242,7 +242,8 @@ impl GridKv {
     /// # Errors
     /// [`Error::Closed`].
     pub async fn cluster_status(&self) -> Result<Option<ClusterView>, Error> {
-        self.on_core(0, |handle| async move { commands::view::gather(handle.core()).await }).await
+        let view = self.on_core(0, |handle| async move { commands::view::gather(handle.core()).await }).await?;
+        Ok(view.map(|view| self.running.views.publish(view)))
     }
 
     /// Events of the cluster from now on: nodes that come and go, new maps, copies of shards that have moved, shards at

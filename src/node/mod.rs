@@ -28,6 +28,7 @@ use gridkv_net::system::{AlarmEnds, alarm};
 
 use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
+use crate::cluster::public_view::ViewPublisher;
 use crate::config::LinkProtection;
 use crate::config::settings::Facts;
 use crate::cores::inbox::{CoreInbox, CoreMessage, Listen};
@@ -72,6 +73,8 @@ pub(crate) struct RunningNode {
     pub(crate) peer_addr: Option<SocketAddr>,
     /// Events of the cluster.
     pub(crate) events: Option<flume::Receiver<ClusterEvent>>,
+    /// Views of the cluster for applications.
+    pub(crate) views: ViewPublisher,
     /// Nothing is ever sent: the channel disconnects when every core has ended.
     pub(crate) ended: flume::Receiver<()>,
     /// The keys, if they come from files. No core locks them.
@@ -193,6 +196,7 @@ pub(crate) fn start(mut config: Config, read_cache: Option<u64>) -> Result<Runni
         io: facts.io.io,
         peer_addr: member.map(|(_, peer)| peer),
         events,
+        views: ViewPublisher::default(),
         ended,
         keys: None,
         threads: Mutex::new(Vec::new()),

@@ -200,20 +200,13 @@ impl World {
         same && alive && full && first.present().count() == nodes && first.next_voters.is_empty()
     }
 
-    fn order_upgrade(&mut self) {
+    /// Orders an upgrade at node 1, and waits for its result.
+    fn upgrade(&mut self) -> Result<(), String> {
         let (at, now, mut out) = (candidate(1, 0).peer, self.clock(), ControlOutput::default());
         self.nodes.get_mut(&at).unwrap().upgrade(now, 1, &mut out);
         self.act(at, out);
-    }
-
-    fn result(&mut self) -> Result<(), String> {
         assert!(self.run_until(10_000, |world| !world.results.is_empty()));
         self.results.remove(0)
-    }
-
-    fn upgrade(&mut self) -> Result<(), String> {
-        self.order_upgrade();
-        self.result()
     }
 
     fn has_version(&self, version: u16) -> bool {
@@ -350,15 +343,14 @@ fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
 #[test]
 fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
     let mut upgraded = BTreeSet::new();
-    for lead_ms in 0..10 {
+    for lead_ms in [0, 2, 4, 8, 16, 32, 64, 128, 2000] {
         let mut world = World::default();
         world.three();
         let at = candidate(4, 0).peer;
         world.old.insert(at);
-        world.order_upgrade();
-        world.run_until(lead_ms, |_| false);
         world.start(4, 1, Start::Join(vec![candidate(2, 0).peer]));
-        let is_upgraded = world.result().is_ok();
+        world.run_until(lead_ms, |_| false);
+        let is_upgraded = world.upgrade().is_ok();
         let is_refused = |world: &World| {
             let says_why = |e: &ClusterEvent| matches!(e, ClusterEvent::Refused(why) if why.contains("newer program"));
             world.events.iter().any(|(_, event)| says_why(event))
@@ -368,7 +360,7 @@ fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
         assert_eq!((map.version == 7, map.life_of(NodeId(4)).is_none()), (is_upgraded, is_upgraded), "{lead_ms} ms");
         upgraded.insert(is_upgraded);
     }
-    assert_eq!(upgraded.len(), 2, "both orders occur");
+    assert_eq!(upgraded.len(), 2, "both orders occur: {upgraded:?}");
 }
 
 #[test]
