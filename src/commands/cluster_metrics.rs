@@ -9,7 +9,7 @@
 
 use gridkv_cluster::control::watch::at_risk;
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::log::LogStats;
+use gridkv_cluster::log::ReplicationStats;
 use gridkv_net::peer::{LinkCounters, Priority};
 
 use crate::cluster::NodeView;
@@ -24,7 +24,7 @@ use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page}
 #[derive(Clone, Copy, Debug, Default)]
 struct CoreNumbers {
     machines: ShardStats,
-    log: LogStats,
+    log: ReplicationStats,
     links: LinkCounters,
     unsent: u64,
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::{LogStats, ReplicaLag};
+use gridkv_cluster::log::{ReplicaLag, ReplicationStats};
 use gridkv_cluster::map::Member;
 use gridkv_engine::Millis;
 use serde_json::{Value, json};
@@ -26,7 +26,7 @@ const LONG_LAG_MS: Millis = 5000;
 /// What the replicated logs of one core report; all zero in a leaderless cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CoreLogReport {
-    pub(crate) stats: LogStats,
+    pub(crate) stats: ReplicationStats,
     pub(crate) lags: BTreeMap<NodeNo, ReplicaLag>,
     /// The node whose memory limit its primaries meet before their own.
     pub(crate) fullest: Option<SocketAddr>,

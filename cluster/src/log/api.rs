@@ -146,7 +146,7 @@ impl Default for LogLimits {
 /// Counters and sizes of a core's replicated logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct LogStats {
+pub struct ReplicationStats {
     /// Records written as a primary.
     pub records: u64,
     /// Terms that this core has begun as a primary.

@@ -64,7 +64,7 @@ pub(super) struct LogCursor {
 
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct RecordLog {
     /// The last record that was trimmed. (0, 0) only in a log that has never had a state: a *void* one.
     base: LogPosition,
     commit: u64,
@@ -82,10 +82,10 @@ pub(super) struct Backlog {
     part: Option<Box<(LogPosition, Vec<u8>)>>,
 }
 
-impl Backlog {
+impl RecordLog {
     /// An empty log after a committed position.
-    pub(super) fn after(base: LogPosition, origins: OriginTable, epoch: u64) -> Backlog {
-        Backlog { base, commit: base.index, last_term: base.term, origins, epoch, ..Backlog::default() }
+    pub(super) fn after(base: LogPosition, origins: OriginTable, epoch: u64) -> RecordLog {
+        RecordLog { base, commit: base.index, last_term: base.term, origins, epoch, ..RecordLog::default() }
     }
 
     pub(super) fn is_void(&self) -> bool {
@@ -215,7 +215,7 @@ impl Backlog {
         self.part = None;
     }
 
-    /// Takes a [`Backlog::slice`] of another log, which follows `prev` there and has no term above `term`. Returns up
+    /// Takes a [`RecordLog::slice`] of another log, which follows `prev` there and has no term above `term`. Returns up
     /// to where the logs are now equal; `None` if something before it is missing, or it is malformed.
     #[inline]
     pub(super) fn accept(&mut self, prev: LogPosition, offset: usize, bytes: &[u8], term: u64) -> Option<LogCursor> {
@@ -279,8 +279,8 @@ mod tests {
     use super::*;
 
     /// A log of a common first record, then a record for each term and length.
-    fn log_of(records: &[(u64, usize)]) -> Backlog {
-        let mut log = Backlog::after(LogPosition { term: 1, index: 1 }, OriginTable::default(), 0);
+    fn log_of(records: &[(u64, usize)]) -> RecordLog {
+        let mut log = RecordLog::after(LogPosition { term: 1, index: 1 }, OriginTable::default(), 0);
         for &(term, length) in records {
             match term == log.last_term {
                 true => log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &vec![term as u8; length])),

@@ -4,9 +4,9 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
-use super::api::{LogLimits, LogStats};
+use super::api::{LogLimits, ReplicationStats};
 use super::links::{CoreLinks, LinkIndex};
-use super::wire::Section;
+use super::wire::LogSection;
 use crate::ids::Now;
 use crate::map::Placement;
 use crate::outbox::Outbox;
@@ -53,7 +53,7 @@ pub(super) struct LogCommons {
     pub(super) links: CoreLinks,
     pub(super) limits: LogLimits,
     pub(super) planted: Planted,
-    pub(super) stats: LogStats,
+    pub(super) stats: ReplicationStats,
     /// Up to date for all shards but the one that has the input.
     pub(super) usage: LogUsage,
     /// Hashes that the next turn will look up.
@@ -114,7 +114,7 @@ impl<'a> ShardContext<'a> {
     }
 
     #[inline]
-    pub(super) fn send(&mut self, link: LinkIndex, section: &Section<'_>) {
+    pub(super) fn send(&mut self, link: LinkIndex, section: &LogSection<'_>) {
         self.core.links.send(link, self.shard, self.term, section);
     }
 }

@@ -14,7 +14,7 @@ use gridkv_engine::store::{ShardRole, key_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
-use super::backlog::Backlog;
+use super::backlog::RecordLog;
 use super::context::ShardContext;
 use super::record::RecordKind;
 use super::sync::FullSync;
@@ -30,7 +30,7 @@ pub(super) fn digest_word(digest: &Digest) -> u64 {
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardCopy {
-    pub(super) log: Backlog,
+    pub(super) log: RecordLog,
     /// The last record that the store shows. Never below the log's base.
     pub(super) applied: u64,
     pub(super) sync: Option<Box<FullSync>>,
@@ -56,7 +56,7 @@ impl ShardCopy {
     /// Continues from whatever the store has. No other log has this position, so every other replica is synced.
     pub(super) fn skip(&mut self, term: u64) {
         let base = LogPosition { term, index: self.log.last().index + 1 };
-        let log = Backlog::after(base, std::mem::take(&mut self.log.origins), self.log.epoch);
+        let log = RecordLog::after(base, std::mem::take(&mut self.log.origins), self.log.epoch);
         *self = ShardCopy { log, applied: base.index, sync: None };
     }
 

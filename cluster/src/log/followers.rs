@@ -14,19 +14,19 @@
 use gridkv_engine::Millis;
 
 use super::api::ReplicaLag;
-use super::backlog::{Backlog, LogCursor};
+use super::backlog::{LogCursor, RecordLog};
 use super::context::{RETRY_MS, ShardContext, majority};
 use super::links::LinkIndex;
 use super::record::RecordKind;
 use super::sync::WantedPage;
-use super::wire::{Ack, Append, LogStanding, Section, pack_origins};
+use super::wire::{Ack, Append, LogSection, LogStanding, pack_origins};
 use crate::ids::NodeNo;
 use crate::map::{MAX_COPIES, Stage};
 use crate::planted::Bug;
 
 /// Another replica of the shard.
 #[derive(Clone, Debug)]
-pub(super) struct Follower {
+pub(super) struct LogFollower {
     pub(super) node: NodeNo,
     pub(super) link: LinkIndex,
     /// Whether it counts in the old set, and in the new one.
@@ -56,9 +56,9 @@ pub(super) struct Follower {
     pub(super) page: Option<Box<WantedPage>>,
 }
 
-impl Follower {
-    fn new(node: NodeNo, link: LinkIndex) -> Follower {
-        Follower {
+impl LogFollower {
+    fn new(node: NodeNo, link: LinkIndex) -> LogFollower {
+        LogFollower {
             node,
             link,
             counts: [false; 2],
@@ -96,7 +96,7 @@ impl Follower {
     pub(super) fn on_standing(
         &mut self,
         cx: &mut ShardContext<'_>,
-        log: &mut Backlog,
+        log: &mut RecordLog,
         standing: &LogStanding,
         echo_round: u64,
     ) {
@@ -110,7 +110,8 @@ impl Follower {
             // The record that begins the epoch may be among those that it never gets.
             let begun = (base.index + 1..=log.last().index).all(|index| !begins_epoch(log, index));
             let epoch = if begun { log.epoch } else { 0 };
-            return cx.send(self.link, &Section::Restart { base, answers: standing.commit, epoch, origins: &origins });
+            return cx
+                .send(self.link, &LogSection::Restart { base, answers: standing.commit, epoch, origins: &origins });
         };
         log.commit_until(standing.commit.index.min(common.index));
         (self.next, self.is_due) = (Some(LogCursor { after: common.index, offset: 0 }), true);
@@ -137,7 +138,7 @@ impl Follower {
 
     /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
     #[inline]
-    fn send(&mut self, cx: &mut ShardContext<'_>, log: &Backlog, term_start: u64, asks: bool) {
+    fn send(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, asks: bool) {
         if !cx.core.links[self.link].is_alive {
             return;
         }
@@ -145,7 +146,7 @@ impl Follower {
         let Some(mut next) = self.next else {
             if self.is_due && cx.core.links.has_room(self.link) {
                 self.is_due = false;
-                cx.send(self.link, &Section::Probe);
+                cx.send(self.link, &LogSection::Probe);
             }
             return;
         };
@@ -157,7 +158,7 @@ impl Follower {
             let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
             let (commit, commits) = (log.commit(), self.is_pair && end.after >= term_start);
             let asks = std::mem::take(&mut self.is_due) || asks;
-            cx.send(self.link, &Section::Append(Append { prev, offset: next.offset, commit, commits, asks, bytes }));
+            cx.send(self.link, &LogSection::Append(Append { prev, offset: next.offset, commit, commits, asks, bytes }));
             (next, self.told_commit) = (end, commit);
         }
         self.next = Some(next);
@@ -169,14 +170,14 @@ impl Follower {
     }
 }
 
-fn begins_epoch(log: &Backlog, index: u64) -> bool {
+fn begins_epoch(log: &RecordLog, index: u64) -> bool {
     log.record(index).kind == RecordKind::Epoch
 }
 
 /// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Followers {
-    pub(super) all: Vec<Follower>,
+    pub(super) all: Vec<LogFollower>,
     /// Replicas that a quorum needs of the old set, and of the new one (0: none), besides the primary.
     needs: [usize; 2],
 }
@@ -200,18 +201,18 @@ impl Followers {
             let old = known.iter().position(|follower| follower.node == node).map(|at| known.swap_remove(at));
             let counts = counts(node);
             let is_pair = (0..2).all(|at| usize::from(counts[at]) >= self.needs[at]) && counts != [false; 2];
-            self.all.push(Follower { link, counts, is_pair, ..old.unwrap_or_else(|| Follower::new(node, link)) });
+            self.all.push(LogFollower { link, counts, is_pair, ..old.unwrap_or_else(|| LogFollower::new(node, link)) });
         }
     }
 
     #[inline]
-    pub(super) fn get(&mut self, node: NodeNo) -> Option<&mut Follower> {
+    pub(super) fn get(&mut self, node: NodeNo) -> Option<&mut LogFollower> {
         self.all.iter_mut().find(|follower| follower.node == node)
     }
 
     /// The highest value that `need` followers of a set have reached.
     #[inline]
-    fn reached_by(&self, set: usize, need: usize, of: impl Fn(&Follower) -> u64) -> u64 {
+    fn reached_by(&self, set: usize, need: usize, of: impl Fn(&LogFollower) -> u64) -> u64 {
         let values = self.all.iter().filter(|follower| follower.counts[set]).map(of);
         match need {
             0 => u64::MAX,
@@ -227,7 +228,7 @@ impl Followers {
 
     /// The highest value that a quorum has reached, if the primary has reached any.
     #[inline]
-    pub(super) fn reached(&self, of: impl Fn(&Follower) -> u64 + Copy) -> u64 {
+    pub(super) fn reached(&self, of: impl Fn(&LogFollower) -> u64 + Copy) -> u64 {
         self.reached_by(0, self.needs[0], of).min(self.reached_by(1, self.needs[1], of))
     }
 
@@ -243,7 +244,7 @@ impl Followers {
 
     /// With `asks`, replicas also answer when they only learn of a commit.
     #[inline]
-    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, log: &Backlog, term_start: u64, asks: bool) {
+    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, asks: bool) {
         self.all.iter_mut().for_each(|follower| follower.send(cx, log, term_start, asks));
     }
 
@@ -254,7 +255,7 @@ impl Followers {
     }
 
     /// Has those asked again that lack something and are quiet. Returns whether there are any.
-    pub(super) fn on_tick(&mut self, now: Millis, log: &Backlog) -> bool {
+    pub(super) fn on_tick(&mut self, now: Millis, log: &RecordLog) -> bool {
         let (last, mut any) = (log.last().index, false);
         for follower in &mut self.all {
             let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);

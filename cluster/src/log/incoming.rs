@@ -11,7 +11,7 @@ use super::api::{RequestKind, RequestRunner};
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::{ShardCopy, meets_tail};
 use super::primary::Primary;
-use super::wire::{Demand, Forward, ReplyKind, Section};
+use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
 
 #[derive(Clone, Debug)]
@@ -141,7 +141,7 @@ fn read_alone(
         reply = Vec::new();
         runner.refuse_as_too_large(&mut reply);
     }
-    cx.send(link, &Section::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
+    cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
     cx.core.recycle(reply);
     true
 }

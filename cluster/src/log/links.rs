@@ -11,7 +11,7 @@
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
-use super::wire::{BatchHead, Section};
+use super::wire::{BatchHead, LogSection};
 use crate::ids::NodeNo;
 use crate::outbox::{Class, Outbox};
 use crate::view::View;
@@ -253,7 +253,7 @@ impl CoreLinks {
 
     /// Adds a section to the link's next batch.
     #[inline]
-    pub(super) fn send(&mut self, link: LinkIndex, shard: ShardId, term: u64, section: &Section<'_>) {
+    pub(super) fn send(&mut self, link: LinkIndex, shard: ShardId, term: u64, section: &LogSection<'_>) {
         let link = &mut self[link];
         let (before, start) = (link.sections.len(), link.cuts.last().copied().unwrap_or(0));
         section.write(shard, term, &mut link.sections);

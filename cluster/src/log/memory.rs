@@ -22,7 +22,7 @@ use gridkv_engine::store::Store;
 
 use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
 use super::shard::LoggedShard;
-use super::wire::Section;
+use super::wire::LogSection;
 use crate::ids::NodeNo;
 use crate::view::View;
 
@@ -199,7 +199,7 @@ fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
     }
     for (link, shard, hashes) in parts {
         if links[link].is_alive && !links[link].is_stalled {
-            links.send(link, shard, view.map.placement(shard).primary_epoch, &Section::Reads { hashes: &hashes });
+            links.send(link, shard, view.map.placement(shard).primary_epoch, &LogSection::Reads { hashes: &hashes });
         }
     }
 }

@@ -4,7 +4,8 @@
 //! *holds* its requests until the first record of its term is committed, and while a `Clear` is not, which has no undo.
 //!
 //! **Each write runs once.** Its record has its origin, its id and its reply. A write whose id is not above the last of
-//! its origin is looked up, not run. One whose predecessor is not in the log is dropped, and its origin sends both again.
+//! its origin is looked up, not run. One whose predecessor is not in the log is dropped, and its origin sends both
+//! again.
 //!
 //! Not here: what is sent and committed (`followers`), and when a reply leaves (`waiters`).
 

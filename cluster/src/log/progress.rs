@@ -2,7 +2,7 @@
 
 use gridkv_engine::Millis;
 
-use super::api::LogStats;
+use super::api::ReplicationStats;
 use super::shard::LoggedShard;
 use crate::view::View;
 
@@ -42,7 +42,7 @@ impl SyncPace {
     }
 
     /// Adds the state of the full syncs.
-    pub(super) fn add_to(&self, stats: &mut LogStats, view: &View, shards: &[LoggedShard]) {
+    pub(super) fn add_to(&self, stats: &mut ReplicationStats, view: &View, shards: &[LoggedShard]) {
         stats.sync_speed = self.speed;
         for (shard, left) in shards.iter().filter_map(|shard| Some((shard, left_of(shard, view)?))) {
             stats.incomplete += 1;

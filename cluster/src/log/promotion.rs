@@ -14,7 +14,7 @@ use gridkv_engine::Millis;
 use super::backlog::LogCursor;
 use super::context::{RETRY_MS, ShardContext, majority};
 use super::copy::ShardCopy;
-use super::wire::{Append, LogStanding, Section};
+use super::wire::{Append, LogSection, LogStanding};
 use crate::ids::{LogPosition, NodeNo};
 use crate::planted::Bug;
 
@@ -104,7 +104,7 @@ impl Promotion {
         }
         if let Some(link) = cx.core.links.find(source.node, cx.shard).filter(|_| source.ask_at <= cx.now.mono) {
             source.ask_at = cx.now.mono + RETRY_MS;
-            cx.send(link, &Section::Fetch { after: source.cursor.after, offset: source.cursor.offset });
+            cx.send(link, &LogSection::Fetch { after: source.cursor.after, offset: source.cursor.offset });
         }
         false
     }
@@ -120,7 +120,7 @@ impl Promotion {
         self.ask_at = cx.now.mono + RETRY_MS / 2;
         for node in cx.placement().written().filter(|&node| !self.has_answered(node)) {
             if let Some(link) = cx.core.links.find(node, cx.shard).filter(|&link| cx.core.links.has_room(link)) {
-                cx.send(link, &Section::Probe);
+                cx.send(link, &LogSection::Probe);
             }
         }
     }

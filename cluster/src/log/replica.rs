@@ -8,13 +8,13 @@
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::key_of;
 
-use super::backlog::{Backlog, LogCursor};
+use super::backlog::{LogCursor, RecordLog};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::links::LinkIndex;
 use super::memory::is_too_full_to_fill;
 use super::sync::SyncPage;
-use super::wire::{Ack, Append, Section, unpack_origins};
+use super::wire::{Ack, Append, LogSection, unpack_origins};
 use crate::planted::Bug;
 
 /// A replica in one term.
@@ -45,31 +45,31 @@ impl LogReplica {
         cx: &mut ShardContext<'_>,
         copy: &mut ShardCopy,
         from: LinkIndex,
-        section: &Section<'_>,
+        section: &LogSection<'_>,
     ) {
         match *section {
-            Section::Append(append) => self.on_append(cx, copy, &append),
-            Section::Probe => self.owes_standing = true,
-            Section::Restart { base, answers, epoch, origins } => {
+            LogSection::Append(append) => self.on_append(cx, copy, &append),
+            LogSection::Probe => self.owes_standing = true,
+            LogSection::Restart { base, answers, epoch, origins } => {
                 // A late one must not take back what has come since.
                 if self.is_at(base.index) {
                     copy.log.commit_until(base.index);
                 } else if answers == copy.log.committed() {
                     copy.begin_sync(cx, false);
-                    (copy.log, copy.applied) = (Backlog::after(base, unpack_origins(origins), epoch), base.index);
+                    (copy.log, copy.applied) = (RecordLog::after(base, unpack_origins(origins), epoch), base.index);
                     self.verified = base.index;
                 }
                 self.owes_standing = true;
             }
-            Section::Fetch { after, offset } => match copy.log.position(after) {
+            LogSection::Fetch { after, offset } => match copy.log.position(after) {
                 Some(prev) => {
                     let (bytes, _) = copy.log.slice(LogCursor { after, offset }, cx.core.limits.page_bytes);
                     let append = Append { prev, offset, commit: copy.log.commit(), commits: false, asks: false, bytes };
-                    cx.send(from, &Section::Append(append));
+                    cx.send(from, &LogSection::Append(append));
                 }
                 None => self.owes_standing = true,
             },
-            Section::Page { number, commit, next, kept, changes } => {
+            LogSection::Page { number, commit, next, kept, changes } => {
                 if let Some(sync) = copy.sync.as_mut().filter(|_| commit >= copy.applied) {
                     sync.on_page(number, SyncPage { commit, next, kept: kept.to_vec(), changes: changes.to_vec() });
                 }
@@ -111,12 +111,12 @@ impl LogReplica {
         }
         let Some(primary) = primary else { return };
         if std::mem::take(&mut self.owes_standing) {
-            cx.send(primary, &Section::Standing(copy.standing(cx)));
+            cx.send(primary, &LogSection::Standing(copy.standing(cx)));
         }
         if std::mem::take(&mut self.owes_ack) {
             let is_whole = copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts);
             let differed = copy.sync.as_ref().is_some_and(|sync| sync.differed);
-            cx.send(primary, &Section::Ack(Ack { index: self.verified, applied: copy.applied, is_whole, differed }));
+            cx.send(primary, &LogSection::Ack(Ack { index: self.verified, applied: copy.applied, is_whole, differed }));
         }
     }
 

@@ -23,7 +23,7 @@ use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
 use super::links::LinkIndex;
 use super::primary::Primary;
-use super::wire::{Demand, Forward, ReplyKind, Section};
+use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
 use crate::outbox::Failure;
 use crate::planted::Bug;
@@ -324,7 +324,7 @@ impl OwnRequest {
         let Some(link) = link.or_else(|| may_be_old.then(|| other_replica(cx)).flatten()) else { return };
         if is_read && !may_be_old && !self.forwards && route.follows && route.copy.is_whole() {
             if !std::mem::replace(&mut pass.has_asked, true) {
-                cx.send(link, &Section::Where);
+                cx.send(link, &LogSection::Where);
             }
             return self.on_left(cx, RequestProgress::Asked);
         }
@@ -336,7 +336,7 @@ impl OwnRequest {
             self.progress = RequestProgress::Ended(if has_run { Err(RequestError::Unknown) } else { Ok(()) });
         } else if cx.core.links.has_room(link) {
             let term = if may_be_old { seen.term } else { cx.term };
-            cx.core.links.send(link, cx.shard, term, &Section::Forward(request));
+            cx.core.links.send(link, cx.shard, term, &LogSection::Forward(request));
             cx.core.stats.forwarded += 1;
             self.on_left(cx, RequestProgress::Sent);
         }

@@ -17,7 +17,7 @@ use super::promotion::Promotion;
 use super::replica::LogReplica;
 use super::requests::{OwnRequests, RequestRoute};
 use super::sync::WantedPage;
-use super::wire::{BatchHead, Section, unpack_versions};
+use super::wire::{BatchHead, LogSection, unpack_versions};
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::Stage;
 use crate::outbox::{DoubtReason, PrimaryDoubt};
@@ -173,13 +173,13 @@ impl LoggedShard {
         cx: &mut ShardContext<'_>,
         (from, link, head): (NodeNo, LinkIndex, &BatchHead),
         term: u64,
-        section: &Section<'_>,
+        section: &LogSection<'_>,
     ) {
-        let is_old_allowed = cx.core.planted.has(Bug::TakesOlderTerm) && matches!(section, Section::Append(_));
+        let is_old_allowed = cx.core.planted.has(Bug::TakesOlderTerm) && matches!(section, LogSection::Append(_));
         match (&mut self.role, *section) {
-            (_, Section::Forward(request)) => self.incoming.add(cx, from, term, Ok(request)),
-            (_, Section::Where) => self.incoming.add(cx, from, term, Err(head.round)),
-            (_, Section::Reply { id, index, kind, bytes }) => {
+            (_, LogSection::Forward(request)) => self.incoming.add(cx, from, term, Ok(request)),
+            (_, LogSection::Where) => self.incoming.add(cx, from, term, Err(head.round)),
+            (_, LogSection::Reply { id, index, kind, bytes }) => {
                 let reply = cx.core.copy_of(bytes);
                 self.requests.on_reply(id, LogPosition { term, index }, term == self.term, kind, reply);
             }
@@ -191,26 +191,26 @@ impl LoggedShard {
                 *replica = LogReplica::new();
             }
             _ if term != self.term => {}
-            (LogRole::Replica(_), Section::At { round, index }) if from == self.primary => {
+            (LogRole::Replica(_), LogSection::At { round, index }) if from == self.primary => {
                 self.requests.on_at(round, index)
             }
             (LogRole::Replica(replica), _) if from == self.primary => {
                 replica.on_section(cx, &mut self.copy, link, section)
             }
-            (LogRole::Promoting(promotion), Section::Standing(standing)) if cx.placement().names(from) => {
+            (LogRole::Promoting(promotion), LogSection::Standing(standing)) if cx.placement().names(from) => {
                 promotion.on_standing(from, standing);
             }
-            (LogRole::Promoting(promotion), Section::Append(append)) => {
+            (LogRole::Promoting(promotion), LogSection::Append(append)) => {
                 promotion.on_append(cx, &mut self.copy, from, &append)
             }
             (LogRole::Primary(primary), section) => {
                 let Some(follower) = primary.followers.get(from) else { return };
                 match section {
-                    Section::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
-                    Section::Standing(standing) => {
+                    LogSection::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
+                    LogSection::Standing(standing) => {
                         follower.on_standing(cx, &mut self.copy.log, &standing, head.echo_round)
                     }
-                    Section::PageWanted { number, from, until, versions } if cx.view.shard(from) == self.id => {
+                    LogSection::PageWanted { number, from, until, versions } if cx.view.shard(from) == self.id => {
                         let versions = unpack_versions(versions);
                         follower.page = Some(Box::new(WantedPage { number, range: (from, until), versions }));
                     }

@@ -11,8 +11,8 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::{ShardRole, Store};
 
 use super::api::{
-    CheckProgress, CopyState, LogLimits, LogRequest, LogStats, ReplicaLag, RequestError, RequestKind, RequestRun,
-    RequestRunner,
+    CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestError, RequestKind,
+    RequestRun, RequestRunner,
 };
 use super::context::{LogCommons, LogUsage, ShardContext};
 use super::links::{CoreLinks, HEARTBEAT_MS};
@@ -20,7 +20,7 @@ use super::memory::{self, SharedMemory};
 use super::progress::SyncPace;
 use super::shard::LoggedShard;
 use super::tombstones::TombstoneRemoval;
-use super::wire::{BatchHead, LogWireError, Section};
+use super::wire::{BatchHead, LogSection, LogWireError};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
 use crate::outbox::Outbox;
@@ -76,7 +76,7 @@ impl LogShards {
             links: CoreLinks::new(limits.window_bytes),
             limits,
             planted,
-            stats: LogStats::default(),
+            stats: ReplicationStats::default(),
             usage: LogUsage::default(),
             wanted: Vec::new(),
             is_solo: false,
@@ -224,9 +224,9 @@ impl LogShards {
             self.mark_all();
         }
         while !bytes.is_empty() {
-            let (shard, term, section) = Section::read(&mut bytes)?;
+            let (shard, term, section) = LogSection::read(&mut bytes)?;
             let at = self.place(shard).ok_or(LogWireError)?;
-            if let Section::Reads { hashes } = section {
+            if let LogSection::Reads { hashes } = section {
                 memory::on_reads(store, hashes);
                 continue;
             }
@@ -234,7 +234,7 @@ impl LogShards {
             // The head of the answer tells a sender that has missed a term.
             cx.core.links[link].owes_echo |= term < shard.term;
             shard.on_section(&mut cx, (from, link, &head), term, &section);
-            if let Section::Forward(_) | Section::Where = section {
+            if let LogSection::Forward(_) | LogSection::Where = section {
                 shard.recount(&mut cx);
             }
             self.mark(at);
@@ -460,8 +460,8 @@ impl LogShards {
     }
 
     /// Counters and sizes.
-    pub fn stats(&self) -> LogStats {
-        let mut stats = LogStats {
+    pub fn stats(&self) -> ReplicationStats {
+        let mut stats = ReplicationStats {
             begun: self.last_id,
             primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
             syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,

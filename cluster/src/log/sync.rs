@@ -20,7 +20,7 @@ use gridkv_engine::store::{HashRange, StoreError};
 
 use super::context::{RETRY_MS, ShardContext};
 use super::links::LinkIndex;
-use super::wire::{Section, pack_version};
+use super::wire::{LogSection, pack_version};
 use crate::ids::LogPosition;
 
 /// The longest wait for a page. One entry may have 64 MiB.
@@ -90,7 +90,7 @@ impl FullSync {
         versions.sort_unstable();
         versions.iter().for_each(|&(hash, version)| pack_version(&mut packed, hash, version));
         let number = cx.core.links.round();
-        cx.send(primary, &Section::PageWanted { number, from: self.cursor, until, versions: &packed });
+        cx.send(primary, &LogSection::PageWanted { number, from: self.cursor, until, versions: &packed });
         let expires_at = cx.now.mono + self.wait_ms;
         self.question = Some(PageQuestion { number, until, versions, expires_at, page: None });
     }
@@ -145,6 +145,6 @@ impl WantedPage {
         };
         let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries);
         let next = cx.store.committed_page(cx.shard, self.range, size, &mut has, &mut changes);
-        cx.send(to, &Section::Page { number: self.number, commit, next, kept: &kept, changes: &changes });
+        cx.send(to, &LogSection::Page { number: self.number, commit, next, kept: &kept, changes: &changes });
     }
 }

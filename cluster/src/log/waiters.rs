@@ -14,7 +14,7 @@ use gridkv_engine::Millis;
 
 use super::context::{ShardContext, majority};
 use super::followers::Followers;
-use super::wire::{Demand, ReplyKind, Section};
+use super::wire::{Demand, LogSection, ReplyKind};
 use crate::ids::NodeNo;
 use crate::planted::Bug;
 
@@ -52,8 +52,8 @@ impl WaitingReply {
         }
         if let Some(link) = cx.core.links.find(origin, cx.shard) {
             match answer {
-                WaiterAnswer::At => cx.send(link, &Section::At { round: id, index }),
-                _ => cx.send(link, &Section::Reply { id, index, kind, bytes: &bytes }),
+                WaiterAnswer::At => cx.send(link, &LogSection::At { round: id, index }),
+                _ => cx.send(link, &LogSection::Reply { id, index, kind, bytes: &bytes }),
             }
         }
         cx.core.recycle(bytes);

@@ -176,7 +176,7 @@ pub(super) enum ReplyKind {
 
 /// One thing that is said about a shard; see the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Section<'a> {
+pub(super) enum LogSection<'a> {
     Append(Append<'a>),
     Ack(Ack),
     Probe,
@@ -228,7 +228,7 @@ pub(super) enum Section<'a> {
 
 const APPLIED: u8 = 15;
 
-impl<'a> Section<'a> {
+impl<'a> LogSection<'a> {
     /// Appends it to the sections of a message.
     #[inline]
     pub(super) fn write(&self, shard: ShardId, term: u64, to: &mut Vec<u8>) {
@@ -237,42 +237,42 @@ impl<'a> Section<'a> {
         };
         let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
         let payload: &[u8] = match *self {
-            Section::Append(Append { prev, offset, commit, commits, asks, bytes }) => {
+            LogSection::Append(Append { prev, offset, commit, commits, asks, bytes }) => {
                 head(to, 1, bits(commits, asks), bytes.len());
                 put(to, [prev.term, prev.index, offset as u64, commit]);
                 bytes
             }
-            Section::Ack(Ack { index, applied, is_whole, differed }) => {
+            LogSection::Ack(Ack { index, applied, is_whole, differed }) => {
                 head(to, 2, bits(is_whole, differed), 0);
                 return put(to, [index, applied]);
             }
-            Section::Probe => return head(to, 3, 0, 0),
-            Section::Standing(LogStanding { base, commit, last, claim }) => {
+            LogSection::Probe => return head(to, 3, 0, 0),
+            LogSection::Standing(LogStanding { base, commit, last, claim }) => {
                 head(to, 4, u8::from(claim.is_some()), 0);
                 let claim = claim.unwrap_or_default();
                 return put(to, [base, commit.term, commit.index, last.term, last.index, claim.term, claim.index]);
             }
-            Section::Restart { base, answers, epoch, origins } => {
+            LogSection::Restart { base, answers, epoch, origins } => {
                 head(to, 5, 0, origins.len());
                 put(to, [base.term, base.index, answers.term, answers.index, epoch]);
                 origins
             }
-            Section::Fetch { after, offset } => {
+            LogSection::Fetch { after, offset } => {
                 head(to, 6, 0, 0);
                 return put(to, [after, offset as u64]);
             }
-            Section::PageWanted { number, from, until, versions } => {
+            LogSection::PageWanted { number, from, until, versions } => {
                 head(to, 7, u8::from(until.is_some()), versions.len());
                 put(to, [number, from.0, until.map_or(0, |until| until.0)]);
                 versions
             }
-            Section::Page { number, commit, next, kept, changes } => {
+            LogSection::Page { number, commit, next, kept, changes } => {
                 head(to, 8, u8::from(next.is_some()), kept.len() + changes.len());
                 put(to, [number, commit, next.map_or(0, |next| next.0), kept.len() as u64]);
                 to.extend_from_slice(kept);
                 changes
             }
-            Section::Forward(Forward { id, after, hash, kind, demand, bytes }) => {
+            LogSection::Forward(Forward { id, after, hash, kind, demand, bytes }) => {
                 let demand = match demand {
                     Demand::Commit => 0,
                     Demand::Copies(copies) => copies,
@@ -282,17 +282,17 @@ impl<'a> Section<'a> {
                 put(to, [id, after, hash.0]);
                 bytes
             }
-            Section::Reply { id, index, kind, bytes } => {
+            LogSection::Reply { id, index, kind, bytes } => {
                 head(to, 10, kind as u8, bytes.len());
                 put(to, [id, index]);
                 bytes
             }
-            Section::Reads { hashes } => {
+            LogSection::Reads { hashes } => {
                 head(to, 13, 0, hashes.len());
                 hashes
             }
-            Section::Where => return head(to, 11, 0, 0),
-            Section::At { round, index } => {
+            LogSection::Where => return head(to, 11, 0, 0),
+            LogSection::At { round, index } => {
                 head(to, 12, 0, 0);
                 return put(to, [round, index]);
             }
@@ -303,7 +303,7 @@ impl<'a> Section<'a> {
 
     /// Reads the next section, with its shard and its term.
     #[inline]
-    pub(super) fn read(message: &mut &'a [u8]) -> Result<(ShardId, u64, Section<'a>), LogWireError> {
+    pub(super) fn read(message: &mut &'a [u8]) -> Result<(ShardId, u64, LogSection<'a>), LogWireError> {
         let [head, term] = take(message)?;
         let (len, shard, flags) = (head as u32 as usize, ShardId((head >> 32) as u16), (head >> 56) as u8);
         let payload = |message: &mut &'a [u8]| {
@@ -319,35 +319,35 @@ impl<'a> Section<'a> {
             1 => {
                 let [prev_term, prev_index, offset, commit] = take(message)?;
                 let (prev, offset, bytes) = (at(prev_term, prev_index)?, offset as u32 as usize, payload(message)?);
-                Section::Append(Append { prev, offset, commit, commits: first, asks: second, bytes })
+                LogSection::Append(Append { prev, offset, commit, commits: first, asks: second, bytes })
             }
             2 => {
                 let [index, applied] = take(message)?;
-                Section::Ack(Ack { index, applied, is_whole: first, differed: second })
+                LogSection::Ack(Ack { index, applied, is_whole: first, differed: second })
             }
-            3 => Section::Probe,
+            3 => LogSection::Probe,
             4 => {
                 let [base, a, b, c, d, e, f] = take(message)?;
                 let claim = first.then_some(at(e, f)?);
-                Section::Standing(LogStanding { base, commit: at(a, b)?, last: at(c, d)?, claim })
+                LogSection::Standing(LogStanding { base, commit: at(a, b)?, last: at(c, d)?, claim })
             }
             5 => {
                 let [a, b, c, d, epoch] = take(message)?;
-                Section::Restart { base: at(a, b)?, answers: at(c, d)?, epoch, origins: payload(message)? }
+                LogSection::Restart { base: at(a, b)?, answers: at(c, d)?, epoch, origins: payload(message)? }
             }
             6 => {
                 let [after, offset] = take(message)?;
-                Section::Fetch { after, offset: offset as u32 as usize }
+                LogSection::Fetch { after, offset: offset as u32 as usize }
             }
             7 => {
                 let [number, from, until] = take(message)?;
                 let (from, until) = (KeyHash(from), first.then_some(KeyHash(until)));
-                Section::PageWanted { number, from, until, versions: payload(message)? }
+                LogSection::PageWanted { number, from, until, versions: payload(message)? }
             }
             8 => {
                 let [number, commit, next, kept] = take(message)?;
                 let (kept, changes) = payload(message)?.split_at_checked(kept as u32 as usize).ok_or(LogWireError)?;
-                Section::Page { number, commit, next: first.then_some(KeyHash(next)), kept, changes }
+                LogSection::Page { number, commit, next: first.then_some(KeyHash(next)), kept, changes }
             }
             9 => {
                 use RequestKind::{Blind, Check, Clear, Conditional, Read};
@@ -359,20 +359,20 @@ impl<'a> Section<'a> {
                     APPLIED => Demand::Applied,
                     copies => Demand::Copies(copies),
                 };
-                Section::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, bytes: payload(message)? })
+                LogSection::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, bytes: payload(message)? })
             }
             10 => {
                 use ReplyKind::{AtCommit, Final, Lost, Skipped, Unknown};
                 let [id, index] = take(message)?;
                 let kind = *[Final, AtCommit, Lost, Unknown, Skipped].get(usize::from(flags)).ok_or(LogWireError)?;
-                Section::Reply { id, index, kind, bytes: payload(message)? }
+                LogSection::Reply { id, index, kind, bytes: payload(message)? }
             }
-            11 => Section::Where,
+            11 => LogSection::Where,
             12 => {
                 let [round, index] = take(message)?;
-                Section::At { round, index }
+                LogSection::At { round, index }
             }
-            13 => Section::Reads { hashes: payload(message)? },
+            13 => LogSection::Reads { hashes: payload(message)? },
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -416,25 +416,25 @@ mod tests {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
         let (hash, demand) = (KeyHash(7), Demand::Copies(2));
         for section in [
-            Section::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
-            Section::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
-            Section::Probe,
-            Section::Standing(LogStanding { base: 1, commit: at, last: LogPosition::default(), claim: Some(at) }),
-            Section::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
-            Section::Fetch { after: 1, offset: 2 },
-            Section::PageWanted { number: 1, from: hash, until: None, versions: bytes },
-            Section::Page { number: 1, commit: 2, next: Some(hash), kept: b"k", changes: bytes },
-            Section::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
-            Section::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
-            Section::Where,
-            Section::At { round: 1, index: 2 },
+            LogSection::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
+            LogSection::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
+            LogSection::Probe,
+            LogSection::Standing(LogStanding { base: 1, commit: at, last: LogPosition::default(), claim: Some(at) }),
+            LogSection::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
+            LogSection::Fetch { after: 1, offset: 2 },
+            LogSection::PageWanted { number: 1, from: hash, until: None, versions: bytes },
+            LogSection::Page { number: 1, commit: 2, next: Some(hash), kept: b"k", changes: bytes },
+            LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
+            LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
+            LogSection::Where,
+            LogSection::At { round: 1, index: 2 },
         ] {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);
             let mut rest = &aligned[..];
-            assert_eq!((Section::read(&mut rest), rest.len()), (Ok((ShardId(200), 6, section)), 0));
-            assert!((0..aligned.len()).all(|cut| Section::read(&mut &aligned[..cut]).is_err()), "{section:?}");
+            assert_eq!((LogSection::read(&mut rest), rest.len()), (Ok((ShardId(200), 6, section)), 0));
+            assert!((0..aligned.len()).all(|cut| LogSection::read(&mut &aligned[..cut]).is_err()), "{section:?}");
         }
     }
 }
