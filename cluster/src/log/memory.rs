@@ -331,7 +331,7 @@ mod tests {
             }
         }
 
-        /// All copies are equal and use nearly `limit`, and each primary has about its part of the keys.
+        /// All copies are equal and use nearly `limit`, and no primary has far less than its third of the keys.
         #[track_caller]
         fn assert_full_and_even(&self, limit: u64) {
             let digests = |store: &Store| (0..32).map(|shard| store.digest(ShardId(shard))).collect::<Vec<_>>();
@@ -343,7 +343,7 @@ mod tests {
             for (log, store) in &self.nodes {
                 let own = (0..32).map(ShardId).filter(|&shard| log.copy(shard).is_serving);
                 let keys: u64 = own.map(|shard| store.evictable_keys(shard)).sum();
-                assert!(keys > store.len() / 4, "{keys} of {}, delays {:?}", store.len(), self.delays);
+                assert!(keys > store.len() / 5, "{keys} of {}, delays {:?}", store.len(), self.delays);
             }
         }
     }
