@@ -6,6 +6,7 @@
 //! needs the old set.
 //!
 //! A replica in a full sync has no log to offer. It counts, but only beside a whole one that is as far as it ever was.
+//! If there is none, the new primary reports that: the map cannot show it.
 //!
 //! Not here: who is named (the map), and the first record of the term (`primary`).
 
@@ -43,12 +44,14 @@ pub(super) struct Promotion {
     source: Option<FetchSource>,
     /// This copy cannot continue the best log, which is that node's.
     pub(super) behind: Option<NodeNo>,
+    /// Every complete replica that is left has answered, and none has a log that may be continued.
+    pub(super) is_hopeless: bool,
 }
 
 impl Promotion {
     pub(super) fn new(now: Millis, former: NodeNo) -> Box<Promotion> {
         let former = (former, now + FORMER_MS);
-        Box::new(Promotion { answers: Vec::new(), former, ask_at: now, source: None, behind: None })
+        Box::new(Promotion { answers: Vec::new(), former, ask_at: now, source: None, behind: None, is_hopeless: false })
     }
 
     pub(super) fn on_standing(&mut self, from: NodeNo, standing: LogStanding) {
@@ -82,8 +85,14 @@ impl Promotion {
             self.answers.retain(|answer| answer.0 != gone);
         }
         self.ask(cx);
+        self.is_hopeless = false;
         if self.source.is_none() {
-            let Some((node, best)) = self.best(cx, copy) else { return false };
+            let Some((node, best)) = self.best(cx, copy) else {
+                let is_gone = |node| !cx.view.is_alive(node) && cx.view.map.member(node).is_none_or(|m| m.is_over());
+                let mut others = cx.placement().replicas.iter().filter(|r| !r.filling && r.node != cx.view.me);
+                self.is_hopeless = others.all(|r| is_gone(r.node) || self.has_answered(r.node));
+                return false;
+            };
             if node == cx.view.me {
                 return true;
             }

@@ -299,6 +299,9 @@ impl LoggedShard {
         if placement.stage == Stage::ReadNew {
             return self.as_primary().is_some_and(|primary| primary.followers.held_by_new_set() >= primary.epoch_start);
         }
+        if let (LogRole::Promoting(promotion), Stage::Normal) = (&self.role, placement.stage) {
+            return promotion.is_hopeless;
+        }
         (placement.is_filling(me) || placement.is_merging(me))
             && (self.copy.is_whole() && self.copy.log.epoch == placement.epoch
                 || cx.core.planted.has(Bug::FilledTooSoon))

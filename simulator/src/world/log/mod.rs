@@ -17,13 +17,15 @@ mod clients;
 mod copies;
 mod operator;
 mod rest;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
-use gridkv_cluster::map::{Map, Placement, Replica};
+use gridkv_cluster::map::{Map, Placement};
 use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -173,12 +175,7 @@ impl World {
     pub(super) fn after_sweep(&mut self, node: usize) {
         (0..self.nodes[node].cores.len()).for_each(|core| self.drain(node, core));
         self.look_for_mismatches(node);
-        let is_catching_up = |log: &LogShards| {
-            let (view, mut owned) = (log.view(), log.view().owned.clone().map(ShardId));
-            let complete = Replica { node: view.me, filling: false };
-            owned.any(|shard| !log.copy(shard).is_whole && view.map.placement(shard).replicas.contains(&complete))
-        };
-        if self.nodes[node].cores.iter().filter_map(|core| core.shards.log()).any(is_catching_up) {
+        if self.nodes[node].cores.iter().filter_map(|core| core.shards.log()).any(LogShards::is_catching_up) {
             self.note(node, 1, Note::Syncing);
         }
     }
