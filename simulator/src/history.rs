@@ -189,6 +189,8 @@ impl Rule {
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
             Bug::SwitchesUnequal => &[Durability, Monotonic, Resurrection, Counters, Linearizable, EqualCopies],
+            // It does hold what it confirms. But it cannot serve, so its shard may never do so again.
+            Bug::SyncingCounts => &[Linearizable, Durability, Committed, Liveness],
             Bug::RetryRunsTwice => &[ExactlyOnce],
             Bug::UnconfirmedRead
             | Bug::UncommittedRead
@@ -205,7 +207,6 @@ impl Rule {
             | Bug::TakesOlderTerm
             | Bug::FillingCounts
             | Bug::FilledTooSoon
-            | Bug::SyncingCounts
             | Bug::MoveCommitsOldOnly => &[Linearizable, Durability, Committed],
         }
     }

@@ -17,8 +17,10 @@ const FAULTS: u64 = 12;
 /// Fewest operations of each seed that a promise applies to.
 const CHECKED: u64 = 5;
 
-/// The bugs of the control plane that worlds with the log look for, besides the log's own.
-const OF_CONTROL: [Bug; 4] = [Bug::HastyMove, Bug::SameLife, Bug::JointUnion, Bug::VoterForgets];
+/// The bugs of the control plane that worlds with the log look for, besides the log's own. [`Bug::HastyMove`] does no
+/// harm there: a move ends on the primary's report, and no other replica reads linearizably without asking it.
+/// [`Bug::SameLife`] needs the simulated authority; [`Bug::FillingCounts`] lets a replica without memory count.
+const OF_CONTROL: [Bug; 2] = [Bug::JointUnion, Bug::VoterForgets];
 
 /// How the copies of a shard are kept equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -105,6 +107,11 @@ impl Args {
 
     fn seconds(&self) -> u64 {
         self.seconds.unwrap_or(self.usual_seconds())
+    }
+
+    /// Whether enough must happen in a run.
+    fn is_full(&self) -> bool {
+        !self.week && self.seconds() >= self.usual_seconds()
     }
 
     fn bugs(&self) -> Vec<Bug> {
@@ -323,13 +330,7 @@ fn many(args: &Args, planted: Planted) -> usize {
                     let differs = seed.is_multiple_of(20) && sim::run(&options, planted).hash != run.hash;
                     let mut sum = sum.lock().expect("no panic");
                     sum.planes += u64::from(options.control == Control::Planes);
-                    add(
-                        &mut sum,
-                        seed,
-                        &run,
-                        differs,
-                        !args.week && !options.switches && args.seconds() >= args.usual_seconds(),
-                    );
+                    add(&mut sum, seed, &run, differs, args.is_full() && !options.switches && options.log.is_none());
                     if let (Some(violation), true) = (&run.violation, true) {
                         println!("seed {seed}: {violation}");
                         if args.verbose {
@@ -357,6 +358,12 @@ fn many(args: &Args, planted: Planted) -> usize {
     let at = |part: usize| sum.settled.get(sum.settled.len() * part / 100).copied().unwrap_or(0) as f64 / 1e6;
     println!("from healing to rest: half {:.1} s, 99 % {:.1} s", at(50), at(99));
     println!("run twice and equal: {}", sum.repeated);
+    // A seed of the log is short, and may lose its data early. So only the average counts.
+    let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs || done < failed + unknown;
+    if args.replication == Mode::Log && args.is_full() && sum.runs >= 50 && is_idle {
+        println!("too few faults happened, or too few requests were served");
+        sum.failed.push((args.start, "too little happened".into()));
+    }
     println!("violations: {}", sum.failed.len());
     sum.failed.len()
 }

@@ -169,7 +169,7 @@ pub(super) fn meets_expired(cx: &mut ShardContext<'_>, runner: &mut impl Request
 #[inline]
 pub(super) fn meets_tail(cx: &ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut meets = false;
-    if cx.store.undo_bytes(cx.shard) > 0 {
+    if cx.store.undo_bytes(cx.shard) > 0 && !cx.core.planted.has(Bug::UncommittedRead) {
         runner.keys(request, &mut |key| {
             let hash = cx.store.locate(key);
             meets |= cx.view.shard(hash) == cx.shard && cx.store.is_uncommitted(hash);

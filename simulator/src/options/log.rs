@@ -19,7 +19,7 @@ const LOG: u64 = 20;
 const FOUNDING_MS: Millis = 2_500;
 const HOUR_MS: i64 = 3_600_000;
 
-/// What only a world with the replicated log has. Shares are per 1,000 requests.
+/// What only a world with the replicated log has. Shares are per 1,000.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// The limits of every core.
@@ -34,6 +34,8 @@ pub struct LogOptions {
     pub turn_us: u64,
     /// Mean time after which the operator moves one of these shards, or names another primary; 0: never.
     pub meddle_ms: Millis,
+    /// The share of maps and other news that reach a core late.
+    pub late_news: u64,
     /// Whether nodes are killed although data may be lost with them.
     pub is_reckless: bool,
     /// Whether a core that is alone with its shards runs requests without the log.
@@ -89,7 +91,19 @@ impl Options {
             ..Options::draw(seed, seconds)
         };
         options.faults = faults(r, &options);
-        options
+        if n >= 3 && r.chance(200) { options.with_short_terms(r) } else { options }
+    }
+
+    /// The same world with a new primary many times a second, of which the cores hear at different times. Several terms
+    /// then overlap, and logs have tails of each.
+    fn with_short_terms(mut self, r: &mut Random) -> Options {
+        (self.map_ms, self.think_ms, self.clients) = (*r.pick(&[100, 400]), 30, 6);
+        (self.delay_us, self.gossip.disk_us) = (self.delay_us.min(5000), 100);
+        if let Some(log) = &mut self.log {
+            (log.meddle_ms, log.late_news) = (60, 300);
+            log.shards.truncate(1);
+        }
+        self
     }
 
     /// An ordinary week ([`Options::week`]) with the replicated log. In some, the only fault is a partition.
@@ -136,10 +150,11 @@ impl LogOptions {
             keys: *r.pick(&[2, 3, 6, MOST_KEYS - 1]),
             turn_us: *r.pick(&[0, 100, 2000]),
             meddle_ms: *r.pick(&[0, 200, 500, 1500]),
+            late_news: 100,
             is_reckless: r.chance(150),
             goes_solo: r.chance(700),
             closes_links: r.chance(700),
-            reads: *r.pick(&[200, 450, 700]),
+            reads: *r.pick(&[200, 450, 700, 900]),
             expiries: *r.pick(&[0, 30, 200]),
             clears: *r.pick(&[0, 0, 3, 30]),
             other_levels: *r.pick(&[0, 200, 600]),

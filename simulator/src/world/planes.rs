@@ -419,7 +419,8 @@ impl World {
     /// Sends a note to a core. It arrives after all earlier ones.
     fn post(&mut self, node: usize, core: usize, note: Note) {
         // A core that is busy with a long task receives it late.
-        let most = if self.random.chance(100) { self.options.map_ms.max(2) } else { 2 };
+        let late = self.options.log.as_ref().map_or(100, |log| log.late_news);
+        let most = if self.random.chance(late) { self.options.map_ms.max(2) } else { 2 };
         let at = self.time + self.random.within(1, most * MS);
         let Some(plane) = &mut self.nodes[node].plane else { return };
         plane.posted[core] = plane.posted[core].max(at);

@@ -32,7 +32,7 @@ impl Commits {
     /// Takes the records that a replica has committed after `known`.
     fn add(&mut self, log: &LogShards, shard: ShardId, node: usize, known: u64) -> Result<(), String> {
         let commit = log.copy(shard).commit;
-        for index in known.min(commit.index - 1) + 1..=commit.index {
+        for index in known.clamp(1, commit.index - 1) + 1..=commit.index {
             let term = if index == commit.index { Some(commit.term) } else { log.term_at(shard, index) };
             let Some(term) = term else { continue };
             let (first, other) = *self.terms.entry(index).or_insert((term, node));
@@ -99,7 +99,8 @@ impl World {
         // After a loss, a replica may hold the former log until it has heard of the new primary.
         let is_current =
             placement.losses == commits.losses && (commits.losses == 0 || copy.commit.term >= commits.since);
-        if driver.is_solo || copy.commit.index == 0 || !is_current {
+        // Index 1 is no record: a primary without a log begins after it, and may be the only one to know.
+        if driver.is_solo || copy.commit.index <= 1 || !is_current {
             return Ok(());
         }
         let known = before.filter(|before| before.is_whole).map_or(u64::MAX, |before| before.commit.index);

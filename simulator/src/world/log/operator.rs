@@ -22,7 +22,9 @@ impl World {
             placement.stage == Stage::Normal && placement.replicas.iter().all(|r| !r.filling && is_up(r.node));
         let others: Vec<_> = map.present().map(|m| m.no).filter(|&no| is_up(no) && !placement.names(no)).collect();
         let transition = match () {
-            () if !is_whole || r.chance(400) => Transition::First { node: holder },
+            () if !is_whole || r.chance(if options.meddle_ms < 100 { 900 } else { 400 }) => {
+                Transition::First { node: holder }
+            }
             () if !others.is_empty() => Transition::Begin { joining: Some(*r.pick(&others)), leaving: Some(holder) },
             () if placement.replicas.len() > 1 && r.chance(300) => {
                 Transition::Begin { joining: None, leaving: Some(holder) }
