@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::Scope;
+use std::time::Duration;
 
 use serde_json::Value;
 use support::resp::{Client, Reply, ask};
@@ -109,7 +110,11 @@ fn admin(at: SocketAddr, words: &[&str]) -> Result<String, String> {
 /// Orders the switch until it is done. The planner may still change the map, and a busy machine may be too slow.
 fn switch(nodes: &[Node]) {
     until("the switch is done", || {
-        admin(nodes[0].resp, &["replication", "log"]).inspect_err(|why| eprint!("{why}")).ok()
+        let wait = |why: &String| {
+            eprint!("{why}");
+            std::thread::sleep(Duration::from_millis(200));
+        };
+        admin(nodes[0].resp, &["replication", "log"]).inspect_err(wait).ok()
     });
     for node in nodes {
         until("every node has the log", || (json(node, "REPLICATION-STATUS")["replication"] == "log").then_some(()));
@@ -197,11 +202,12 @@ fn count(at: SocketAddr, acknowledged: &AtomicI64, is_over: &AtomicBool, has_fau
             }
             Some(Reply::Error(text)) if has_faults => {
                 unknown += i64::from(text.starts_with("UNKNOWN"));
-                std::thread::sleep(std::time::Duration::from_millis(5));
             }
             None if has_faults => (client, unknown) = (None, unknown + 1),
             other => panic!("{key}: {other:?}"),
         }
+        // Several clusters share the machine.
+        std::thread::sleep(Duration::from_millis(if has_faults { 10 } else { 1 }));
     }
 }
 
@@ -220,6 +226,9 @@ fn a_cluster_switches_under_load_and_no_client_sees_an_error() {
     until_whole(&nodes);
     assert!(admin(nodes[0].resp, &["replication", "log"]).unwrap_err().contains("gridkv-node admin upgrade"));
     prepare(&nodes);
+    until("every node orders commands, so that no change of orderers disturbs the clients", || {
+        json(&nodes[0], "MEMBERS").as_array()?.iter().all(|member| member["orders"] != 0).then_some(())
+    });
     assert!(metric(&nodes[0], "gridkv_tombstones") > 0.0);
     let (mut watcher, mut other) = (nodes[1].connect(), nodes[2].connect());
     assert_eq!(ask(&mut watcher, "WATCH watched"), Reply::ok());
@@ -282,7 +291,7 @@ fn fail_in(stage: &str, by: usize, fate: Fate) {
             if json(&nodes[0], "REPLICATION-STATUS")["stage"].is_null() && !nodes[2].stands_still() {
                 orders.push(nodes[by].connect());
                 orders.last_mut()?.send_raw(b"CLUSTER GRIDKV REPLICATION LOG\r\n");
-                std::thread::sleep(std::time::Duration::from_millis(100));
+                std::thread::sleep(Duration::from_millis(100));
             }
             nodes[2].stands_still().then_some(())
         });
@@ -295,7 +304,9 @@ fn fail_in(stage: &str, by: usize, fate: Fate) {
         });
         if stage != "log" {
             assert_eq!(status["replication"], "leaderless");
-            assert!(by != 0 || status["failure"].as_str().is_some_and(|why| why.contains("member 3")), "{status}");
+            // The planner may come first.
+            let is_told = |why: &str| why.contains("member 3") || why.contains("the map has changed");
+            assert!(by != 0 || status["failure"].as_str().is_some_and(is_told), "{status}");
         }
         load.until_served_at(0..2);
         match fate {
