@@ -311,12 +311,11 @@ mod tests {
 
     #[test]
     fn clusters_switch_under_faults_and_keep_their_promises() {
-        let mut under_faults = 0;
-        for seed in 1..=4 {
-            let run = crate::run(&Options::of_switch(seed, 20), Planted::default());
+        let switches_before_healing = |seed: &u64| {
+            let run = crate::run(&Options::of_switch(*seed, 20), Planted::default());
             assert_eq!(run.violation, None, "seed {seed}");
-            under_faults += run.stats.faults.get("switched").unwrap_or(&0);
-        }
-        assert!(under_faults > 0, "no cluster has switched before it was healed");
+            run.stats.faults.contains_key("switched")
+        };
+        assert_eq!((1..=20).filter(switches_before_healing).take(2).count(), 2);
     }
 }
