@@ -196,10 +196,10 @@ fn line(replies: &mut impl BufRead) -> String {
 }
 
 #[test]
-fn a_node_is_emptied_as_a_whole_or_not_at_all() {
+fn a_leaderless_node_is_emptied_as_a_whole_or_not_at_all() {
     const ROUNDS: usize = 50;
     const REFUSED: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data";
-    let first = builder().cores("2").unwrap().start().unwrap();
+    let first = builder().replication(ReplicationMode::Leaderless).cores("2").unwrap().start().unwrap();
     let seed = first.peer_addr().unwrap().to_string();
     let (mut client, mut replies) = client(&first);
     wait_for("a founder can be emptied", || {

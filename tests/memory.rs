@@ -199,8 +199,8 @@ fn what_was_evicted_is_gone_after_a_restart() {
 }
 
 #[test]
-fn with_several_copies_nobody_goes_and_the_node_says_why() {
-    let cluster = Cluster::of_three();
+fn with_several_leaderless_copies_nobody_goes_and_the_node_says_why() {
+    let cluster = Cluster::of_three_with(&["--replication", "leaderless"]);
     let mut clients: Vec<Client> = cluster.nodes.iter().map(Node::connect).collect();
     for client in &mut clients {
         config(client, "maxmemory", "2097152");

@@ -138,7 +138,7 @@ fn a_drain_below_the_number_of_copies_says_what_is_left() {
     let cluster = Cluster::of_three();
     let first = &cluster.nodes[0];
     let [second, third] = [1, 2].map(|at| cluster.nodes[at].resp.to_string());
-    assert!(text(&ask(&mut first.connect(), "FLUSHDB")).contains("do not run on replicated data"));
+    assert_eq!(ask(&mut first.connect(), "FLUSHDB"), Reply::ok());
     let asked = admin(first, &["drain", &third, "--dry-run"]);
     assert!(asked.starts_with("nothing was changed") && asked.contains("2 of 3 copies"), "{asked}");
     assert_eq!(status(first)["members"]["draining"], 0);
@@ -158,7 +158,7 @@ fn with_one_copy_each_node_empties_its_own_shards_and_counts_its_own_reads() {
     let (peers, cores) =
         ([free_peer_address().to_string(), free_peer_address().to_string()], cpus().min(2).to_string());
     let cache = ["--cores", &cores, "--shards", "32", "--replicas", "1", "--backend", "cache", "--maxmemory", "16mb"];
-    let cache = [&cache[..], &["--cluster-timeout", "20s", "--peer-listen"]].concat();
+    let cache = [&cache[..], &["--replication", "leaderless", "--cluster-timeout", "20s", "--peer-listen"]].concat();
     let nodes = [
         Node::start(&[&cache[..], &[&peers[0]]].concat()),
         Node::start(&[&cache[..], &[&peers[1], "--seed", &peers[0]]].concat()),

@@ -7,9 +7,6 @@ use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode, SwitchStage};
 
 use crate::config::ClusterConfig;
 
-/// Whether a cluster that is suited to the log takes it without being told to.
-const LOG_BY_DEFAULT: bool = false;
-
 /// The mode of a cluster that this node would found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ModeChoice {
@@ -24,8 +21,7 @@ pub(crate) struct ModeChoice {
 pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeChoice {
     let (mode, reason) = match config.replication {
         Some(mode) => (mode, "the setting `replication` says so"),
-        None if LOG_BY_DEFAULT => suited_mode(config, storage),
-        None => (ReplicationMode::Leaderless, "it is the default"),
+        None => suited_mode(config, storage),
     };
     ModeChoice { mode, reason, is_given: config.replication.is_some() }
 }

@@ -322,8 +322,8 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Replicating(&mut p.cluster.replication)),
         help: "How copies are kept equal: by a replicated log per shard, or leaderless; counts at the bootstrap",
-        more: "`auto` chooses `leaderless`. `log` needs a backend in memory. A node that joins takes the cluster's \
-               mode, and warns if it was given the other one.",
+        more: "`log` needs a backend in memory. `auto` chooses it there if the write quorum is a majority. A node that \
+               joins takes the cluster's mode, and warns if it was given the other one.",
     },
     Setting {
         name: "cluster_timeout",

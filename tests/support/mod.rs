@@ -301,6 +301,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts three nodes of one core each, and waits until every node sees three complete copies of every shard.
     pub fn of_three() -> Cluster {
+        Cluster::of_three_with(&[])
+    }
+
+    /// The same, with more flags for each node.
+    pub fn of_three_with(more: &[&str]) -> Cluster {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let directories =
@@ -315,7 +320,7 @@ impl Cluster {
             // These tests check the replies, not the speed of a busy machine.
             let patience = ["--cluster-timeout", "20s"];
             let mut flags = vec!["--cores", "1", "--shards", "32", "--peer-listen", &peer, "--dir", directory];
-            flags.extend(patience);
+            flags.extend(patience.iter().chain(more));
             if let Some(founder) = &founder {
                 flags.extend(["--seed", founder]);
             }
