@@ -32,6 +32,9 @@ use crate::view::View;
 const BUSY_TICK_MS: Millis = 20;
 /// How often a doubt is repeated.
 const DOUBT_MS: Millis = 50;
+/// The backlog takes at most this part of a core's memory limit, as a divisor, or so many bytes.
+const BACKLOG_PART: u64 = 32;
+const LEAST_BACKLOG: u64 = 1 << 20;
 /// The token of the requests that compare replicas.
 const CHECK_TOKEN: u64 = 1 << 63;
 
@@ -335,7 +338,9 @@ impl LogShards {
     /// Keeps the backlog within its bound. Records that a replica in reach still needs go last.
     #[inline]
     fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
-        let limit = self.core.limits.backlog_bytes;
+        // Under a small memory limit a whole backlog would take the room of the data.
+        let allowed = Some(store.max_memory() / BACKLOG_PART).filter(|&part| part > 0).unwrap_or(u64::MAX);
+        let limit = (self.core.limits.backlog_bytes as u64).min(allowed.max(LEAST_BACKLOG)) as usize;
         while self.core.usage.backlog_bytes > limit {
             let applied = |shard: &LoggedShard| shard.copy.applied.min(shard.copy.log.commit());
             let spare = |shard: &LoggedShard| {
