@@ -11,11 +11,15 @@
 //!
 //! Not here: what is committed (`followers`), and what the store shows (`copy`).
 
+use gridkv_engine::record::prefetch_to_write;
+
 use super::record::{LogRecord, RecordKind};
 use crate::ids::{LogPosition, NodeNo};
 
 /// Bytes of one shard's records that a replica takes at most. Primaries stay far below.
 const MAX_BYTES: usize = 1 << 31;
+/// Most bytes of the next record whose place is loaded ahead.
+const PREFETCHED: usize = 256;
 /// Ended lives whose last request is still remembered.
 const ENDED_ORIGINS: usize = 8;
 
@@ -145,7 +149,10 @@ impl RecordLog {
     /// Appends a record. Returns its index.
     #[inline]
     pub(super) fn push(&mut self, record: &LogRecord<'_>) -> u64 {
+        let before = self.bytes.len();
         record.write(&mut self.bytes);
+        // A core appends to too many logs at once for the CPU to foresee where the next record goes.
+        prefetch_to_write(self.bytes.as_ptr_range().end, (self.bytes.len() - before).min(PREFETCHED) + 64);
         self.ends.push(self.bytes.len() as u32);
         let index = self.last().index;
         if record.kind == RecordKind::Epoch {

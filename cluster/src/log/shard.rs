@@ -51,6 +51,8 @@ pub(super) struct LoggedShard {
     incoming: IncomingRequests,
     /// The shard epoch whose next step it has reported as possible.
     pub(super) filled_epoch: u64,
+    /// Whether the placement has a next step at all.
+    is_changing: bool,
     /// Its part of the core's usage.
     counted: LogUsage,
     /// It is in the hub's queue for the next turn.
@@ -71,6 +73,7 @@ impl LoggedShard {
             requests: OwnRequests::default(),
             incoming: IncomingRequests::default(),
             filled_epoch: 0,
+            is_changing: false,
             counted: LogUsage::default(),
             is_due: false,
         }
@@ -140,6 +143,7 @@ impl LoggedShard {
             self.copy = ShardCopy::default();
         }
         self.link = cx.core.links.find(self.primary, self.id);
+        self.is_changing = placement.stage != Stage::Normal || placement.is_filling(me);
         self.copy.log.origins.prune(|origin| cx.view.map.member(origin).is_none());
         if cx.store.role(self.id) == ShardRole::Unlogged && !cx.core.is_solo {
             cx.store.set_role(self.id, ShardRole::Closed);
@@ -285,7 +289,7 @@ impl LoggedShard {
         if let LogRole::Primary(primary) = &mut self.role {
             primary.send(cx, &self.copy);
         }
-        if self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
+        if self.is_changing && self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
             self.filled_epoch = cx.placement().epoch;
             cx.out.filled(self.id, self.filled_epoch);
         }
