@@ -49,7 +49,7 @@ pub enum RequestError {
     Failed(Failure),
     /// A write that may have been done, or may still be: no answer came in time.
     Unknown,
-    /// A write that was done. Its reply was too long to be kept in the log, and was lost with a primary or a link.
+    /// A write that has run. The log has not kept its reply, which was lost with a primary or a link.
     ReplyLost,
 }
 

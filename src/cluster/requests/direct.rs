@@ -544,7 +544,7 @@ fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings)
              it may have been done or not: read to find out"
         ),
         RequestError::ReplyLost => format!(
-            "UNKNOWN the write was done, but its long reply was lost with the primary of shard {shard} or a link to it; \
+            "UNKNOWN the write has run, but its reply was lost with the primary of shard {shard} or a link to it; \
              do not send it again: read to find out its result"
         ),
     }
