@@ -178,7 +178,7 @@ impl Store {
     }
 
     #[inline]
-    fn redo<'a>(recordings: &'a mut Recordings, first: u16, shard: ShardId) -> &'a mut Vec<u8> {
+    fn redo(recordings: &mut Recordings, first: u16, shard: ShardId) -> &mut Vec<u8> {
         let redo = &mut recordings.shards[usize::from(shard.0 - first)].redo;
         if redo.is_empty() {
             recordings.changed.push(shard);
