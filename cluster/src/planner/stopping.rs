@@ -84,7 +84,9 @@ pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement
     let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no));
     let lacks_data = |r: &Replica| r.filling || view.syncing.contains(&r.node);
     let is_filled = || placement.replicas.iter().any(|r| lacks_data(r) && r.node != life && view.stays(r.node));
-    takes_over || placement.is_readable(life) && is_filled()
+    // Until the move ends, every commit of the log needs a majority of the old set.
+    let is_counted = map.has_log() && placement.stage == Stage::ReadNew && placement.leaving == Some(life);
+    takes_over || is_counted || placement.is_readable(life) && is_filled()
 }
 
 /// The lives whose nodes are stopping and that can be spared: their copies, and their role as orderer. `has_successor`
