@@ -20,13 +20,16 @@ impl World {
         if self.options.is_on_disk || is_reckless && self.nodes[0].disk.map.is_some() {
             return true;
         }
+        // Without a spare node, one that goes for good hands nothing over either. A week leaves that to chance.
+        let staying = map.present().filter(|m| m.standing == Standing::Up && self.is_seen(m.no)).count();
+        let keeps_copies = self.options.log.is_some() && !self.options.is_week && staying <= map.quorums.n.into();
         let is_away = |no: NodeNo| {
             let Some(&(index, boot)) = self.lives.get(&no) else { return true };
             let lost = map.member(no).is_none_or(|m| m.standing == Standing::Lost);
             lost || index == node
                 || !self.is_life(index, boot)
                 // It restarts without handing its copies over, and its release may be on its way.
-                || self.nodes[index].next.is_some_and(|next| next.node == index)
+                || self.nodes[index].next.is_some_and(|next| next.node == index || keeps_copies)
                 || self.nodes[index].paused_until > self.time
                 || self.nodes[index].no != no
                 || !self.is_seen(no)

@@ -514,7 +514,9 @@ impl World {
         let whole =
             whole && open.iter().all(|o| o.members.iter().filter(|m| to_vote(o, m)).all(|m| is_there(m.about.id)));
         let runs = self.nodes[node].up && self.nodes[node].next.is_none();
-        let may = runs && !lately && whole && map.present().count() >= 3 && self.may_lose(node);
+        // Two nodes have one voter, and a drained node is about to lose its vote.
+        let staying = map.present().filter(|m| m.standing == Standing::Up).count();
+        let may = runs && !lately && whole && staying >= 3 && self.may_lose(node);
         if may {
             self.stop(node);
             let id = NodeId(self.nodes[node].id.0 + (1 << 16));

@@ -34,7 +34,7 @@ use super::planes::Note;
 use super::{MS, What, World};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, ShardKeys};
-use crate::log::history::LogHistory;
+use crate::log::history::{LogHistory, LogOp};
 use crate::node::Core;
 use crate::options::{LogOptions, Options};
 
@@ -67,6 +67,8 @@ pub(super) struct LogWorld {
     losses: BTreeMap<u16, u64>,
     /// The first of the requests that are begun after healing.
     first_probe: Option<usize>,
+    /// Those that have failed in the burst of all, and are begun once more, each alone. `None` during the burst.
+    second_probes: Option<Vec<LogOp>>,
     rests: bool,
 }
 

@@ -4,7 +4,7 @@ use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::ShardId;
 
 use crate::history::{Rule, Violation};
-use crate::log::history::{LogCommand, Told};
+use crate::log::history::{LogCommand, LogOp, Told};
 use crate::log::serial::{self, ShardFate};
 use crate::world::{LAST, MS, PATIENCE, What, World};
 
@@ -22,12 +22,18 @@ impl World {
                 self.probe();
             }
             (None, Some(first)) => {
-                let failed =
-                    self.log.history.ops[first..].iter().find(|op| matches!(op.told, Told::Failed | Told::Nothing));
-                match failed {
-                    None => return self.rest(),
+                let probes = self.log.history.ops[first..].iter().copied();
+                let failed: Vec<LogOp> = probes.filter(|op| matches!(op.told, Told::Failed | Told::Nothing)).collect();
+                match failed.first().copied() {
                     Some(_) if self.changed_at > self.looked_at => self.log.first_probe = None,
-                    Some(op) => return self.violate(Rule::Liveness, format!("at rest, shard {}: {op}", op.shard)),
+                    Some(op) if self.log.second_probes.is_some() => {
+                        return self.violate(Rule::Liveness, format!("at rest, shard {}: {op}", op.shard));
+                    }
+                    // The burst may exceed tiny limits, and gossip may still carry a suspicion from before the healing.
+                    _ => match self.log.second_probes.get_or_insert(failed).pop() {
+                        Some(op) => self.probe_again(op),
+                        None => return self.rest(),
+                    },
                 }
             }
         }
@@ -35,7 +41,7 @@ impl World {
     }
 
     fn probe(&mut self) {
-        self.log.first_probe = Some(self.log.history.ops.len());
+        (self.log.first_probe, self.log.second_probes) = (Some(self.log.history.ops.len()), None);
         let probes =
             [(LogCommand::GetAll, Level::All), (LogCommand::Get, Level::One), (LogCommand::Increment, Level::All)];
         for shard in self.log_options().shards.clone() {
@@ -44,6 +50,11 @@ impl World {
                 self.begin_requests(node, &ops);
             }
         }
+    }
+
+    fn probe_again(&mut self, op: LogOp) {
+        self.log.first_probe = Some(self.log.history.ops.len());
+        self.begin_requests(op.origin.0, &[self.request(LAST, op.shard, op.keys, op.command, op.level)]);
     }
 
     fn rest(&mut self) {
