@@ -45,6 +45,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::ids::{NodeId, NodeNo};
 pub use proposal::MapProposal;
 pub use released::{ReleasedMap, ReleasedPlacement};
+pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
 pub use switching::{ModeSwitch, SwitchStage, SwitchStep};
@@ -611,7 +612,8 @@ impl Map {
                 "the cluster keeps its data in memory, and this node on disk: start it with a backend in memory"
             }
             NodeStorage::Scratch if self.replication == ReplicationMode::Log => {
-                "the cluster has --replication log, which keeps no values on disk: choose a backend in memory"
+                "the cluster has --replication log, which keeps no values on disk: choose a backend in memory, or \
+                 bootstrap the cluster with --replication leaderless"
             }
             NodeStorage::Scratch if self.quorums.n > 1 => {
                 "the cluster keeps several copies, and values on disk need --replicas 1: choose a backend in memory"

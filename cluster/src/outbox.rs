@@ -137,7 +137,7 @@ pub struct Value {
 pub enum Failure {
     /// Too few replicas of the shard can be reached.
     #[error(
-        "CLUSTERDOWN too few replicas of shard {shard} can be reached: {have} of {need} (what to do: gridkv-node admin status)"
+        "CLUSTERDOWN too few complete replicas of shard {shard} can be reached: {have} of {need} (what to do: gridkv-node admin status)"
     )]
     NoQuorum {
         /// The shard.
@@ -223,6 +223,8 @@ pub enum DoubtReason {
         /// The most up-to-date replica.
         best: NodeNo,
     },
+    /// This node is the primary, and no replica that is left has a log which it may continue.
+    Hopeless,
 }
 
 /// What the machines want done, in order.

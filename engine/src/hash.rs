@@ -64,6 +64,13 @@ impl ShardCount {
     pub const fn bits(self) -> u32 {
         self.log2 as u32
     }
+
+    /// The core that owns a shard on a node with so many cores. Each owns a contiguous range.
+    #[doc(hidden)]
+    #[inline]
+    pub fn core_of(self, shard: ShardId, cores: u16) -> u16 {
+        (((u32::from(shard.0) + 1) * u32::from(cores.max(1)) - 1) >> self.log2) as u16
+    }
 }
 
 impl Default for ShardCount {

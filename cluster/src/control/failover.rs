@@ -11,6 +11,8 @@
 //! Naming a primary is always safe, so nothing here must be exact: a wrong or double decision only costs a promotion.
 //! Suspicion never gives up a life. Doubts are repeated while they last, so lost messages need no care.
 //!
+//! A primary also reports that it has asked all replicas, and none has a log. Only then is a loss accepted here.
+//!
 //! Not here: when a replica doubts its primary (the log), and keeping primaries from a deposed node (the planner).
 
 use std::cmp::Reverse;
@@ -63,12 +65,14 @@ pub(super) struct DoubtSender {
 
 impl DoubtSender {
     pub(super) fn on_doubt(&mut self, now: Now, life: &OwnLife, PrimaryDoubt { shard, term, reason }: PrimaryDoubt) {
-        let (last, best) = match reason {
-            DoubtReason::Silent { last } => (last, None),
-            DoubtReason::Behind { best } => (None, Some(best)),
-        };
-        let doubt = ShardDoubt { shard: shard.0, term, last, best };
-        let Some(map) = life.map_as_member().filter(|map| doubted(map, &doubt).is_some()) else { return };
+        let mut doubt = ShardDoubt { shard: shard.0, term, last: None, best: None };
+        let Some(map) = life.map_as_member() else { return };
+        let Some(placement) = doubted(map, &doubt) else { return };
+        match reason {
+            DoubtReason::Silent { last } => doubt.last = last,
+            DoubtReason::Behind { best } => doubt.best = Some(best),
+            DoubtReason::Hopeless => doubt.best = Some(placement.primary),
+        }
         let known = self.doubts.get(&shard.0).filter(|known| holds(now, map, &known.doubt, known.at));
         let since = known.map_or(now.mono, |known| known.since);
         self.doubts.insert(shard.0, OwnDoubt { doubt, since, at: now.mono, is_sent: false });
@@ -169,7 +173,8 @@ impl FailoverJudge {
             return None;
         }
         let mut deposed: BTreeMap<NodeNo, usize> = BTreeMap::new();
-        steps.iter().for_each(|step| *deposed.entry(map.placements[usize::from(step.shard)].primary).or_default() += 1);
+        let firsts = steps.iter().filter(|step| step.transition != Transition::AcceptLoss);
+        firsts.for_each(|step| *deposed.entry(map.placements[usize::from(step.shard)].primary).or_default() += 1);
         let of_deposed = map.placements.iter().filter(|p| deposed.contains_key(&p.primary)).count();
         let gathered_at = *self.ready_since.get_or_insert(now.mono) + GATHER_MS;
         if steps.len() < of_deposed && gathered_at > now.mono {
@@ -183,13 +188,19 @@ impl FailoverJudge {
         Some((MapChange::Steps(steps), deposed.into_iter().collect()))
     }
 
-    /// A step for each shard whose primary is too far behind, or is not heard by most replicas.
+    /// A step for each shard whose primary is too far behind, has no log to continue, or is not heard by most replicas.
     fn choose(&self, map: &Map) -> Vec<ShardStep> {
         let mut counts = PrimaryCounts::of(map);
         let step = |(&shard, reports): (&u16, &BTreeMap<NodeNo, DoubtReport>)| {
             let placement = &map.placements[usize::from(shard)];
             let node = match reports.get(&placement.primary) {
-                Some(own) => own.doubt.best.filter(|&no| no != placement.primary && is_complete(map, placement, no))?,
+                Some(own) if own.doubt.best == Some(placement.primary) => {
+                    // If the map shows that copies are missing, accepting the loss is an operator's decision.
+                    let complete = placement.replicas.iter().filter(|r| is_complete(map, placement, r.node)).count();
+                    let step = ShardStep { shard, epoch: placement.epoch, transition: Transition::AcceptLoss };
+                    return (complete >= map.sources(placement.replicas.len())).then_some(step);
+                }
+                Some(own) => own.doubt.best.filter(|&no| is_complete(map, placement, no))?,
                 None if reports.len() < map.to_commit(placement.replicas.len()) => return None,
                 None => {
                     let is_draining = |no| map.member(no).is_some_and(|m| m.standing == Standing::Draining);

@@ -65,7 +65,7 @@ pub struct ShardDoubt {
     pub term: u64,
     /// The end of the sender's log, if the sender can take over.
     pub last: Option<LogPosition>,
-    /// Set if the sender is the primary, and hands the shard to that replica.
+    /// Set if the sender is the primary, and hands the shard to that replica. It names itself if none has a log.
     pub best: Option<NodeNo>,
 }
 

@@ -18,8 +18,8 @@ use crate::ids::{LogPosition, NodeNo};
 
 /// Bytes of one shard's records that a replica takes at most. Primaries stay far below.
 const MAX_BYTES: usize = 1 << 31;
-/// Most bytes of the next record whose place is loaded ahead.
-const PREFETCHED: usize = 256;
+/// Bytes of the next record whose place is loaded ahead.
+const PREFETCHED: usize = 192;
 /// Ended lives whose last request is still remembered.
 const ENDED_ORIGINS: usize = 8;
 
@@ -123,6 +123,15 @@ impl RecordLog {
         self.position(position.index) == Some(position)
     }
 
+    /// The last position that another log has, too, if that is not before its commit. Records of one term come from
+    /// one primary, so the other log has all of its last term that this one has.
+    pub(super) fn common_with(&self, last: LogPosition, commit: LogPosition) -> Option<LogPosition> {
+        let later = self.terms.iter().find(|first| first.term > last.term);
+        let end = later.map_or(self.last().index, |first| first.index - 1);
+        let shared = LogPosition { index: last.index.min(end), ..last };
+        [shared, commit].into_iter().find(|&position| position.index >= commit.index && self.has(position))
+    }
+
     pub(super) fn committed(&self) -> LogPosition {
         self.position(self.commit).expect("only committed records are trimmed")
     }
@@ -132,6 +141,21 @@ impl RecordLog {
     pub(super) fn bytes_until(&self, index: u64) -> usize {
         let records = (index.saturating_sub(self.base.index) as usize).min(self.ends.len());
         records.checked_sub(1).map_or(0, |last| self.ends[last] as usize)
+    }
+
+    /// Bytes that have come or were written, and are not committed.
+    pub(super) fn pending_bytes(&self) -> usize {
+        let part = self.part.as_ref().map_or(0, |part| LogRecord::length(&part.1).unwrap_or(0));
+        self.bytes.len() - self.bytes_until(self.commit) + part
+    }
+
+    /// Begins to load what the next record changes.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_to_write(self.bytes.as_ptr_range().end, PREFETCHED);
+        prefetch_to_write(self.ends.as_ptr_range().end.wrapping_sub(1).cast(), 1);
+        prefetch_to_write(self.origins.last.as_ptr().cast(), 1);
+        prefetch_to_write(self.terms.as_ptr().cast(), 1);
     }
 
     /// Bytes of all records.
@@ -149,10 +173,7 @@ impl RecordLog {
     /// Appends a record. Returns its index.
     #[inline]
     pub(super) fn push(&mut self, record: &LogRecord<'_>) -> u64 {
-        let before = self.bytes.len();
         record.write(&mut self.bytes);
-        // A core appends to too many logs at once for the CPU to foresee where the next record goes.
-        prefetch_to_write(self.bytes.as_ptr_range().end, (self.bytes.len() - before).min(PREFETCHED) + 64);
         self.ends.push(self.bytes.len() as u32);
         let index = self.last().index;
         if record.kind == RecordKind::Epoch {
@@ -326,6 +347,23 @@ mod tests {
             log.accept(LogPosition { term: 1, index }, offset, &bytes, 9);
             log.invariants();
         }
+    }
+
+    /// A former primary has not heard what its replica has committed, and that one has trimmed those records.
+    #[test]
+    fn a_log_that_goes_further_in_a_former_term_needs_no_full_sync() {
+        let mut log = log_of(&[(1, 5), (1, 5), (1, 5), (2, 0)]);
+        log.commit_until(4);
+        (0..3).for_each(|_| log.trim(u64::MAX));
+        let common = |last: (u64, u64), commit: (u64, u64)| {
+            let [last, commit] = [last, commit].map(|(term, index)| LogPosition { term, index });
+            log.common_with(last, commit).map(|at| (at.term, at.index))
+        };
+        assert_eq!(common((1, 6), (1, 2)), Some((1, 4)));
+        assert_eq!(common((2, 5), (1, 2)), Some((2, 5)));
+        assert_eq!(common((1, 3), (1, 2)), None, "it lacks a record that is trimmed");
+        assert_eq!(common((1, 6), (1, 5)), None, "it has committed another history");
+        assert_eq!(common((0, 0), (0, 0)), None, "it is void");
     }
 
     #[test]

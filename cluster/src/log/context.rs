@@ -1,7 +1,10 @@
 //! What the hubs lend to a machine for one input. It lies below the machines, so that none of them imports a hub.
 
+use std::collections::VecDeque;
+
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::store::Store;
 
 use super::api::{LogLimits, ReplicationStats};
@@ -19,10 +22,16 @@ pub(super) const RETRY_MS: Millis = 100;
 const SPARE_BUFFERS: usize = 8192;
 const SPARE_BYTES: usize = 512;
 
-/// Replicas of a set on which a record is committed.
+/// Begins to load a value that will be changed.
 #[inline]
-pub(super) fn majority(copies: usize) -> usize {
-    copies / 2 + 1
+pub(super) fn prefetch_whole<T: ?Sized>(value: &T) {
+    prefetch_to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
+}
+
+/// The same for the first element of a queue, or the place of the next one if it is empty.
+#[inline]
+pub(super) fn prefetch_front<T>(queue: &VecDeque<T>) {
+    prefetch_to_write(queue.as_slices().0.as_ptr().cast(), if queue.capacity() > 0 { size_of::<T>() } else { 0 });
 }
 
 /// What a shard holds, or all shards of a core, of the things that are bounded for the core.

@@ -42,10 +42,14 @@ impl ShardCopy {
         self.sync.is_none() && !self.log.is_void()
     }
 
-    /// Whether it is whole, and shows the write at that position or a later term.
+    /// Whether it is whole, and shows the write at that position, or a commit that has replaced it. The first record of
+    /// a later term is not enough: until it is committed, yet another primary may bring the write back.
     #[inline]
     pub(super) fn shows(&self, position: LogPosition) -> bool {
-        self.is_whole() && self.log.position(self.applied).is_some_and(|applied| applied >= position)
+        let reaches = |index| self.log.position(index).is_some_and(|at| at >= position);
+        self.is_whole()
+            && (reaches(self.applied.min(self.log.commit()))
+                || self.log.has(position) && self.applied >= position.index)
     }
 
     pub(super) fn standing(&self, cx: &ShardContext<'_>) -> LogStanding {
@@ -119,6 +123,23 @@ impl ShardCopy {
         reply
     }
 
+    /// The same for a read. Without a `token` it is another node's, and its reply must fit into a message.
+    #[inline]
+    pub(super) fn read(
+        &self,
+        cx: &mut ShardContext<'_>,
+        runner: &mut impl RequestRunner,
+        request: &[u8],
+        token: Option<u64>,
+    ) -> Vec<u8> {
+        let mut reply = self.run(cx, runner, (RequestKind::Read, request), token);
+        if token.is_none() && reply.len() > cx.core.limits.message_bytes {
+            reply = Vec::new();
+            runner.refuse_as_too_large(&mut reply);
+        }
+        reply
+    }
+
     pub(super) fn invariants(&self) {
         self.log.invariants();
         assert!((self.log.base()..=self.log.last().index).contains(&self.applied), "what is applied is in the log");
@@ -176,4 +197,22 @@ pub(super) fn meets_tail(cx: &ShardContext<'_>, runner: &mut impl RequestRunner,
         });
     }
     meets
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::record::LogRecord;
+    use super::*;
+
+    /// A write of term 1 was answered early, and this replica lacks it. Term 2 may yet fail, and the write come back.
+    #[test]
+    fn a_copy_shows_a_write_that_it_lacks_only_when_a_later_term_is_committed() {
+        let (mut copy, write) = (ShardCopy::default(), LogPosition { term: 1, index: 5 });
+        copy.skip(1);
+        copy.applied = copy.log.push(&LogRecord::own(RecordKind::Epoch, 2, &2u64.to_le_bytes(), &[]));
+        assert!(!copy.shows(write));
+        assert!(copy.shows(LogPosition { term: 2, index: 2 }), "a primary shows its own tail");
+        copy.log.commit_until(2);
+        assert!(copy.shows(write));
+    }
 }

@@ -15,13 +15,13 @@ use gridkv_engine::Millis;
 
 use super::api::ReplicaLag;
 use super::backlog::{LogCursor, RecordLog};
-use super::context::{RETRY_MS, ShardContext, majority};
+use super::context::{RETRY_MS, ShardContext};
 use super::links::LinkIndex;
 use super::record::RecordKind;
 use super::sync::WantedPage;
 use super::wire::{Ack, Append, LogSection, LogStanding, pack_origins};
 use crate::ids::NodeNo;
-use crate::map::{MAX_COPIES, Stage};
+use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
 
 /// Another replica of the shard.
@@ -104,7 +104,7 @@ impl LogFollower {
             return;
         }
         (self.rewound_round, self.quiet_since) = (cx.core.links.round(), None);
-        let Some(common) = [standing.last, standing.commit].into_iter().find(|&position| log.has(position)) else {
+        let Some(common) = log.common_with(standing.last, standing.commit) else {
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
             let (base, origins) = (log.committed(), pack_origins(&log.origins));
             // The record that begins the epoch may be among those that it never gets.

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use gridkv_engine::Millis;
 
 use super::api::{RequestKind, RequestRunner};
-use super::context::{RETRY_MS, ShardContext};
+use super::context::{RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_tail};
 use super::primary::Primary;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
@@ -46,6 +46,11 @@ impl IncomingRequests {
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_front(&self.queue);
     }
 
     /// Adds a `Forward`, or the round of a `Where`.
@@ -136,11 +141,7 @@ fn read_alone(
     }
     let link = cx.core.links.find(incoming.from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
     let Some(link) = link.filter(|_| !meets_tail(cx, runner, request.bytes)) else { return false };
-    let mut reply = copy.run(cx, runner, (request.kind, request.bytes), None);
-    if reply.len() > cx.core.limits.message_bytes {
-        reply = Vec::new();
-        runner.refuse_as_too_large(&mut reply);
-    }
+    let reply = copy.read(cx, runner, request.bytes, None);
     cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
     cx.core.recycle(reply);
     true

@@ -9,7 +9,7 @@
 //! Not here: connections. The driver may drop any message.
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::ShardId;
+use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::wire::{BatchHead, LogSection};
 use crate::ids::NodeNo;
@@ -21,8 +21,8 @@ pub(super) const HEARTBEAT_MS: Millis = 100;
 /// A replica doubts a primary that is silent for so long, or whose link is closed for so long: time for one dial.
 const SILENT_MS: Millis = 500;
 const CLOSED_MS: Millis = 60;
-/// How long a life that has left is served: while it answers its last clients.
-const LAST_ANSWERS_MS: Millis = 2500;
+/// How long the link to a life that has left is kept: longer than the driver sends it answers for its last clients.
+const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
 const MESSAGE_BYTES: usize = 256 << 10;
 
@@ -59,6 +59,8 @@ pub(super) struct CoreLink {
     /// A shard waits for room in the window.
     pub(super) is_stalled: bool,
     pub(super) is_alive: bool,
+    /// A long message is arriving.
+    pub(super) is_receiving: bool,
     /// This core is the primary of a shard that the peer holds, and the other way round.
     pub(super) leads: bool,
     pub(super) follows: bool,
@@ -86,7 +88,7 @@ impl CoreLink {
     }
 
     pub(super) fn on_activity(&mut self) {
-        self.silent_ms = 0;
+        (self.silent_ms, self.is_receiving) = (0, true);
     }
 
     /// Whether the peer should not be a primary any more.
@@ -105,7 +107,7 @@ impl CoreLink {
 pub(super) struct CoreLinks {
     /// Sorted by node and core.
     links: Vec<CoreLink>,
-    shard_bits: u32,
+    shards: ShardCount,
     window: usize,
     /// The round of the next batches.
     round: u64,
@@ -129,15 +131,9 @@ impl std::ops::IndexMut<LinkIndex> for CoreLinks {
     }
 }
 
-/// The core that owns a shard on a node with so many cores.
-#[inline]
-fn core_of(shard: u16, cores: u16, shard_bits: u32) -> u16 {
-    (((u32::from(shard) + 1) * u32::from(cores.max(1)) - 1) >> shard_bits) as u16
-}
-
 impl CoreLinks {
     pub(super) fn new(window: usize) -> CoreLinks {
-        CoreLinks { links: Vec::new(), shard_bits: 0, window, round: 1, term: 0 }
+        CoreLinks { links: Vec::new(), shards: ShardCount::DEFAULT, window, round: 1, term: 0 }
     }
 
     #[inline]
@@ -158,7 +154,7 @@ impl CoreLinks {
     pub(super) fn find(&self, node: NodeNo, shard: ShardId) -> Option<LinkIndex> {
         let first = self.links.partition_point(|link| link.node < node);
         let (core, cores) = self.links.get(first).filter(|link| link.node == node)?.core;
-        Some(LinkIndex(first as u32 + u32::from(core_of(shard.0, cores, self.shard_bits) - core)))
+        Some(LinkIndex(first as u32 + u32::from(self.shards.core_of(shard, cores) - core)))
     }
 
     /// Forgets all links: this node has begun another life.
@@ -168,15 +164,15 @@ impl CoreLinks {
 
     /// Follows the members of a new map. Every [`LinkIndex`] must be found again.
     pub(super) fn on_map(&mut self, now: Millis, view: &View) {
-        self.shard_bits = view.map.placements.len().trailing_zeros();
+        self.shards = view.keyspace().shards;
         self.links.retain_mut(|link| {
             let is_present = view.map.member(link.node).is_some_and(|member| !member.is_over());
-            is_present || now < *link.gone_at.get_or_insert(now) + LAST_ANSWERS_MS
+            is_present || now < *link.gone_at.get_or_insert(now) + KEPT_LINK_MS
         });
         let mut added = Vec::new();
         let others = view.map.present().filter(|member| member.no != view.me);
         for member in others.filter(|member| self.find(member.no, ShardId(view.owned.start)).is_none()) {
-            let core_of = |shard| core_of(shard, member.about.cores, self.shard_bits);
+            let core_of = |shard| self.shards.core_of(ShardId(shard), member.about.cores);
             for core in core_of(view.owned.start)..=core_of(view.owned.end - 1) {
                 let shard = view.owned.clone().find(|&shard| core_of(shard) >= core).unwrap_or(view.owned.start);
                 let (node, core) = (member.no, (core, member.about.cores));
@@ -205,6 +201,7 @@ impl CoreLinks {
     pub(super) fn on_alive(&mut self, now: Millis, view: &View) {
         for link in &mut self.links {
             link.is_alive = view.is_alive(link.node);
+            link.is_receiving &= link.is_alive;
             link.closed_at = (!link.is_alive).then(|| link.closed_at.unwrap_or(now));
         }
     }
@@ -219,7 +216,7 @@ impl CoreLinks {
         }
         link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
         link.owes_echo |= head.wants_echo;
-        link.silent_ms = 0;
+        (link.silent_ms, link.is_receiving) = (0, false);
         link.echoed_bytes = link.echoed_bytes.max(head.echo_bytes.min(link.sent_bytes));
         let (before, round) = (link.confirmed_round, head.echo_round.min(latest));
         link.echoed_round = link.echoed_round.max(round);

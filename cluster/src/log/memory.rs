@@ -219,118 +219,14 @@ pub(super) fn is_too_full_to_fill(store: &Store) -> bool {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Arc;
-
-    use gridkv_engine::backend::Registry;
-    use gridkv_engine::store::StoreConfig;
-    use rkyv::util::AlignedVec;
 
     use super::*;
-    use crate::ids::Now;
-    use crate::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
-    use crate::map::testing::three;
+    use crate::log::testing::TrioWorld;
     use crate::outbox::Outbox;
-    use crate::planted::Planted;
-    use crate::quorum::Level;
 
     const MIB: u64 = 1 << 20;
 
-    /// A request is a key, which gets a value of 500 bytes.
-    #[derive(Default)]
-    struct KeySetter {
-        refused: usize,
-    }
-
-    impl RequestRunner for KeySetter {
-        fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-            each(request);
-        }
-
-        fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
-            let set = run.store.set(run.store.locate(run.request), run.request, &[7; 500], 0, run.wall);
-            reply.push(set.is_ok().into());
-        }
-
-        fn refuse_as_too_large(&mut self, _: &mut Vec<u8>) {
-            unreachable!("all requests are short");
-        }
-
-        fn finish(&mut self, _: u64, result: Result<&[u8], RequestError>) {
-            self.refused += usize::from(result != Ok(&[1]));
-        }
-    }
-
-    /// Three nodes of one core, each the primary of a third of the shards.
-    struct CacheWorld {
-        nodes: Vec<(LogShards, Store)>,
-        /// Milliseconds that a message to each node takes.
-        delays: [Millis; 3],
-        messages: Vec<(Millis, usize, NodeNo, AlignedVec)>,
-        now: Now,
-        written: u64,
-        runner: KeySetter,
-    }
-
-    impl CacheWorld {
-        fn new(limits: [u64; 3], eviction: EvictionPolicy) -> CacheWorld {
-            let mut map = three().with_log();
-            map.placements.iter_mut().zip((1..=3).cycle()).for_each(|(placement, no)| placement.primary = NodeNo(no));
-            let (map, now) = (Arc::new(map), Now { mono: 1000, wall: 1000 });
-            let node = |(max_memory, no): (u64, u16)| {
-                let (me, map, alive) = (NodeNo(no), map.clone(), (1..=3).map(NodeNo).collect());
-                let view = View { me, map, alive, owned: 0..32, isolated: false, quarantined: false, ends_at: None };
-                let (keyspace, owned) = (view.keyspace(), view.owned.clone());
-                let config = StoreConfig { keyspace, owned, max_memory, eviction, ..StoreConfig::default() };
-                let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
-                let (mut store, map) = (Store::new(config, backend), view.map.clone());
-                let mut log = LogShards::new(view, LogLimits::default(), Planted::default());
-                log.on_map(now, &mut store, map, me, &mut Outbox::new());
-                (log, store)
-            };
-            let nodes = limits.into_iter().zip(1..).map(node).collect();
-            let mut world = CacheWorld {
-                nodes,
-                delays: [1; 3],
-                messages: Vec::new(),
-                now,
-                written: 0,
-                runner: KeySetter::default(),
-            };
-            world.run(500, 0);
-            world
-        }
-
-        /// Lets time pass, in which the first node writes so many new keys in each millisecond.
-        fn run(&mut self, ms: Millis, writes: u64) {
-            for _ in 0..ms {
-                self.now.mono += 1;
-                for token in self.written..self.written + writes {
-                    let (key, (log, store)) = (token.to_le_bytes(), &mut self.nodes[0]);
-                    let (hash, kind, level) = (store.locate(&key), RequestKind::Blind, Level::Quorum);
-                    log.begin(self.now, store, LogRequest { token, hash, kind, level, bytes: &[&key] });
-                }
-                self.written += writes;
-                (0..3).for_each(|at| self.turn(at));
-            }
-        }
-
-        fn turn(&mut self, at: usize) {
-            let ((log, store), now, out) = (&mut self.nodes[at], self.now, &mut Outbox::new());
-            for (.., from, bytes) in self.messages.extract_if(.., |(due, to, ..)| *to == at && *due <= now.mono) {
-                log.on_message(now, store, from, &bytes, out).unwrap();
-            }
-            log.on_deadline(now, store, out);
-            if log.has_work() || store.has_changes() {
-                log.turn(now, store, &mut self.runner, out);
-            }
-            store.evict(now.wall, 512);
-            for (send, bytes) in out.sends() {
-                let (to, mut aligned) = (usize::from(send.to.0) - 1, AlignedVec::new());
-                aligned.extend_from_slice(bytes);
-                self.messages.push((now.mono + self.delays[to], to, log.view().me, aligned));
-            }
-        }
-
+    impl TrioWorld {
         /// All copies are equal and use nearly `limit`, and no primary has far less than its third of the keys.
         #[track_caller]
         fn assert_full_and_even(&self, limit: u64) {
@@ -350,7 +246,7 @@ mod tests {
 
     #[test]
     fn all_primaries_of_a_small_replica_evict_alike() {
-        let mut world = CacheWorld::new([0, 8 * MIB, MIB], EvictionPolicy::AllkeysLfu);
+        let mut world = TrioWorld::new([0, 8 * MIB, MIB], EvictionPolicy::AllkeysLfu);
         world.run(2000, 10);
         world.run(500, 0);
         world.assert_full_and_even(MIB);
@@ -365,7 +261,7 @@ mod tests {
     #[test]
     fn a_lowered_limit_takes_its_share_from_each_primary_and_no_more_however_slow_the_replica_is() {
         for delay in [1, 400] {
-            let mut world = CacheWorld::new([0; 3], EvictionPolicy::AllkeysRandom);
+            let mut world = TrioWorld::new([0; 3], EvictionPolicy::AllkeysRandom);
             world.run(400, 10);
             world.run(100, 0);
             world.delays[2] = delay;
@@ -377,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_primary_that_cannot_commit_evicts_nothing() {
-        let mut world = CacheWorld::new([0; 3], EvictionPolicy::AllkeysLfu);
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::AllkeysLfu);
         world.run(400, 10);
         world.run(100, 0);
         let (log, store) = &mut world.nodes[0];
@@ -389,7 +285,7 @@ mod tests {
 
     #[test]
     fn without_a_policy_a_full_replica_stops_all_its_primaries_while_it_is_in_reach() {
-        let mut world = CacheWorld::new([0, 0, MIB], EvictionPolicy::NoEviction);
+        let mut world = TrioWorld::new([0, 0, MIB], EvictionPolicy::NoEviction);
         world.run(400, 10);
         world.run(100, 0);
         world.assert_full_and_even(MIB);

@@ -44,6 +44,8 @@ mod requests;
 mod shard;
 mod shards;
 mod sync;
+#[cfg(test)]
+mod testing;
 mod tombstones;
 mod waiters;
 mod wire;

@@ -15,13 +15,14 @@ use gridkv_engine::store::ShardRole;
 
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::backlog::OriginTable;
-use super::context::{RETRY_MS, ShardContext, majority};
+use super::context::{RETRY_MS, ShardContext, prefetch_whole};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::record::{LogRecord, RecordKind};
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
 use super::wire::{Demand, Forward, LogStanding, ReplyKind};
 use crate::ids::NodeNo;
+use crate::map::majority;
 use crate::planted::Bug;
 
 /// See the file's head.
@@ -83,6 +84,13 @@ impl Primary {
         record_upkeep(cx, copy);
         let record = LogRecord::own(RecordKind::Epoch, cx.placement().epoch, &[], &[]);
         self.epoch_start = push(cx, copy, &LogRecord { note: &cx.term.to_le_bytes(), ..record });
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_whole(&self.followers.all[..]);
+        prefetch_whole(&self.origins.last[..]);
+        self.waiters.prefetch();
     }
 
     /// Whether it runs requests: its store shows the whole log, and all of former terms is committed.
@@ -277,11 +285,7 @@ impl Primary {
         }
         // A `WATCH` must not see these removals as later changes.
         record_upkeep(cx, copy);
-        let mut bytes = copy.run(cx, runner, (request.kind, request.bytes), token);
-        if token.is_none() && bytes.len() > cx.core.limits.message_bytes {
-            bytes = Vec::new();
-            runner.refuse_as_too_large(&mut bytes);
-        }
+        let bytes = copy.read(cx, runner, request.bytes, token);
         record_upkeep(cx, copy);
         let index = if is_hasty { 0 } else { copy.applied };
         let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);

@@ -13,10 +13,11 @@
 use gridkv_engine::Millis;
 
 use super::backlog::LogCursor;
-use super::context::{RETRY_MS, ShardContext, majority};
+use super::context::{RETRY_MS, ShardContext};
 use super::copy::ShardCopy;
 use super::wire::{Append, LogSection, LogStanding};
 use crate::ids::{LogPosition, NodeNo};
+use crate::map::majority;
 use crate::planted::Bug;
 
 /// How long the former primary is waited for if it seems to be alive. Its tail has the writes that were answered early.

@@ -4,7 +4,7 @@
 //!   New ─┬─ this is the primary ────────────────▶ Running ────────────────┐
 //!        ├─ a read that may be old, a copy here ──────────────────────────┼─▶ its reply
 //!        ├─ another read, a copy here ─ Where ──▶ Asked ─ At ─▶ Cleared ──┤
-//!        └─ Forward ────────────────────────────▶ Sent ─▶ Answered ───────┘
+//!        └─ Forward ────────────────────────────▶ Sent ───────────────────┘
 //! ```
 //!
 //! After a silence, and in a new term, a request is new again. That is safe for writes, too: the primary runs each only
@@ -13,21 +13,26 @@
 //! A write that never left fails for certain. Of one that has, nothing is known until a primary answers.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 
 use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
-use super::context::{LogCommons, RETRY_MS, ShardContext, majority};
+use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
 use super::links::LinkIndex;
 use super::primary::Primary;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
+use crate::map::majority;
 use crate::outbox::Failure;
 use crate::planted::Bug;
 use crate::quorum::Level;
+
+/// Bytes that a busy link moves in a millisecond, at least.
+const SENT_PER_MS: usize = 32_000;
 
 /// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +44,6 @@ enum RequestProgress {
     Asked,
     /// The read may run when the copy has applied this index.
     Cleared(u64),
-    /// The reply holds when the copy has committed this index.
-    Answered(u64),
     Ended(Result<(), RequestError>),
 }
 
@@ -57,6 +60,10 @@ struct OwnRequest {
     /// A read that this core's copy has not answered.
     forwards: bool,
     deadline: Millis,
+    /// Whether the deadline has been put off for long records and messages.
+    is_extended: bool,
+    /// Its reply has come, and holds when the copy has committed this index. Only a new term takes that back.
+    holds_at: Option<NonZeroU64>,
     /// The round in which it last left, and when it is sent again.
     round: u64,
     retry_at: Millis,
@@ -102,6 +109,11 @@ impl OwnRequests {
         self.queue.is_empty()
     }
 
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_front(&self.queue);
+    }
+
     /// Adds a request. Returns its bytes.
     #[inline]
     pub(super) fn begin(&mut self, core: &mut LogCommons, now: Millis, id: u64, request: &LogRequest<'_>) -> usize {
@@ -119,6 +131,8 @@ impl OwnRequests {
             attempts: 0,
             forwards: false,
             deadline,
+            is_extended: false,
+            holds_at: None,
             round: 0,
             retry_at: 0,
             bytes,
@@ -130,7 +144,7 @@ impl OwnRequests {
     /// Another primary was named. What the former one has said but not finished does not hold.
     pub(super) fn on_term(&mut self) {
         for request in self.queue.iter_mut().filter(|request| !matches!(request.progress, RequestProgress::Ended(_))) {
-            (request.progress, request.forwards) = (RequestProgress::New, false);
+            (request.progress, request.forwards, request.holds_at) = (RequestProgress::New, false, None);
         }
     }
 
@@ -149,10 +163,13 @@ impl OwnRequests {
         request.progress = match (request.progress, kind) {
             (RequestProgress::Ended(_), _) => return,
             (_, ReplyKind::AtCommit) if !is_current => return,
-            (_, ReplyKind::AtCommit) => RequestProgress::Answered(at.index),
+            (progress, ReplyKind::AtCommit) => {
+                request.holds_at = NonZeroU64::new(at.index);
+                progress
+            }
             (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
             // This core has got the reply that the record could not keep.
-            (RequestProgress::Answered(_), ReplyKind::Lost) if is_current => {
+            (_, ReplyKind::Lost) if is_current && request.holds_at.is_some() => {
                 request.progress = RequestProgress::Ended(Ok(()));
                 return;
             }
@@ -228,11 +245,14 @@ impl OwnRequest {
         pass: &mut RequestPass,
         seen: LogPosition,
     ) {
-        use RequestProgress::{Answered, Asked, Cleared, Ended, New, Running, Sent};
+        use RequestProgress::{Asked, Cleared, Ended, New, Running, Sent};
         let (is_write, planted) = (self.kind != RequestKind::Read, cx.core.planted);
+        let is_overdue = cx.now.mono >= self.deadline && !self.extend(cx, route);
         match self.progress {
             Ended(_) => return,
-            Answered(index) if route.copy.log.commit() >= index => return self.progress = Ended(Ok(())),
+            _ if self.holds_at.is_some_and(|index| route.copy.log.commit() >= index.get()) => {
+                return self.progress = Ended(Ok(()));
+            }
             Cleared(index) if route.copy.applied >= index || planted.has(Bug::HastyReplicaRead) => {
                 if route.copy.is_whole()
                     && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
@@ -241,7 +261,7 @@ impl OwnRequest {
                 }
                 (self.progress, self.forwards) = (New, true);
             }
-            _ if cx.now.mono >= self.deadline => {
+            _ if is_overdue => {
                 let shard = cx.shard.0;
                 let failure =
                     if self.progress == New { Failure::NoOrderer { shard } } else { Failure::TimedOut { shard } };
@@ -249,7 +269,7 @@ impl OwnRequest {
             }
             New | Running => {}
             Sent if is_write && pass.repeats_writes => self.progress = New,
-            Sent | Asked | Cleared(_) | Answered(_) if cx.now.mono >= self.retry_at => {
+            Sent | Asked | Cleared(_) if cx.now.mono >= self.retry_at => {
                 // A peer that has not echoed the round is only slow, or the echo will show the loss.
                 match route.link.map(|link| &mut cx.core.links[link]).filter(|link| link.is_alive) {
                     Some(link) if link.echoed_round < self.round => {
@@ -261,7 +281,7 @@ impl OwnRequest {
                     }
                 }
             }
-            Sent | Asked | Cleared(_) | Answered(_) => {}
+            Sent | Asked | Cleared(_) => {}
         }
         if self.progress == New && !(is_write && pass.holds_writes) {
             self.start(cx, route, runner, pass, seen);
@@ -269,9 +289,22 @@ impl OwnRequest {
         }
     }
 
+    /// Puts the deadline off, once, by the time that long records and messages take. Returns whether it is ahead now.
+    #[cold]
+    fn extend(&mut self, cx: &ShardContext<'_>, route: &RequestRoute<'_>) -> bool {
+        if !std::mem::replace(&mut self.is_extended, true) {
+            let is_receiving = route.link.is_some_and(|link| cx.core.links[link].is_receiving);
+            let coming = if is_receiving { cx.core.limits.message_bytes } else { 0 };
+            // A request travels to the primary, and its record to the other replicas.
+            let bytes = 3 * self.bytes.len().max(route.copy.log.pending_bytes()) + coming;
+            self.deadline += (bytes / SENT_PER_MS) as Millis;
+        }
+        cx.now.mono < self.deadline
+    }
+
     #[inline]
     fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
-        self.reply = copy.run(cx, runner, (self.kind, &self.bytes), Some(self.token));
+        self.reply = copy.read(cx, runner, &self.bytes, Some(self.token));
         self.progress = RequestProgress::Ended(Ok(()));
     }
 
@@ -357,4 +390,47 @@ impl OwnRequest {
 fn other_replica(cx: &ShardContext<'_>) -> Option<LinkIndex> {
     let complete = cx.placement().replicas.iter().filter(|replica| !replica.filling);
     complete.filter_map(|replica| cx.core.links.find(replica.node, cx.shard)).find(|&link| cx.core.links[link].is_alive)
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+
+    use super::*;
+    use crate::log::testing::TrioWorld;
+
+    /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
+    fn forwarding(bytes: usize, delay: Millis) -> TrioWorld {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let (log, store) = &mut world.nodes[0];
+        let mut keys = (0u64..).map(u64::to_le_bytes);
+        let key = keys.find(|key| log.view().placement_of(store.locate(key)).primary.0 == 2).unwrap();
+        let (hash, kind, level) = (store.locate(&key), RequestKind::Conditional, Level::Quorum);
+        log.begin(world.now, store, LogRequest { token: 0, hash, kind, level, bytes: &[&key, &vec![0; bytes]] });
+        world.delays = [delay; 3];
+        world
+    }
+
+    /// The record does not keep a long reply. It travels in a message of its own, and the record's is lost.
+    #[test]
+    fn a_reply_that_waits_for_its_commit_outlasts_a_retry() {
+        let mut world = forwarding(0, 1);
+        world.runner.padding = 300_000;
+        for _ in 0..150 {
+            world.run(1, 0);
+            world.messages.retain(|(_, to, _, bytes)| *to != 0 || bytes.len() > 300_000);
+        }
+        assert_eq!((world.runner.last, world.nodes[0].0.stats().retried), (None, 1));
+        world.run(1000, 0);
+        assert_eq!(world.runner.last, Some(Ok(300_001)));
+    }
+
+    #[test]
+    fn a_long_write_gets_the_time_that_its_bytes_take() {
+        for (bytes, end) in [(0, Err(RequestError::Unknown)), (8 << 20, Ok(1))] {
+            let mut world = forwarding(bytes, 900);
+            world.run(2000, 0);
+            assert_eq!(world.runner.last, Some(end), "{bytes} bytes");
+        }
+    }
 }

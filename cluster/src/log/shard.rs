@@ -8,7 +8,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::ShardRole;
 
 use super::api::{CopyState, RequestRunner};
-use super::context::{LogUsage, ShardContext, majority};
+use super::context::{LogUsage, ShardContext};
 use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
 use super::links::LinkIndex;
@@ -19,7 +19,7 @@ use super::requests::{OwnRequests, RequestRoute};
 use super::sync::WantedPage;
 use super::wire::{BatchHead, LogSection, unpack_versions};
 use crate::ids::{LogPosition, NodeNo};
-use crate::map::Stage;
+use crate::map::{Stage, majority};
 use crate::outbox::{DoubtReason, PrimaryDoubt};
 use crate::planted::Bug;
 use crate::view::View;
@@ -82,6 +82,17 @@ impl LoggedShard {
     #[inline]
     pub(super) fn as_primary(&self) -> Option<&Primary> {
         if let LogRole::Primary(primary) = &self.role { Some(primary) } else { None }
+    }
+
+    /// Begins to load what its fields point to. A turn visits too many shards for them to stay in the CPU's caches.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        self.copy.log.prefetch();
+        self.requests.prefetch();
+        if let Some(primary) = self.as_primary() {
+            primary.prefetch();
+            self.incoming.prefetch();
+        }
     }
 
     pub(super) fn state(&self) -> CopyState {
@@ -303,9 +314,6 @@ impl LoggedShard {
         if placement.stage == Stage::ReadNew {
             return self.as_primary().is_some_and(|primary| primary.followers.held_by_new_set() >= primary.epoch_start);
         }
-        if let (LogRole::Promoting(promotion), Stage::Normal) = (&self.role, placement.stage) {
-            return promotion.is_hopeless;
-        }
         (placement.is_filling(me) || placement.is_merging(me))
             && (self.copy.is_whole() && self.copy.log.epoch == placement.epoch
                 || cx.core.planted.has(Bug::FilledTooSoon))
@@ -323,6 +331,7 @@ impl LoggedShard {
     /// Why the shard needs another primary, if this replica thinks so.
     pub(super) fn doubt(&self, cx: &ShardContext<'_>) -> Option<PrimaryDoubt> {
         let reason = match &self.role {
+            LogRole::Promoting(promotion) if promotion.is_hopeless => DoubtReason::Hopeless,
             LogRole::Promoting(promotion) => DoubtReason::Behind { best: promotion.behind? },
             LogRole::Replica(_) if cx.core.links[self.link?].is_doubted(cx.now.mono) => {
                 cx.placement().replicas.iter().find(|r| r.node == cx.view.me && !r.filling)?;

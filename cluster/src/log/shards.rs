@@ -14,7 +14,7 @@ use super::api::{
     CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestError, RequestKind,
     RequestRun, RequestRunner,
 };
-use super::context::{LogCommons, LogUsage, ShardContext};
+use super::context::{LogCommons, LogUsage, ShardContext, prefetch_whole};
 use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
 use super::progress::SyncPace;
@@ -35,6 +35,8 @@ const DOUBT_MS: Millis = 50;
 /// The backlog takes at most this part of a core's memory limit, as a divisor, or so many bytes.
 const BACKLOG_PART: u64 = 32;
 const LEAST_BACKLOG: u64 = 1 << 20;
+/// Sections of a message whose cache misses overlap.
+const SECTIONS_AT_ONCE: usize = 8;
 /// The token of the requests that compare replicas.
 const CHECK_TOKEN: u64 = 1 << 63;
 
@@ -227,20 +229,30 @@ impl LogShards {
             self.mark_all();
         }
         while !bytes.is_empty() {
-            let (shard, term, section) = LogSection::read(&mut bytes)?;
-            let at = self.place(shard).ok_or(LogWireError)?;
-            if let LogSection::Reads { hashes } = section {
-                memory::on_reads(store, hashes);
-                continue;
+            let mut sections = [None; SECTIONS_AT_ONCE];
+            for place in &mut sections {
+                if !bytes.is_empty() {
+                    let (shard, term, section) = LogSection::read(&mut bytes)?;
+                    let at = self.place(shard).ok_or(LogWireError)?;
+                    prefetch_whole(&self.shards[at]);
+                    *place = Some((at, term, section));
+                }
             }
-            let (shard, mut cx) = lend!(self, at, now, store, out);
-            // The head of the answer tells a sender that has missed a term.
-            cx.core.links[link].owes_echo |= term < shard.term;
-            shard.on_section(&mut cx, (from, link, &head), term, &section);
-            if let LogSection::Forward(_) | LogSection::Where = section {
-                shard.recount(&mut cx);
+            sections.iter().flatten().for_each(|&(at, ..)| self.shards[at].prefetch());
+            for &(at, term, ref section) in sections.iter().flatten() {
+                if let LogSection::Reads { hashes } = section {
+                    memory::on_reads(store, hashes);
+                    continue;
+                }
+                let (shard, mut cx) = lend!(self, at, now, store, out);
+                // The head of the answer tells a sender that has missed a term.
+                cx.core.links[link].owes_echo |= term < shard.term;
+                shard.on_section(&mut cx, (from, link, &head), term, section);
+                if let LogSection::Forward(_) | LogSection::Where = section {
+                    shard.recount(&mut cx);
+                }
+                self.mark(at);
             }
-            self.mark(at);
         }
         Ok(())
     }
@@ -307,6 +319,7 @@ impl LogShards {
                 self.mark(at);
             }
             let Some(at) = self.due.pop_front() else { break };
+            self.prefetch_next(store);
             let runner = &mut CheckingRunner { runner, check: &mut self.check };
             let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);
             shard.is_due = false;
@@ -327,6 +340,19 @@ impl LogShards {
         let frees_tail = before.tail_bytes >= limits.core_tail_bytes && usage.tail_bytes < before.tail_bytes;
         if frees_tail || usage.syncs < before.syncs {
             self.mark_all();
+        }
+    }
+
+    /// Begins to load the shards that are due next: first their fields, and a little later what these point to.
+    #[inline]
+    fn prefetch_next(&self, store: &Store) {
+        if let Some(&at) = self.due.get(2) {
+            prefetch_whole(&self.shards[usize::from(at)]);
+            store.prefetch_shard(ShardId(self.view.owned.start + at));
+        }
+        if let Some(shard) = self.due.front().map(|&at| &self.shards[usize::from(at)]) {
+            shard.prefetch();
+            store.prefetch_recording(shard.id);
         }
     }
 

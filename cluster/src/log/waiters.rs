@@ -12,10 +12,11 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 
-use super::context::{ShardContext, majority};
+use super::context::{ShardContext, prefetch_front};
 use super::followers::Followers;
 use super::wire::{Demand, LogSection, ReplyKind};
 use crate::ids::NodeNo;
+use crate::map::majority;
 use crate::planted::Bug;
 
 /// What is said when the wait is over.
@@ -84,6 +85,11 @@ impl WaitingReplies {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.committing.is_empty() && self.others.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch_front(&self.committing);
     }
 
     /// Whether the reply to that request waits.

@@ -12,6 +12,12 @@
 
 use super::{Map, Placement, Replica, ReplicationMode, Stage};
 
+/// More than half of so many replicas. The log commits a record on that many.
+#[inline]
+pub(crate) fn majority(copies: usize) -> usize {
+    copies / 2 + 1
+}
+
 impl Map {
     /// Whether the shards have replicated logs.
     #[doc(hidden)]
@@ -21,7 +27,7 @@ impl Map {
 
     /// Replicas of a set that hold each write which must not be lost.
     pub(crate) fn to_commit(&self, copies: usize) -> usize {
-        if self.has_log() { copies / 2 + 1 } else { self.quorums.of(copies).0 }
+        if self.has_log() { majority(copies) } else { self.quorums.of(copies).0 }
     }
 
     /// Replicas of a set that writes need to go on.

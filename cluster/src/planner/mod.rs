@@ -633,10 +633,6 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             {
                 return Some(Transition::Filled { node });
             }
-            // A primary at rest reports only that its promotion cannot end. If the map shows why, an operator acts.
-            if map.has_log() && has_filled(placement.primary) && can_promote(map, view, placement) {
-                return Some(Transition::AcceptLoss);
-            }
             let nobody_serves = filling().count() == copies && !map.is_on_disk();
             (nobody_serves && filling().any(|node| view.alive.contains(&node) && !is_lost(map, node)))
                 .then_some(Transition::AcceptLoss)

@@ -19,11 +19,15 @@ use super::expiry::lives;
 use super::{Store, StoreError};
 use crate::Millis;
 use crate::backend::Backend;
+use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::{Changes, JournalChange};
+use crate::record::prefetch_to_write;
 
 /// An emptied buffer keeps this much memory. There are two for each shard.
 const KEPT_BYTES: usize = 8 << 10;
+/// Bytes of a change that are loaded ahead.
+const USUAL_CHANGE: usize = 128;
 /// The index of undo entries whose changes are in no record yet.
 const UNSEALED: u64 = u64::MAX;
 /// [`Store::is_uncommitted`] looks through so many changes at most.
@@ -221,6 +225,25 @@ impl Store {
         self.recordings.logged += usize::from(role != ShardRole::Unlogged);
         self.recordings.logged -= usize::from(before != ShardRole::Unlogged);
         self.leave_alone(shard, role == ShardRole::Closed);
+    }
+
+    /// Begins to load what each change of a shard updates.
+    #[inline]
+    pub fn prefetch_shard(&self, shard: ShardId) {
+        prefetch_to_write(std::ptr::from_ref(&self.state(shard).digest).cast(), size_of::<Digest>());
+        if let Some(recording) = self.recording(shard) {
+            prefetch_to_write(std::ptr::from_ref(recording).cast(), size_of::<Recording>());
+        }
+    }
+
+    /// Begins to load the places where the next change of an open shard is noted.
+    #[inline]
+    pub fn prefetch_recording(&self, shard: ShardId) {
+        if let Some(recording) = self.recording(shard).filter(|recording| recording.role == ShardRole::Open) {
+            prefetch_to_write(recording.redo.as_ptr_range().end, USUAL_CHANGE);
+            prefetch_to_write(recording.undo.as_ptr_range().end, USUAL_CHANGE);
+            prefetch_to_write(recording.entries.as_slices().0.as_ptr().cast(), 1);
+        }
     }
 
     /// Whether [`Store::next_changed`] may have a shard.

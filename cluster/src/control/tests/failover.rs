@@ -173,6 +173,18 @@ fn a_primary_that_is_too_far_behind_hands_back_on_its_own_word() {
     assert!(world.run_until(ONE_CHANGE_MS, |world| world.primaries(1, 3) == 0));
 }
 
+#[test]
+fn a_loss_is_accepted_when_the_primary_says_that_no_replica_has_a_log() {
+    let mut world = cluster(3);
+    let losses = |world: &World| world.map_of(1).placements.iter().map(|p| p.losses as usize).sum::<usize>();
+    let own = world.primaries(1, 3);
+    world.doubt(2, |_, p| (p.primary == NodeNo(3)).then_some(DoubtReason::Hopeless));
+    assert!(!world.run_until(100, |world| losses(world) > 0), "only the primary can say that");
+    world.doubt(3, |_, p| (p.primary == NodeNo(3)).then_some(DoubtReason::Hopeless));
+    assert!(world.run_until(ONE_CHANGE_MS, |world| losses(world) == own));
+    assert_eq!(world.primaries(1, 3), own);
+}
+
 /// The leader is the suspect, so another voter deposes it. Gossip never misses it.
 #[test]
 fn a_deposed_node_gets_no_primaries_for_ten_seconds_and_then_for_twenty() {
