@@ -125,7 +125,8 @@ fn what_one_node_writes_the_others_read() {
         for node in &nodes {
             assert_eq!(node.get_with("all", Level::One).await.unwrap().unwrap(), "three");
         }
-        assert!(matches!(nodes[0].clear().await, Err(Error::Reply(_))), "one node cannot empty the others");
+        nodes[0].clear().await.unwrap();
+        assert_eq!(nodes[1].get("all").await.unwrap(), None, "one node empties the cluster");
         // As in Redis, a past expiry deletes the key. The write does not read the key first.
         nodes[0].set("past", "v").await.unwrap();
         says(&mut client(&nodes[1]), &[("SET past w PXAT 1", "+OK"), ("GET past", "$-1")]);

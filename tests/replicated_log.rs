@@ -416,6 +416,16 @@ fn without_a_quorum_errors_say_whether_a_write_may_have_been_done() {
     until("writes are refused", || kinds(pipeline(&mut client, lines("INCR"))).iter().all(is_refusal).then_some(()));
 }
 
+#[test]
+fn a_flush_has_the_level_of_its_connection() {
+    let mut cluster = LogCluster::start(3, &["--cluster-timeout", "300ms"]);
+    let mut client = cluster.nodes[0].connect();
+    cluster.end(2, libc::SIGKILL);
+    until("a quorum is enough", || (ask(&mut client, "FLUSHALL") == Reply::ok()).then_some(()));
+    assert_eq!(ask(&mut client, "CLIENT CONSISTENCY all"), Reply::ok());
+    assert!(ask(&mut client, "FLUSHALL").is_error() && ask(&mut client, "FLUSHDB").is_error());
+}
+
 /// Replies wait for the window of their link, for longer than a request waits before it is sent again.
 #[test]
 fn long_replies_that_wait_for_their_link_travel_once() {

@@ -322,6 +322,16 @@ fn this_node(value: &Value) -> String {
     text
 }
 
+/// The quorums of the shards with the fewest copies, if their sets are smaller than configured.
+fn smallest_set(status: &Value) -> String {
+    let set = &status["smallest_set"];
+    let [copies, write, read] = ["copies", "write_quorum", "read_quorum"].map(|name| plain(&set[name]));
+    match set.is_null() || set["copies"] == status["replicas"] {
+        true => String::new(),
+        false => format!(" (now as few as {copies}, {write} to write, {read} to read)"),
+    }
+}
+
 /// How many copies this node has, and how far it has filled incomplete ones.
 fn copies_here(here: &Value) -> String {
     let (copies, to_fill) = (here["copies"].as_f64().unwrap_or(0.0), here["to_fill"].as_f64().unwrap_or(0.0));
@@ -424,10 +434,11 @@ fn status(value: &Value) -> String {
         (
             "copies",
             format!(
-                "{}, {} to write, {} to read; {} missing, {} more nodes may fail",
+                "{}, {} to write, {} to read{}; {} missing, {} more nodes may fail",
                 at("/replicas"),
                 at("/write_quorum"),
                 at("/read_quorum"),
+                smallest_set(value),
                 at("/copies_missing"),
                 at("/failures_tolerated")
             ),
@@ -626,6 +637,16 @@ mod tests {
         assert!(said("one", &["10.0.0.3:7380"]).ends_with("or with another secret file: 10.0.0.3:7380"));
         assert!(said("next added", &[]).contains("step 1 of 3: all nodes have it, go on"));
         assert!(said("old kept", &["10.0.0.3:7380"]).contains("step 2 of 3; not heard lately"));
+    }
+
+    #[test]
+    fn the_status_shows_the_quorums_of_sets_that_have_got_smaller() {
+        let with = |copies: u8| {
+            let set = json!({"copies": copies, "write_quorum": 1, "read_quorum": 1});
+            smallest_set(&json!({"replicas": 3, "smallest_set": set}))
+        };
+        assert_eq!(with(1), " (now as few as 1, 1 to write, 1 to read)");
+        assert_eq!(with(3) + &smallest_set(&json!({"replicas": 3})), "");
     }
 
     #[test]

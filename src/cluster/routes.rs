@@ -11,7 +11,7 @@ use std::ops::Range;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
-use gridkv_engine::hash::ShardId;
+use gridkv_engine::hash::{ShardCount, ShardId};
 use gridkv_net::peer::{LinkId, Links};
 
 use crate::data::owners::shards_of;
@@ -21,7 +21,7 @@ const LAST_ANSWERS_MS: Millis = 2000;
 
 /// See the file's head.
 pub(crate) struct Routes {
-    shards: u32,
+    shards: ShardCount,
     /// Number of cores of each other node.
     cores: BTreeMap<NodeNo, u16>,
     /// Nodes among them that have left a moment ago, and until when they still get answers.
@@ -35,9 +35,9 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    pub(crate) fn new(shards: u16) -> Routes {
+    pub(crate) fn new(shards: ShardCount) -> Routes {
         let (cores, departed, links, broken, accepted) = Default::default();
-        Routes { shards: u32::from(shards), cores, departed, links, broken, accepted }
+        Routes { shards, cores, departed, links, broken, accepted }
     }
 
     /// Dials the members of a new map, for a core that owns these shards.
@@ -49,7 +49,7 @@ impl Routes {
         self.cores.extend(others().map(|member| (member.no, member.about.cores)));
         for member in others().filter(|_| me != NodeNo(0)) {
             for core in 0..member.about.cores {
-                let theirs = shards_of(usize::from(core), usize::from(member.about.cores), self.shards);
+                let theirs = shards_of(usize::from(core), usize::from(member.about.cores), self.shards.get().into());
                 if u32::from(owned.start) < theirs.end && theirs.start < u32::from(owned.end) {
                     self.links.entry((member.no, core)).or_insert_with(|| links.dial(member.about.peer, core));
                 }
@@ -98,7 +98,7 @@ impl Routes {
     pub(crate) fn shards_at(&self, node: NodeNo, owned: Range<u16>) -> impl Iterator<Item = ShardId> {
         let cores = usize::from(self.cores.get(&node).copied().unwrap_or(1));
         self.links.range((node, 0)..=(node, u16::MAX)).map(move |(&(_, core), _)| {
-            ShardId((shards_of(usize::from(core), cores, self.shards).start as u16).max(owned.start))
+            ShardId((shards_of(usize::from(core), cores, self.shards.get().into()).start as u16).max(owned.start))
         })
     }
 
@@ -125,19 +125,11 @@ impl Routes {
     /// The link to the core of a node that owns a shard.
     #[inline]
     pub(crate) fn link(&self, to: NodeNo, shard: ShardId) -> Option<LinkId> {
-        self.links.get(&(to, owner(shard.0, *self.cores.get(&to)?, self.shards))).copied()
+        self.links.get(&(to, self.shards.core_of(shard, *self.cores.get(&to)?))).copied()
     }
 
     /// Whether that link takes an answer after so many `coming` bytes. If there is no link, waiting does not help.
     pub(crate) fn has_room(&self, links: &Links, to: NodeNo, shard: ShardId, coming: usize) -> bool {
         self.link(to, shard).is_none_or(|link| coming < links.room(link))
     }
-}
-
-/// The core that owns a shard on a node with `cores` cores.
-fn owner(shard: u16, cores: u16, shards: u32) -> u16 {
-    let cores = cores.max(1);
-    let guess = (u32::from(shard) * u32::from(cores) / shards) as u16;
-    let owns = |core: &u16| shards_of(usize::from(*core), usize::from(cores), shards).contains(&u32::from(shard));
-    [guess, guess.saturating_add(1), guess.saturating_sub(1)].into_iter().filter(|c| *c < cores).find(owns).unwrap_or(0)
 }

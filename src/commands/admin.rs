@@ -312,6 +312,7 @@ fn status(view: &NodeView) -> Value {
     let map = &view.map;
     let shards = shard_counts(view);
     let present = map.present().count();
+    let fewest = map.placements.iter().map(|placement| placement.replicas.len()).min().unwrap_or(1);
     let few = present < usize::from(map.quorums.n);
     let state = match () {
         () if view.me.0 == 0 => "joining",
@@ -354,6 +355,7 @@ fn status(view: &NodeView) -> Value {
         "replicas": map.quorums.n,
         "write_quorum": map.quorums.w,
         "read_quorum": map.quorums.r,
+        "smallest_set": { "copies": fewest, "write_quorum": map.to_write(fewest), "read_quorum": map.to_read(fewest) },
         "members": {
             "present": present,
             "alive": map.present().filter(|member| view.alive.contains(&member.no)).count(),

@@ -35,7 +35,7 @@ use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Candidate, Map, Member, NORMAL_WEIGHT, Standing};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, slot_of};
+use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardCount, ShardId, slot_of};
 use gridkv_engine::reply::Reply;
 
 use crate::cluster::NodeView;
@@ -44,7 +44,6 @@ use crate::commands::{Answered, Refused, admin, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
-use crate::data::owners::owner_of;
 
 /// Keys examined between two turns of a core while the keys of a slot are counted.
 const STEP: usize = 500;
@@ -246,6 +245,7 @@ fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
         return routes;
     }
     let shards = view.map.placements.len();
+    let count = ShardCount::new(shards as u32).expect("a map has a valid number of shards");
     let width = SLOTS / shards as u16;
     let mut left: BTreeMap<NodeNo, usize> =
         usable.iter().map(|member| (member.no, most_shards(member, &usable, shards))).collect();
@@ -258,7 +258,7 @@ fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
         let member = holder.unwrap_or(&usable[shard * usable.len() / shards]);
         left.entry(member.no).and_modify(|left| *left = left.saturating_sub(1));
         let has_ports = member.about.core_ports != 0;
-        let core = has_ports.then(|| owner_of(shard, usize::from(member.about.cores), shards) as u16);
+        let core = has_ports.then(|| count.core_of(ShardId(shard as u16), member.about.cores));
         let (endpoint, end) = (Endpoint { member, core }, (shard as u16 + 1) * width);
         match routes.last_mut() {
             Some((slots, last)) if *last == endpoint => slots.end = end,
@@ -284,7 +284,8 @@ fn info(view: &NodeView) -> String {
     line("cluster_size", with_slots as u64);
     line("cluster_current_epoch", view.map.epoch);
     line("cluster_my_epoch", view.map.epoch);
-    format!("cluster_state:{}\r\n{text}", if failing { "fail" } else { "ok" })
+    let (state, mode) = (if failing { "fail" } else { "ok" }, view.map.replication);
+    format!("cluster_state:{state}\r\n{text}gridkv_replication:{mode}\r\n")
 }
 
 /// `CLUSTER NODES`, asked on core `here`.
@@ -513,7 +514,7 @@ pub(crate) mod tests {
         for key in [&b"foo"[..], b"{a}b", b""] {
             let (shard, slot) = (keyspace.shard(keyspace.locate(key)), slot_of(key));
             let (_, to) = routes(&view).into_iter().find(|(slots, _)| slots.contains(&slot)).unwrap();
-            assert_eq!(usize::from(to.core.unwrap()), owner_of(shard.index(), 3, 256), "{key:?}");
+            assert_eq!(to.core.unwrap(), ShardCount::DEFAULT.core_of(shard, 3), "{key:?}");
         }
     }
 
@@ -559,6 +560,7 @@ pub(crate) mod tests {
             assert!(field(&view, line), "{line}");
         }
         let one_away = NodeView { alive: [NodeNo(2), NodeNo(3)].into(), ..view.clone() };
+        assert!(field(&one_away, "gridkv_replication:leaderless"));
         assert!(field(&one_away, "cluster_state:ok") && field(&one_away, "cluster_known_nodes:3"));
         let two_away = NodeView { alive: [NodeNo(2)].into(), ..view.clone() };
         assert!(field(&two_away, "cluster_state:fail") && field(&two_away, "cluster_slots_fail:16384"));

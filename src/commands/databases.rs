@@ -20,7 +20,7 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
 
-use crate::cluster::ClusterPart;
+use crate::cluster::{ClusterPart, Level};
 use crate::commands::{Answered, Refused, SYNTAX, emptying};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core};
@@ -43,18 +43,24 @@ const SLICE: usize = 500;
 type Rest = Option<(Hlc, KeyHash)>;
 
 /// `FLUSHDB [ASYNC | SYNC]`, or `FLUSHALL` if there is no database.
-pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(crate) async fn flush(
+    core: &CoreRc,
+    database: Option<Database>,
+    level: Level,
+    args: &[&[u8]],
+    out: &mut dyn Reply,
+) -> Answered {
     if !accepts_flush(args) {
         return Err(SYNTAX.into());
     }
-    empty(core, database).await?;
+    empty(core, database, level).await?;
     out.ok();
     Ok(())
 }
 
 /// Deletes the keys of one database, or of all: those of this node, or under the replicated log those of the cluster.
-pub(crate) async fn empty(core: &CoreRc, database: Option<Database>) -> Answered {
-    let Some(_part) = permission(core).await? else { return emptying::empty_cluster(core, database).await };
+pub(crate) async fn empty(core: &CoreRc, database: Option<Database>, level: Level) -> Answered {
+    let Some(_part) = permission(core).await? else { return emptying::empty_cluster(core, database, level).await };
     for each in Database::all().filter(|each| database.is_none_or(|only| only == *each)) {
         empty_one(core, each).await?;
     }

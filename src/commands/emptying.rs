@@ -12,6 +12,7 @@ use futures_channel::oneshot;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
+use crate::cluster::Level;
 use crate::cluster::requests::ShardOrder;
 use crate::commands::Answered;
 use crate::cores::gather::each_core;
@@ -29,12 +30,12 @@ const STOPPING: &str = "ERR this node is stopping";
 ///
 /// # Errors
 /// `UNKNOWN`: some shard has not confirmed it. The others may be empty.
-pub(super) async fn empty_cluster(core: &CoreRc, database: Option<Database>) -> Answered {
+pub(super) async fn empty_cluster(core: &CoreRc, database: Option<Database>, level: Level) -> Answered {
     let begin = move |core: &CoreRc| {
         let (core, counted, (done, end)) = (core.clone(), Counted::new(core), oneshot::channel());
         executor::spawn_later(async move {
             let _counted = counted;
-            let _ = done.send(empty_shards(&core, database).await);
+            let _ = done.send(empty_shards(&core, database, level).await);
         });
         end
     };
@@ -49,7 +50,7 @@ pub(super) async fn empty_cluster(core: &CoreRc, database: Option<Database>) -> 
 }
 
 /// Empties the shards of this core's range, until the first fails.
-async fn empty_shards(core: &CoreRc, database: Option<Database>) -> Result<(), String> {
+async fn empty_shards(core: &CoreRc, database: Option<Database>, level: Level) -> Result<(), String> {
     let first = database.map(|database| FlushSlice { database, from: KeyHash::MIN }.to_bytes().to_vec());
     let shards = core.state.borrow().store.owned();
     let mut left: VecDeque<(ShardId, Option<Vec<u8>>)> = shards.map(|shard| (ShardId(shard), first.clone())).collect();
@@ -59,10 +60,8 @@ async fn empty_shards(core: &CoreRc, database: Option<Database>) -> Result<(), S
             if core.state.borrow().solo {
                 replies.push((shard, run_here(&mut core.state.borrow_mut(), shard, slice.as_deref())));
             } else {
-                begun.push((
-                    shard,
-                    core.order_shard(shard, slice.as_deref().map_or(ShardOrder::Clear, ShardOrder::Write)),
-                ));
+                let order = slice.as_deref().map_or(ShardOrder::Clear, ShardOrder::Write);
+                begun.push((shard, core.order_shard(shard, order, level)));
             }
         }
         for (shard, reply) in begun {

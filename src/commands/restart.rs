@@ -45,7 +45,7 @@ pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
 pub(crate) fn replicas_keep_up(cores: &[ReplicaBacklog]) -> Result<(), String> {
     let syncing: u64 = cores.iter().map(|core| core.syncing).sum();
     match cores.iter().map(|core| core.longest_lag_ms).max().unwrap_or(0) {
-        _ if syncing > 0 => Err(format!("{syncing} replicas have fallen behind, and are in a full sync")),
+        _ if syncing > 0 => Err(format!("{syncing} replicas are in a full sync, or do not answer a new primary")),
         lag_ms if lag_ms >= BEHIND_MS => Err(format!("a replica is {} s behind its primary", lag_ms / 1000)),
         _ => Ok(()),
     }
@@ -101,7 +101,7 @@ mod tests {
         };
         assert_eq!(with(0, 999), Ok(()));
         assert_eq!(with(0, 2500).unwrap_err(), "a replica is 2 s behind its primary");
-        assert_eq!(with(3, 2500).unwrap_err(), "3 replicas have fallen behind, and are in a full sync");
+        assert_eq!(with(3, 2500).unwrap_err(), "3 replicas are in a full sync, or do not answer a new primary");
     }
 
     #[test]

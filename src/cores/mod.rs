@@ -25,9 +25,9 @@ use gridkv_net::signal::Signal;
 
 use crate::clients::CoreParts;
 use crate::clients::connections::Connections;
-use crate::cluster::ClusterPart;
 use crate::cluster::control::ControlDriver;
 use crate::cluster::requests::{OrderReply, ShardOrder};
+use crate::cluster::{ClusterPart, Level};
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
@@ -118,10 +118,11 @@ impl Core {
         &self,
         shard: ShardId,
         order: ShardOrder<'_>,
+        level: Level,
     ) -> impl Future<Output = OrderReply> + use<> {
         let (tell, told) = oneshot::channel();
         if let Some(part) = &mut *self.cluster_part.borrow_mut() {
-            part.order(&mut self.state.borrow_mut(), shard, order, tell);
+            part.order(&mut self.state.borrow_mut(), shard, (order, level), tell);
         }
         self.kick();
         async move { told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())) }

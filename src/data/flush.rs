@@ -31,7 +31,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 /// Error text for FLUSHALL in a cluster.
-pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead";
+pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead, or switch the cluster to the replicated log";
 
 /// Whether a command is FLUSHALL, which empties the node on every core.
 #[inline]

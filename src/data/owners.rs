@@ -105,11 +105,6 @@ pub(crate) fn shards_of(core: usize, cores: usize, shards: u32) -> Range<u32> {
     cut(core)..cut(core + 1)
 }
 
-/// The inverse: the core, of `cores`, that owns `shard` of `shards`.
-pub(crate) fn owner_of(shard: usize, cores: usize, shards: usize) -> usize {
-    ((shard + 1) * cores - 1) / shards
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,7 +118,8 @@ mod tests {
             assert!(ranges.windows(2).all(|w| w[0].end == w[1].start));
             let sizes: Vec<_> = ranges.iter().map(|r| r.len()).collect();
             for (core, range) in ranges.iter().enumerate() {
-                assert!(range.clone().all(|shard| owner_of(shard as usize, cores, shards as usize) == core));
+                let owner = |shard| ShardCount::new(shards).unwrap().core_of(ShardId(shard as u16), cores as u16);
+                assert!(range.clone().all(|shard| usize::from(owner(shard)) == core));
             }
             assert!(sizes.iter().max().unwrap() - sizes.iter().min().unwrap() <= 1, "{sizes:?}");
         }

@@ -386,7 +386,7 @@ impl CoreHandle {
     pub(crate) async fn clear_all(&self) -> Result<(), Error> {
         let flushes = &self.core.topology.flushes;
         if !flushes.begin(1) {
-            let emptied = databases::empty(&self.core, None).await;
+            let emptied = databases::empty(&self.core, None, crate::cluster::Level::Quorum).await;
             return emptied.map_err(|refused| Error::from_reply(refused.to_string().as_bytes()));
         }
         let _all = flushes.part();

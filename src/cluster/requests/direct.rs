@@ -315,7 +315,7 @@ impl DirectRequests {
         &mut self,
         lent: &mut RequestContext<'_>,
         shard: ShardId,
-        order: ShardOrder<'_>,
+        (order, level): (ShardOrder<'_>, Level),
         reply: oneshot::Sender<OrderReply>,
     ) {
         let Some(log) = lent.shards.log_mut() else { return };
@@ -326,7 +326,7 @@ impl DirectRequests {
         let (token, hash) =
             (OF_ORDER | self.orders.insert((shard, reply)) as u64, lent.store.keyspace().first_hash(shard));
         self.load.add(Origin::Here, 1, 0);
-        log.begin(lent.now, lent.store, LogRequest { token, hash, kind, level: Level::Quorum, bytes });
+        log.begin(lent.now, lent.store, LogRequest { token, hash, kind, level, bytes });
     }
 }
 

@@ -68,8 +68,8 @@ const MAX_BATCHED: usize = 1024;
 /// Longest command that is sent to another node, and longest answer from there.
 pub(crate) const MAX_MESSAGE: usize = MAX_REPLICATED_VALUE + (128 << 10);
 const LONG_COMMAND: &str =
-    "ERR the command is too long: another node of the cluster runs it, and takes at most 64 MiB; nothing was done";
-const LONG_ANSWER: &str = "ERR the reply is too long: another node of the cluster runs the command, and sends at most 64 MiB; nothing was done";
+    "ERR the command is too long: another node of the cluster may run it, and takes at most 64 MiB; nothing was done";
+const LONG_ANSWER: &str = "ERR the reply is too long: another node of the cluster may run the command, and sends at most 64 MiB; nothing was done";
 
 /// Where the reply must go.
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,181 @@
+//! A core's links to other nodes: who may have one, who is in reach, and the messages in both directions.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use gridkv_cluster::ids::{NodeId, NodeNo};
+use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
+use gridkv_cluster::log::is_log_message;
+use gridkv_cluster::outbox::{Class, Send};
+use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
+
+use super::ClusterPart;
+use crate::data::CoreState;
+use crate::data::gate::Gate;
+
+impl ClusterPart {
+    /// Checks whether a node that dials may have a link.
+    ///
+    /// # Errors
+    /// The reason for a refusal, for the other node's log.
+    pub(crate) fn judge(&self, hello: &Hello) -> Result<(), String> {
+        self.identity.fits(&hello.from)
+    }
+
+    /// Decides whether the node that answers at a dialled address may be there.
+    ///
+    /// # Errors
+    /// The reason, for this node's log.
+    pub(crate) fn expects(&self, at: SocketAddr, peer: &PeerIdentity) -> Result<(), String> {
+        match self.shards.view().map.may_answer(at, NodeId(peer.node), peer.boot) {
+            true => Ok(()),
+            false => {
+                Err(format!("the member that listens at {} answers there: somebody redirects connections", peer.peer))
+            }
+        }
+    }
+
+    /// Handles a message of a peer.
+    pub(crate) fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
+        // Until both nodes have the same map, their modes may differ. The sender repeats what matters.
+        if is_log_message(bytes) != self.is_logged() {
+            return;
+        }
+        let now = self.now();
+        if let Some(log) = self.shards.log_mut() {
+            if let Err(error) = log.on_message(now, &mut state.store, from, bytes, &mut self.out) {
+                tracing::warn!(from = from.0, %error, "dropped an invalid message from another node");
+            }
+            return;
+        }
+        let message = match Message::read(bytes) {
+            Ok(message) => message,
+            Err(error) => return tracing::warn!(from = from.0, %error, "dropped an invalid message from another node"),
+        };
+        let coming = self.coming_bytes();
+        if !self.backlog.keeps(now.mono, from, &message, |shard| self.routes.has_room(links, from, shard, coming)) {
+            self.shards.on_message(now, &mut state.store, from, &message, &mut self.out);
+        }
+    }
+
+    /// A part of a long message has come from a node. Its heartbeats wait behind the rest.
+    pub(crate) fn on_partial_message(&mut self, from: NodeNo) {
+        let owned = self.shards.view().owned.clone();
+        if let Some(log) = self.shards.log_mut() {
+            self.routes.shards_at(from, owned).for_each(|shard| log.on_link_activity(from, shard));
+        }
+    }
+
+    /// Whether reads of peers wait for room on their links: [`ClusterPart::answer_reads`].
+    pub(crate) fn holds_reads(&self) -> bool {
+        self.backlog.has_reads()
+    }
+
+    /// Answers the reads whose links have room again. Returns whether there were any.
+    pub(crate) fn answer_reads(&mut self, state: &mut CoreState, links: &Links) -> bool {
+        let (now, mut any) = (self.now(), false);
+        loop {
+            let coming = self.coming_bytes();
+            let has_room = |to, shard| self.routes.has_room(links, to, shard, coming);
+            let Some((from, read)) = self.backlog.next_read(now.mono, has_room) else { return any };
+            self.shards.on_message(now, &mut state.store, from, &read.message(), &mut self.out);
+            any = true;
+        }
+    }
+
+    /// Bytes that will be passed to the links before the answer to a further question, at most. The head of a frame
+    /// may nearly double a message.
+    fn coming_bytes(&self) -> usize {
+        2 * (self.out.bytes() + self.shards.awaited_bytes())
+    }
+
+    pub(super) fn tell_alive(&mut self, state: &mut CoreState) {
+        let me = self.shards.view().me;
+        let mut alive: BTreeSet<NodeNo> =
+            self.alive.iter().copied().filter(|no| *no == me || !self.routes.is_broken(*no)).collect();
+        if self.is_logged() {
+            // A missing primary is replaced within moments. One whose own link is up is not missing, even if gossip
+            // has not found it yet, or this core's link to it is being dialled again.
+            alive.extend(self.routes.callers().filter(|no| self.shards.view().map.present().any(|it| it.no == *no)));
+        }
+        if alive != self.shards.view().alive {
+            let now = self.now();
+            self.shards.on_alive(now, &mut state.store, alive, &mut self.out);
+        }
+    }
+
+    /// A node has dialled this core.
+    pub(crate) fn on_accepted(&mut self, state: &mut CoreState, link: LinkId, from: NodeNo) {
+        self.routes.on_accepted(link, from);
+        self.tell_alive(state);
+    }
+
+    /// A link to a peer has come up or gone down.
+    pub(crate) fn on_link(&mut self, state: &mut CoreState, link: LinkId, up: bool) {
+        if self.routes.on_link(link, up) {
+            self.tell_alive(state);
+        }
+    }
+
+    /// Passes messages to the links; answers as far as the gate lets them pass.
+    pub(crate) fn send(&mut self, links: &mut Links, gate: &Gate) {
+        if self.routes.has_departed() {
+            self.routes.leave_departed(self.mono(), links);
+        }
+        while let Some((send, bytes)) = self.unlogged.next_answer(gate) {
+            self.send_one(links, send, &bytes);
+        }
+        if self.out.sends().next().is_none() {
+            return;
+        }
+        let out = std::mem::take(&mut self.out);
+        for (send, bytes) in out.sends() {
+            match send.class {
+                Class::Answer | Class::Bulk if !gate.is_open() => self.unlogged.keep_answer(gate, send, bytes),
+                _ => self.send_one(links, send, bytes),
+            }
+        }
+        self.out = out;
+        self.out.clear_sends();
+    }
+
+    fn send_one(&mut self, links: &mut Links, send: Send, bytes: &[u8]) {
+        debug_assert_ne!(send.to, self.shards.view().me, "a core does not write to its own node");
+        let link = self.routes.link(send.to, send.shard);
+        if link.is_none() && !self.routes.knows(send.to) {
+            self.unsent += 1;
+            return;
+        }
+        let priority = match send.class {
+            Class::Answer => Priority::Answer,
+            Class::Request => Priority::Request,
+            Class::Background | Class::Bulk => Priority::Background,
+        };
+        match link.map(|link| links.send(link, priority, bytes)) {
+            Some(Ok(())) => return,
+            Some(Err(SendError::TooLong)) => tracing::error!(
+                to = send.to.0,
+                bytes = bytes.len(),
+                "a message to another node is too long to send; its operation ends with an unknown result"
+            ),
+            _ => {}
+        }
+        self.unsent += 1;
+        match (send.class, link) {
+            (Class::Request | Class::Background, _) => self.held_up.push(send.op),
+            (Class::Bulk, Some(link)) => {
+                let ask = Ask { op: send.op, shard: send.shard, epoch: 0, left_ms: 0 };
+                let mut busy = Vec::new();
+                Message::Refused(ask, Why::Busy).write(&mut busy);
+                // If this fails too, the link is down, and the peer knows that.
+                let _ = links.send(link, Priority::Answer, &busy);
+            }
+            (Class::Bulk | Class::Answer, _) => {}
+        }
+    }
+
+    /// Whether a link to this node has ended or failed. That tells of a killed process seconds before gossip does.
+    pub(crate) fn has_lost(&self, node: NodeNo) -> bool {
+        self.routes.is_broken(node)
+    }
+}
