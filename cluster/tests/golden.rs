@@ -6,8 +6,9 @@
 #[path = "golden/samples.rs"]
 mod samples;
 
-use gridkv_cluster::control::message::Envelope;
-use gridkv_cluster::map::{LOG_VERSION, Map};
+use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
+use gridkv_cluster::ids::{LogPosition, NodeNo};
+use gridkv_cluster::map::{LOG_VERSION, Map, SwitchStage};
 use samples::section;
 
 /// The maps of version 7: after an upgrade, and with the log.
@@ -15,6 +16,26 @@ fn newer_maps() -> [(&'static str, Map); 2] {
     let mut logged = samples::map().with_log();
     logged.placements[1].primary_epoch = 31;
     [("upgraded map", Map { version: LOG_VERSION, ..samples::map() }), ("map with the log", logged)]
+}
+
+/// The other bytes that are new in version 7: the stages of a switch, and control messages.
+fn newer_sections() -> String {
+    let maps = [SwitchStage::Repair, SwitchStage::Pause, SwitchStage::Seal].map(|stage| {
+        let mut map = Map { version: LOG_VERSION, ..samples::map() };
+        (map.switch.stage, map.switch.by, map.switch.expired_until) = (Some(stage), NodeNo(2), 77);
+        let bytes = map.encode();
+        section(&format!("additions of a map in the stage {stage:?}"), &bytes[samples::map().encode().len()..])
+    });
+    let doubt = ShardDoubt { shard: 3, term: 4, last: Some(LogPosition { term: 5, index: 6 }), best: Some(NodeNo(7)) };
+    let messages = [
+        ("switch: working", Body::Switch(SwitchReport::Working)),
+        ("switch: ready", Body::Switch(SwitchReport::Ready { expired_until: 77 })),
+        ("switch: wrong clock", Body::Switch(SwitchReport::WrongClock)),
+        ("switch: stopping", Body::Switch(SwitchReport::Stopping)),
+        ("doubts", Body::Doubts { doubts: vec![doubt], is_unfit: true }),
+        ("syncing", Body::Syncing),
+    ];
+    maps.concat() + &messages.map(|(name, body)| section(name, &samples::envelope(body).encode())).concat()
 }
 
 #[test]
@@ -34,6 +55,7 @@ fn version_6_has_the_bytes_that_the_release_wrote() {
 #[test]
 fn version_7_has_its_recorded_bytes() {
     let written: String = newer_maps().iter().map(|(name, map)| section(name, &map.encode())).collect();
+    let written = written + &newer_sections();
     assert!(written == include_str!("golden/version-7.txt"), "this program writes\n{written}");
     for (_, map) in newer_maps() {
         assert_eq!((Map::version_of(&map.encode()), Map::decode(&map.encode())), (7, Ok(map)));

@@ -41,7 +41,7 @@ pub fn is_log_message(bytes: &[u8]) -> bool {
     bytes.get(KIND_AT) == Some(&KIND)
 }
 
-/// A message that breaks the format. Its earlier sections were used.
+/// A message that breaks the format. Earlier sections of it may have been used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message of the replicated log is malformed: a newer or a broken sender")]
 pub struct LogWireError;
@@ -411,11 +411,10 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
+    fn each_kind_of_section() -> [LogSection<'static>; 13] {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
         let (hash, demand) = (KeyHash(7), Demand::Copies(2));
-        for section in [
+        [
             LogSection::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
             LogSection::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
             LogSection::Probe,
@@ -428,7 +427,28 @@ mod tests {
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
             LogSection::Where,
             LogSection::At { round: 1, index: 2 },
-        ] {
+            LogSection::Reads { hashes: b"one hash" },
+        ]
+    }
+
+    /// If this fails for a released version, mend the code, never the file.
+    #[test]
+    fn version_7_has_its_recorded_bytes() {
+        let line = |write: &dyn Fn(&mut Vec<u8>)| {
+            let mut bytes = Vec::new();
+            write(&mut bytes);
+            bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat() + "\n"
+        };
+        let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
+        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: -8, wants_echo: true };
+        let sections = each_kind_of_section().map(|section| line(&|to| section.write(ShardId(200), 6, to)));
+        let written = line(&|to| head.write(to)) + &sections.concat();
+        assert!(written == include_str!("../../tests/golden/log-7.txt"), "this program writes\n{written}");
+    }
+
+    #[test]
+    fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
+        for section in each_kind_of_section() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);
