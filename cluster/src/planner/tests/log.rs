@@ -454,6 +454,16 @@ fn a_move_ends_only_on_the_primarys_report() {
     assert_eq!([step(&[NodeNo(4)]), step(&[placement.primary])], [None, Some(Transition::Finish)]);
 }
 
+/// Without it, the old set of four would need all three others for each commit.
+#[test]
+fn a_stopping_node_stays_until_its_sets_have_got_smaller() {
+    let mut world = LogWorld::new(32, Quorums { n: 4, w: 3, r: 2 }, 4);
+    world.view.leaving.insert(NodeNo(4), false);
+    world.hurry(|map| is_lost(map, NodeNo(4)));
+    assert!(is_lost(&world.map, NodeNo(4)));
+    assert!(world.map.placements.iter().all(|p| !p.names(NodeNo(4))), "{:?}", world.map.placements[0]);
+}
+
 #[test]
 fn a_set_that_gets_smaller_turns_back_once_when_a_node_that_stays_fails() {
     let mut world = LogWorld::new(32, Q, 3);
