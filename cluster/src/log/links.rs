@@ -59,8 +59,8 @@ pub(super) struct CoreLink {
     /// A shard waits for room in the window.
     pub(super) is_stalled: bool,
     pub(super) is_alive: bool,
-    /// A long message is arriving.
-    pub(super) is_receiving: bool,
+    /// For how much longer a part of a message means that the rest is on its way.
+    receiving_ms: Millis,
     /// This core is the primary of a shard that the peer holds, and the other way round.
     pub(super) leads: bool,
     pub(super) follows: bool,
@@ -88,7 +88,12 @@ impl CoreLink {
     }
 
     pub(super) fn on_activity(&mut self) {
-        (self.silent_ms, self.is_receiving) = (0, true);
+        (self.silent_ms, self.receiving_ms) = (0, 3 * HEARTBEAT_MS);
+    }
+
+    /// Whether a long message is arriving.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.receiving_ms > 0
     }
 
     /// Whether the peer should not be a primary any more.
@@ -201,7 +206,6 @@ impl CoreLinks {
     pub(super) fn on_alive(&mut self, now: Millis, view: &View) {
         for link in &mut self.links {
             link.is_alive = view.is_alive(link.node);
-            link.is_receiving &= link.is_alive;
             link.closed_at = (!link.is_alive).then(|| link.closed_at.unwrap_or(now));
         }
     }
@@ -216,7 +220,7 @@ impl CoreLinks {
         }
         link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
         link.owes_echo |= head.wants_echo;
-        (link.silent_ms, link.is_receiving) = (0, false);
+        (link.silent_ms, link.receiving_ms) = (0, 0);
         link.echoed_bytes = link.echoed_bytes.max(head.echo_bytes.min(link.sent_bytes));
         let (before, round) = (link.confirmed_round, head.echo_round.min(latest));
         link.echoed_round = link.echoed_round.max(round);
@@ -268,6 +272,7 @@ impl CoreLinks {
     pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis) {
         for link in &mut self.links {
             link.silent_ms = if link.follows { link.silent_ms + ran_ms } else { 0 };
+            link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads;
                 // The last message may have been lost, and with it the echo that opens the window.

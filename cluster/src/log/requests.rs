@@ -293,7 +293,7 @@ impl OwnRequest {
     #[cold]
     fn extend(&mut self, cx: &ShardContext<'_>, route: &RequestRoute<'_>) -> bool {
         if !std::mem::replace(&mut self.is_extended, true) {
-            let is_receiving = route.link.is_some_and(|link| cx.core.links[link].is_receiving);
+            let is_receiving = route.link.is_some_and(|link| cx.core.links[link].is_receiving());
             let coming = if is_receiving { cx.core.limits.message_bytes } else { 0 };
             // A request travels to the primary, and its record to the other replicas.
             let bytes = 3 * self.bytes.len().max(route.copy.log.pending_bytes()) + coming;
@@ -395,8 +395,10 @@ fn other_replica(cx: &ShardContext<'_>) -> Option<LinkIndex> {
 #[cfg(test)]
 mod tests {
     use gridkv_engine::evict::EvictionPolicy;
+    use gridkv_engine::hash::ShardId;
 
     use super::*;
+    use crate::ids::NodeNo;
     use crate::log::testing::TrioWorld;
 
     /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
@@ -423,6 +425,20 @@ mod tests {
         assert_eq!((world.runner.last, world.nodes[0].0.stats().retried), (None, 1));
         world.run(1000, 0);
         assert_eq!(world.runner.last, Some(Ok(300_001)));
+    }
+
+    #[test]
+    fn a_request_waits_for_a_long_message_only_while_its_parts_keep_coming() {
+        for (parts, end) in [(1, Some(Err(RequestError::Unknown))), (16, None)] {
+            let mut world = forwarding(0, 10_000);
+            for part in 0..16 {
+                world.run(100, 0);
+                if part < parts {
+                    world.nodes[0].0.on_link_activity(NodeNo(2), ShardId(0));
+                }
+            }
+            assert_eq!(world.runner.last, end, "{parts} parts");
+        }
     }
 
     #[test]
