@@ -871,7 +871,23 @@ impl Links {
             return self.mark(id);
         }
         self.counters.ups += 1;
+        if !dialled {
+            self.dial_back(peer.peer);
+        }
         peers.on_link(self, LinkEvent::Up { link: id, peer, dialled });
+    }
+
+    /// Cuts short the pauses of the links to a node that has just dialled: it is back, and waits for their answers.
+    fn dial_back(&mut self, to: SocketAddr) {
+        // Not at once, or two nodes whose links fall as they come up would dial each other in a tight loop.
+        let soon = self.now + self.config.redial_first / 5;
+        let links: Vec<LinkId> = self.targets.range((to, 0)..=(to, u16::MAX)).map(|(_, link)| *link).collect();
+        for id in links {
+            if let Some(link) = self.get_mut(id).filter(|link| link.stage == LinkStage::Resting) {
+                link.until = link.until.min(soon);
+                self.due(soon);
+            }
+        }
     }
 
     /// Ends the connection of a link, if it has one, and reports it.

@@ -445,6 +445,24 @@ fn the_pauses_between_dials_grow_to_a_bound() {
 }
 
 #[test]
+fn a_node_that_returns_and_dials_is_dialled_back_without_the_rest_of_the_pause() {
+    let gone = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let ((mut stayed, addr), mut now) = (Core::listening(1), 1000);
+    stayed.links.dial(gone, 0);
+    for round in 1..8 {
+        now = stayed.links.next_deadline().unwrap_or(now);
+        stayed.until(now, |stayed| stayed.owner.events.len() == round);
+    }
+    let mut returned = Core::new(2, 0);
+    returned.links.set_identity(PeerIdentity { peer: gone, ..me(2) });
+    returned.links.dial(addr, 0);
+    both(now, &mut stayed, &mut returned, |stayed, _| stayed.up().is_some());
+    assert_eq!(stayed.links.counters().dialled, 7);
+    stayed.turn(now + 10);
+    assert_eq!(stayed.links.counters().dialled, 8);
+}
+
+#[test]
 fn who_breaks_the_format_is_cut_off() {
     let (mut server, addr) = Core::listening(1);
     let first = |kind, body: &[u8]| frame(&mut FrameWriter::default(), kind, body);
