@@ -430,6 +430,7 @@ fn without_maxmemory_one_value_passes_the_limit() {
 }
 
 #[test]
+#[ignore = "needs redis-server, which scripts/test installs"]
 fn the_changes_of_a_primary_are_never_refused() {
     let redis = RedisServer::start(&[]);
     let node = Node::start(&["--cores", "2", "--maxmemory", "64mb", "--maxmemory-clients", "1mb"]);
