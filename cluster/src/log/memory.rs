@@ -69,7 +69,7 @@ impl KeyShares {
     /// What a primary with these shares evicts of an excess in one step: less if it is ahead of the others already.
     fn part_of(self, excess: u64) -> u64 {
         let ahead = self.density.min(1.0);
-        excess.min((excess as f64 * self.evictable * ahead * ahead).ceil() as u64)
+        excess.min((excess as f64 * self.evictable * ahead.powi(4)).ceil() as u64)
     }
 
     /// Where a primary with these shares evicts.
