@@ -16,8 +16,8 @@
 //! Szekeres, "Recovering Shared Objects Without Stable Storage", DISC 2017. Epochs do here what crash vectors do
 //! there.
 //!
-//! **On disk** ([`Map::is_on_disk`]) a node forgets nothing, and each shard has one copy. A new life then takes every
-//! role of the former one as it is: `docs/protocols/disks.md`.
+//! **On disk** ([`Map::is_on_disk`]) a new life takes every role of the former one as it is. The log finds out what
+//! its copies are worth: `docs/protocols/disks.md`.
 //!
 //! Invariants, checked by [`Map::check`]: numbers grow and are never reused; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
@@ -33,6 +33,7 @@ mod primaries;
 mod proposal;
 mod queries;
 mod released;
+mod returns;
 mod sizes;
 mod switching;
 mod version;
@@ -43,8 +44,10 @@ use std::net::SocketAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
-pub use proposal::MapProposal;
+pub use proposal::{ClusterFollowing, MapProposal};
 pub use released::{ReleasedMap, ReleasedPlacement};
+#[doc(hidden)]
+pub use returns::NodeReturns;
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
@@ -295,6 +298,10 @@ pub struct Map {
     pub version: u16,
     /// The switch from leaderless replication to the log.
     pub switch: ModeSwitch,
+    /// Set while the cluster copies a Redis or Valkey server.
+    pub following: Option<ClusterFollowing>,
+    #[doc(hidden)]
+    pub returns: NodeReturns,
 }
 
 /// A change of one shard's placement.
@@ -448,6 +455,8 @@ impl Map {
             replication: ReplicationMode::Leaderless,
             version: LEADERLESS_VERSION,
             switch: ModeSwitch::default(),
+            following: None,
+            returns: NodeReturns::default(),
         }
     }
 
@@ -509,6 +518,7 @@ impl Map {
             MapChange::GiveUp { epoch, .. } if *epoch != self.epoch => return Err(MapRefusal::Stale),
             MapChange::Lose(no) | MapChange::GiveUp { life: no, .. } => {
                 next.known(*no)?;
+                next.note_replaced(*no);
                 next.lose(*no);
             }
             MapChange::Drain(no, draining) => {
@@ -565,11 +575,14 @@ impl Map {
         {
             return Err(MapRefusal::Duplicate { id: candidate.id, boot: former.about.boot });
         }
-        let inherits = self.is_on_disk() && former.as_ref().is_some_and(|former| former.standing != Standing::Lost);
-        self.check_storage(candidate.storage, inherits)?;
+        let inherits = former.as_ref().is_some_and(|former| self.inherits(candidate, former));
+        self.check_storage(candidate.storage, inherits || self.returns.replaced.contains(&candidate.id))?;
+        self.returns.replaced.retain(|id| *id != candidate.id);
         // Two nodes cannot listen on one address, so the member that is listed there has ended.
         let gone = self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no);
         match gone {
+            // A new node has come in its place.
+            Some(no) if former.is_none() && self.note_replaced(no) => self.lose(no),
             // It may return with its data at another address.
             Some(no) if self.is_on_disk() => self.known(no)?.standing = Standing::Away,
             Some(no) => self.lose(no),
@@ -589,6 +602,7 @@ impl Map {
         if let Some(former) = former {
             if inherits {
                 self.pass_on(former.no, no);
+                self.note_return(former.no, no);
             }
             self.lose(former.no);
             for shard in 0..self.placements.len() {
@@ -601,24 +615,24 @@ impl Map {
         Ok(())
     }
 
-    /// Checks whether a node's storage fits the cluster's. `inherits`: it returns to its own shards.
-    fn check_storage(&self, storage: NodeStorage, inherits: bool) -> Result<(), MapRefusal> {
+    /// Checks whether a node's storage fits the cluster's. `is_known`: its data is this cluster's.
+    fn check_storage(&self, storage: NodeStorage, is_known: bool) -> Result<(), MapRefusal> {
         Err(invalid(match storage {
             _ if self.is_on_disk() && !storage.lasts() => {
                 "the cluster keeps its data on disk, and this node does not: start it with --backend file or tiered, \
-                 --dir and --replicas 1"
+                 and --dir"
             }
             _ if !self.is_on_disk() && storage.lasts() => {
                 "the cluster keeps its data in memory, and this node on disk: start it with a backend in memory"
             }
             NodeStorage::Scratch if self.replication == ReplicationMode::Log => {
-                "the cluster has --replication log, which keeps no values on disk: choose a backend in memory, or \
+                "the cluster has --replication log, which `lsm-memory` does not support: choose another backend, or \
                  bootstrap the cluster with --replication leaderless"
             }
             NodeStorage::Scratch if self.quorums.n > 1 => {
                 "the cluster keeps several copies, and values on disk need --replicas 1: choose a backend in memory"
             }
-            NodeStorage::UsedDisk if !inherits => {
+            NodeStorage::UsedDisk if !is_known => {
                 "this node has data on disk but is no member, so joining would delete that data: start it with an \
                  empty --dir; `gridkv-node import OLD_DIR` sends the data to the cluster"
             }
@@ -761,7 +775,11 @@ impl Map {
                     return Ok(true);
                 }
                 // Now, while the map still tells complete replicas from filling ones.
-                Transition::AcceptLoss => self.begin_term(shard),
+                Transition::AcceptLoss => {
+                    self.begin_term(shard);
+                    // One of them may have what is missing.
+                    self.returns.replaced.clear();
+                }
                 _ => {}
             }
         }
@@ -847,7 +865,9 @@ impl Map {
         ensure(n >= 1 && usize::from(n) <= MAX_COPIES && (1..=n).contains(&w) && (1..=n).contains(&r), "quorums fit")?;
         for (shard, placement) in self.placements.iter().enumerate() {
             let wrong = |what: &str| Err(format!("shard {shard}: {what}"));
-            if placement.replicas.is_empty() || placement.replicas.len() > usize::from(n) {
+            // The log's number of copies may have been lowered.
+            let most = if self.has_log() { MAX_COPIES } else { usize::from(n) };
+            if placement.replicas.is_empty() || placement.replicas.len() > most {
                 return wrong("too few or too many copies");
             }
             if placement.written().enumerate().any(|(at, no)| placement.written().take(at).any(|other| other == no)) {

@@ -87,6 +87,18 @@ pub enum Bug {
     MoveCommitsOldOnly,
     /// The cluster switches to the log without comparing digests.
     SwitchesUnequal,
+    /// A replica that may have lost its end counts in a promotion.
+    ShortCounts,
+    /// A replica confirms records that its journal lacks.
+    TailNotNoted,
+    /// The new log of a snapshot does not begin with the tails.
+    TailLostWithOldLog,
+    /// Yesterday's directory counts like that of the last life.
+    OldDirectoryCounts,
+    /// Output does not wait for the sync.
+    AnswersBeforeSync,
+    /// A voter votes at once after a restart, however old its directory is.
+    OldVoterVotes,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -134,6 +146,16 @@ impl Bug {
         Bug::PageOvertakes,
         Bug::PageShowsTail,
         Bug::MoveCommitsOldOnly,
+    ];
+
+    /// Those of the replicated log on disk.
+    pub const OF_DISK: [Bug; 6] = [
+        Bug::ShortCounts,
+        Bug::TailNotNoted,
+        Bug::TailLostWithOldLog,
+        Bug::OldDirectoryCounts,
+        Bug::AnswersBeforeSync,
+        Bug::OldVoterVotes,
     ];
 
     /// Those of the switch from leaderless replication to the log.

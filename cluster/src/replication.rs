@@ -23,7 +23,7 @@ use crate::ids::{NodeNo, Now};
 use crate::leaderless::repair::SweepStats;
 use crate::leaderless::shards::{Limits, Operation, OrderRequest, ShardStats, Shards};
 use crate::leaderless::wire::{Ask, Message, Why};
-use crate::log::{CheckProgress, LogLimits, LogShards};
+use crate::log::{CheckProgress, LogLimits, LogRecovery, LogShards};
 use crate::map::{Map, ReplicationMode};
 use crate::outbox::{Failure, Found, Outbox};
 use crate::planted::Planted;
@@ -37,7 +37,7 @@ pub enum Replication {
     /// Quorums, and the newest version wins: [`crate::leaderless`].
     ///
     /// It keeps what the log is made with, should a map name that mode.
-    Leaderless(Box<Shards>, (LogLimits, Planted)),
+    Leaderless(Box<Shards>, (LogLimits, Planted), Option<Box<LogRecovery>>),
     /// One replicated log per shard: [`crate::log`]. Inputs that only the other mode has do nothing.
     Log(Box<LogShards>),
 }
@@ -48,14 +48,26 @@ impl Replication {
     /// client operations fail with [`Failure::NotAdmitted`].
     pub fn new(owned: Range<u16>, map: Arc<Map>, limits: Limits, planted: Planted) -> Replication {
         let shards = Box::new(Shards::new(owned, map, limits, planted));
-        Replication::Leaderless(shards, (LogLimits::default(), planted))
+        Replication::Leaderless(shards, (LogLimits::default(), planted), None)
     }
 
     /// Sets the bounds of the replicated log. Call it before a map names that mode.
     pub fn set_log_limits(&mut self, limits: LogLimits) {
-        if let Replication::Leaderless(_, for_log) = self {
+        if let Replication::Leaderless(_, for_log, _) = self {
             for_log.0 = limits;
         }
+    }
+
+    /// Says that the store's journal outlasts the process, and what it has kept. Call it before a map names the log.
+    pub fn set_disk(&mut self, recovery: LogRecovery) {
+        if let Replication::Leaderless(.., disk) = self {
+            *disk = Some(Box::new(recovery));
+        }
+    }
+
+    /// Whether the journal has positions that wait for the first map. A snapshot would lose them.
+    pub fn holds_positions(&self) -> bool {
+        matches!(self, Replication::Leaderless(.., Some(disk)) if disk.has_positions())
     }
 
     /// The replicated log, if that is the mode. It has requests and messages of its own.
@@ -73,18 +85,22 @@ impl Replication {
     /// Begins an operation. It ends under its `token` in [`Outbox::take_done`], perhaps at once.
     pub fn begin(&mut self, now: Now, store: &mut Store, token: u64, operation: Operation<'_>, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.begin(now, store, token, operation, out),
+            Replication::Leaderless(shards, ..) => shards.begin(now, store, token, operation, out),
             Replication::Log(_) => out.fail(token, Failure::NoOrderer { shard: 0 }),
         }
     }
 
     /// This core adopts a map. `me` is this node's present life.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
-        if let (Replication::Leaderless(shards, for_log), ReplicationMode::Log) = (&mut *self, map.replication) {
-            *self = Replication::Log(Box::new(switch::into_log(shards, (now, me), store, *for_log, out)));
+        if let (Replication::Leaderless(shards, for_log, disk), ReplicationMode::Log) = (&mut *self, map.replication) {
+            let mut log = Box::new(switch::into_log(shards, (now, me), store, *for_log, out));
+            if let Some(recovery) = disk.take() {
+                log.keep_on_disk(store, *recovery);
+            }
+            *self = Replication::Log(log);
         }
         match self {
-            Replication::Leaderless(shards, _) => shards.on_map(now, store, map, me, out),
+            Replication::Leaderless(shards, ..) => shards.on_map(now, store, map, me, out),
             Replication::Log(log) => log.on_map(now, store, map, me, out),
         }
     }
@@ -92,7 +108,7 @@ impl Replication {
     /// The reachable lives have changed.
     pub fn on_alive(&mut self, now: Now, store: &mut Store, alive: BTreeSet<NodeNo>, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.on_alive(now, store, alive, out),
+            Replication::Leaderless(shards, ..) => shards.on_alive(now, store, alive, out),
             Replication::Log(log) => log.on_alive(now, store, alive, out),
         }
     }
@@ -100,7 +116,7 @@ impl Replication {
     /// A message came from a peer.
     pub fn on_message(&mut self, now: Now, store: &mut Store, from: NodeNo, message: &Message<'_>, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.on_message(now, store, from, message, out),
+            Replication::Leaderless(shards, ..) => shards.on_message(now, store, from, message, out),
             Replication::Log(_) => {}
         }
     }
@@ -108,7 +124,7 @@ impl Replication {
     /// A message of that operation could not be sent.
     pub fn on_unsent(&mut self, now: Now, store: &mut Store, op: u64, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.on_unsent(now, store, op, out),
+            Replication::Leaderless(shards, ..) => shards.on_unsent(now, store, op, out),
             Replication::Log(_) => {}
         }
     }
@@ -116,15 +132,15 @@ impl Replication {
     /// The disk has made progress, and has read the values of these tickets.
     pub fn on_disk(&mut self, now: Now, store: &mut Store, arrived: &[u64], out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.on_disk(now, store, arrived, out),
-            Replication::Log(_) => {}
+            Replication::Leaderless(shards, ..) => shards.on_disk(now, store, arrived, out),
+            Replication::Log(log) => log.on_disk(arrived),
         }
     }
 
     /// When to call [`Replication::on_deadline`], if nothing else happens.
     pub fn next_deadline(&self, now: Now) -> Option<Millis> {
         match self {
-            Replication::Leaderless(shards, _) => shards.next_deadline(now),
+            Replication::Leaderless(shards, ..) => shards.next_deadline(now),
             Replication::Log(log) => log.next_deadline(),
         }
     }
@@ -132,7 +148,7 @@ impl Replication {
     /// Does the work that is due.
     pub fn on_deadline(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.on_deadline(now, store, out),
+            Replication::Leaderless(shards, ..) => shards.on_deadline(now, store, out),
             Replication::Log(log) => log.on_deadline(now, store, out),
         }
     }
@@ -140,7 +156,7 @@ impl Replication {
     /// Sets [`View::isolated`].
     pub fn set_isolated(&mut self, isolated: bool) {
         match self {
-            Replication::Leaderless(shards, _) => shards.set_isolated(isolated),
+            Replication::Leaderless(shards, ..) => shards.set_isolated(isolated),
             Replication::Log(log) => log.view_mut().isolated = isolated,
         }
     }
@@ -148,7 +164,7 @@ impl Replication {
     /// Sets [`View::ends_at`].
     pub fn set_ends_at(&mut self, at: Option<Millis>) {
         match self {
-            Replication::Leaderless(shards, _) => shards.set_ends_at(at),
+            Replication::Leaderless(shards, ..) => shards.set_ends_at(at),
             Replication::Log(log) => log.view_mut().ends_at = at,
         }
     }
@@ -156,7 +172,7 @@ impl Replication {
     /// Sets [`View::quarantined`], and by how much the clock is behind. Report a right clock every few seconds.
     pub fn set_quarantined(&mut self, now: Now, store: &mut Store, quarantined: bool, behind_ms: Millis) {
         match self {
-            Replication::Leaderless(shards, _) => shards.set_quarantined(now, store, quarantined, behind_ms),
+            Replication::Leaderless(shards, ..) => shards.set_quarantined(now, store, quarantined, behind_ms),
             Replication::Log(log) => log.view_mut().quarantined = quarantined,
         }
     }
@@ -164,7 +180,7 @@ impl Replication {
     /// Limits the bytes that operations hold, and the bytes of the values that one command reads.
     pub fn limit_bytes(&mut self, bytes: usize, found_bytes: usize) {
         match self {
-            Replication::Leaderless(shards, _) => shards.limit_bytes(bytes, found_bytes),
+            Replication::Leaderless(shards, ..) => shards.limit_bytes(bytes, found_bytes),
             Replication::Log(_) => {}
         }
     }
@@ -172,7 +188,7 @@ impl Replication {
     /// Begins to compare the copies of all shards of this core, or of one. `false`: a comparison is under way.
     pub fn repair_now(&mut self, now: Now, store: &mut Store, only: Option<ShardId>, out: &mut Outbox) -> bool {
         match self {
-            Replication::Leaderless(shards, _) => shards.repair_now(now, store, only, out),
+            Replication::Leaderless(shards, ..) => shards.repair_now(now, store, only, out),
             Replication::Log(log) => log.check_now(now, store, only),
         }
     }
@@ -180,7 +196,7 @@ impl Replication {
     /// Checks the invariants.
     pub fn invariants(&self) {
         match self {
-            Replication::Leaderless(shards, _) => shards.invariants(),
+            Replication::Leaderless(shards, ..) => shards.invariants(),
             Replication::Log(log) => log.invariants(),
         }
     }
@@ -203,7 +219,7 @@ impl Replication {
     /// What this core knows of the cluster.
     pub fn view(&self) -> &View {
         match self {
-            Replication::Leaderless(shards, _) => shards.view(),
+            Replication::Leaderless(shards, ..) => shards.view(),
             Replication::Log(log) => log.view(),
         }
     }
@@ -211,7 +227,7 @@ impl Replication {
     /// Counters.
     pub fn stats(&self) -> ShardStats {
         match self {
-            Replication::Leaderless(shards, _) => shards.stats(),
+            Replication::Leaderless(shards, ..) => shards.stats(),
             Replication::Log(log) => common_stats(log),
         }
     }
@@ -219,7 +235,7 @@ impl Replication {
     /// How far the comparison of [`Replication::repair_now`] is, or how the last one ended.
     pub fn sweep(&self) -> SweepStats {
         match self {
-            Replication::Leaderless(shards, _) => shards.sweep(),
+            Replication::Leaderless(shards, ..) => shards.sweep(),
             Replication::Log(log) => {
                 let CheckProgress { only, shards, done, differed, incomplete } = log.check();
                 SweepStats { running: done < shards, only, shards, done, differed, incomplete, ..SweepStats::default() }
@@ -229,7 +245,7 @@ impl Replication {
 
     /// Shards that are complete here while the map still calls them filling, each with its epoch.
     pub fn filled(&self) -> impl Iterator<Item = (ShardId, u64)> + '_ {
-        let leaderless = if let Replication::Leaderless(shards, _) = self { Some(shards.filled()) } else { None };
+        let leaderless = if let Replication::Leaderless(shards, ..) = self { Some(shards.filled()) } else { None };
         leaderless.into_iter().flatten().chain(self.log().into_iter().flat_map(LogShards::filled))
     }
 
@@ -238,7 +254,7 @@ impl Replication {
     /// [pauses](crate::map::ModeSwitch::is_pausing), but for those of peers.
     pub fn switch_readiness(&self, store: &Store, is_idle: bool) -> Option<CoreReady> {
         match self {
-            Replication::Leaderless(shards, _) => switch::readiness(shards, store, is_idle),
+            Replication::Leaderless(shards, ..) => switch::readiness(shards, store, is_idle),
             Replication::Log(_) => None,
         }
     }
@@ -246,7 +262,7 @@ impl Replication {
     /// Bytes that the operations under way hold.
     pub fn operation_bytes(&self) -> usize {
         match self {
-            Replication::Leaderless(shards, _) => shards.operation_bytes(),
+            Replication::Leaderless(shards, ..) => shards.operation_bytes(),
             Replication::Log(_) => 0,
         }
     }
@@ -254,7 +270,7 @@ impl Replication {
     /// Bytes that are being read from disk, for answers that will follow.
     pub fn awaited_bytes(&self) -> usize {
         match self {
-            Replication::Leaderless(shards, _) => shards.awaited_bytes(),
+            Replication::Leaderless(shards, ..) => shards.awaited_bytes(),
             Replication::Log(_) => 0,
         }
     }
@@ -262,7 +278,7 @@ impl Replication {
     /// How often filling had to wait because an entry did not fit.
     pub fn times_full(&self) -> u64 {
         match self {
-            Replication::Leaderless(shards, _) => shards.times_full(),
+            Replication::Leaderless(shards, ..) => shards.times_full(),
             Replication::Log(log) => log.stats().times_full,
         }
     }
@@ -270,7 +286,7 @@ impl Replication {
     /// Whether writes of peers wait for the disk. Call [`Replication::on_disk`] in each turn then.
     pub fn holds_writes(&self) -> bool {
         match self {
-            Replication::Leaderless(shards, _) => shards.holds_writes(),
+            Replication::Leaderless(shards, ..) => shards.holds_writes(),
             Replication::Log(_) => false,
         }
     }
@@ -278,7 +294,7 @@ impl Replication {
     /// Whether work goes on in slices. Call [`Replication::on_deadline`] every few milliseconds then.
     pub fn is_walking(&self) -> bool {
         match self {
-            Replication::Leaderless(shards, _) => shards.is_walking(),
+            Replication::Leaderless(shards, ..) => shards.is_walking(),
             Replication::Log(log) => log.is_busy(),
         }
     }
@@ -292,7 +308,7 @@ impl Replication {
     /// [`Failure::NoOrderer`] if that node is not ready.
     pub fn orderer(&self, now: Now, hash: KeyHash) -> Result<NodeNo, Failure> {
         match self {
-            Replication::Leaderless(shards, _) => shards.orderer(now, hash),
+            Replication::Leaderless(shards, ..) => shards.orderer(now, hash),
             Replication::Log(log) => Err(Failure::NoOrderer { shard: log.view().shard(hash).0 }),
         }
     }
@@ -300,7 +316,7 @@ impl Replication {
     /// Replaces what was found by what this core's store has meanwhile, where that is newer.
     pub fn freshest(&self, now: Now, store: &mut Store, found: &mut [Found]) {
         match self {
-            Replication::Leaderless(shards, _) => shards.freshest(now, store, found),
+            Replication::Leaderless(shards, ..) => shards.freshest(now, store, found),
             Replication::Log(_) => {}
         }
     }
@@ -308,7 +324,7 @@ impl Replication {
     /// Requests that peers want this core to run. Answer each with [`Replication::answer_order`].
     pub fn take_orders(&mut self) -> Vec<OrderRequest> {
         match self {
-            Replication::Leaderless(shards, _) => shards.take_orders(),
+            Replication::Leaderless(shards, ..) => shards.take_orders(),
             Replication::Log(_) => Vec::new(),
         }
     }
@@ -316,7 +332,7 @@ impl Replication {
     /// Answers a request of [`Replication::take_orders`]; `Err` if it was not run at all.
     pub fn answer_order(&mut self, from: NodeNo, ask: Ask, answer: Result<&[u8], Why>, out: &mut Outbox) {
         match self {
-            Replication::Leaderless(shards, _) => shards.answer_order(from, ask, answer, out),
+            Replication::Leaderless(shards, ..) => shards.answer_order(from, ask, answer, out),
             Replication::Log(_) => {}
         }
     }

@@ -12,6 +12,7 @@
 //!            end    6 0 0:u16 entries:u64            ends a snapshot
 //!            after  7 0 0:u16 length:u64             begins a log: the one before was that long
 //!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only
+//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs of format 2 only
 //!   frame    "GKVF" len:u32 check:u64 position:u64 synced:u64 hlc:u64, then `len` bytes of records
 //! ```
 //!
@@ -47,6 +48,8 @@ const MUCH: usize = 4 << 20;
 
 const EXPIRES: u8 = 1;
 const TOMBSTONE: u8 = 2;
+/// The kind of a note.
+const NOTE: u8 = 10;
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,6 +191,47 @@ pub struct MalformedChange(pub &'static str);
 /// The records of a frame, in order. Ends after the first invalid one.
 #[derive(Clone, Debug)]
 pub struct Changes<'a>(&'a [u8]);
+
+/// What a replicated log says about one of its shards, between the changes of a frame. It changes no entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct ShardNote<'a> {
+    pub shard: ShardId,
+    /// The note, and the rest of its frame: a note may be about the changes that follow it.
+    pub bytes: &'a [u8],
+    /// The length of the note itself.
+    pub len: usize,
+}
+
+/// The changes of a frame on disk. Notes are passed over, unless [`FrameChanges::next_note`] takes them.
+#[derive(Clone, Debug)]
+#[doc(hidden)]
+pub struct FrameChanges<'a>(Changes<'a>);
+
+impl<'a> FrameChanges<'a> {
+    pub fn new(records: &'a [u8]) -> FrameChanges<'a> {
+        FrameChanges(Changes(records))
+    }
+
+    /// Takes the next record if it is a whole note.
+    #[inline]
+    pub fn next_note(&mut self) -> Option<ShardNote<'a>> {
+        let (&[NOTE, 0, a, b, c, d, e, f], bytes) = self.0.0.split_first_chunk()? else { return None };
+        let len = u32::from_le_bytes([c, d, e, f]) as usize;
+        self.0.0 = bytes.get(len..)?;
+        Some(ShardNote { shard: ShardId(u16::from_le_bytes([a, b])), bytes, len })
+    }
+}
+
+impl<'a> Iterator for FrameChanges<'a> {
+    type Item = Result<JournalChange<'a>, MalformedChange>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.next_note().is_some() {}
+        self.0.next()
+    }
+}
 
 impl<'a> Changes<'a> {
     /// Reads the bytes that follow a frame's header.
@@ -340,7 +384,10 @@ impl JournalFrame {
 /// [`Journal::take`] after each turn; within a turn it empties itself through `spill`.
 #[derive(Default)]
 pub struct Journal {
+    /// Whether [`Journal::note`] collects.
     on: bool,
+    /// See [`Journal::follow_log`].
+    follows_log: bool,
     records: Vec<u8>,
     spill: Option<Spill>,
 }
@@ -388,9 +435,39 @@ impl Journal {
             let before = self.records.len();
             change.write(&mut self.records);
             prefetch_behind(&self.records, self.records.len() - before);
-            if self.records.len() >= MUCH {
+            if self.records.len() >= MUCH && !self.follows_log {
                 self.spill();
             }
+        }
+    }
+
+    /// Sets whether a replicated log says what is kept, with [`Journal::note_log`]. The backend's own changes are left
+    /// out then, and a frame ends only behind a note or a turn, so no record of that log is split.
+    #[doc(hidden)]
+    pub fn follow_log(&mut self, follows: bool) {
+        self.follows_log = follows;
+        self.take_own_changes(false);
+    }
+
+    /// Sets whether the backend's own changes are collected although the journal follows a log.
+    pub(crate) fn take_own_changes(&mut self, takes: bool) {
+        self.on = self.spill.is_some() && (takes || !self.follows_log);
+    }
+
+    /// Adds a note that consists of these parts, and behind it `changes`, which must be whole records.
+    #[inline]
+    #[doc(hidden)]
+    pub fn note_log(&mut self, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
+        if self.spill.is_none() {
+            return;
+        }
+        let len = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a tail is bounded");
+        short(&mut self.records, NOTE, shard.0);
+        self.records.extend_from_slice(&len.to_le_bytes());
+        parts.iter().for_each(|part| self.records.extend_from_slice(part));
+        self.records.extend_from_slice(changes);
+        if self.records.len() >= MUCH {
+            self.spill();
         }
     }
 

@@ -42,6 +42,10 @@ impl Holdings {
         })
     }
 
+    pub(crate) fn is_of_same_cluster(&self, other: &Holdings) -> bool {
+        self.cluster == other.cluster
+    }
+
     /// How many shards are here.
     pub(crate) fn count(&self) -> usize {
         self.shards.iter().filter(|is_here| **is_here).count()

@@ -27,8 +27,10 @@ pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeC
 }
 
 fn suited_mode(config: &ClusterConfig, storage: NodeStorage) -> (ReplicationMode, &'static str) {
-    if storage != NodeStorage::Memory {
-        (ReplicationMode::Leaderless, "the backend keeps data on disk")
+    if storage == NodeStorage::Scratch {
+        (ReplicationMode::Leaderless, "the backend is `lsm-memory`")
+    } else if storage.lasts() {
+        (ReplicationMode::Log, "the backend keeps data on disk")
     } else if config.write_quorum <= config.replicas / 2 {
         (ReplicationMode::Leaderless, "the write quorum is less than a majority of the replicas")
     } else {

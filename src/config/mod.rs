@@ -632,11 +632,13 @@ impl Config {
 
     fn validate_data(&self) -> Result<(), ConfigError> {
         let wants_log = self.cluster.as_ref().is_some_and(|cluster| cluster.replication == Some(ReplicationMode::Log));
-        if wants_log && (self.data.is_some() || is_on_disk(&self.backend)) {
-            let problem = format!("`log` needs a backend in memory, and `{}` keeps data on disk", self.backend);
+        let is_scratch = self.backend == SCRATCH_BACKEND;
+        if wants_log && is_scratch {
+            let problem = format!("`log` does not support the backend `{}`", self.backend);
             return Err(ConfigError::new("replication", problem)
-                .with_hint("leave `replication` out to keep this backend, or choose the backend `memory-sharded`"));
+                .with_hint("leave `replication` out to keep this backend, or choose the backend `tiered`"));
         }
+        let is_leaderless = |of: &ClusterConfig| is_scratch || of.replication == Some(ReplicationMode::Leaderless);
         match &self.data {
             None if is_on_disk(&self.backend) => {
                 Err(ConfigError::new("dir", format!("the backend `{}` needs a directory", self.backend))
@@ -646,9 +648,12 @@ impl Config {
                 Err(ConfigError::new("fsync", format!("the backend {:?} keeps nothing on disk", self.backend))
                     .with_hint("choose the backend `file`"))
             }
-            Some(_) if self.cluster.as_ref().is_some_and(|cluster| cluster.replicas > 1) => {
-                Err(ConfigError::new("backend", format!("`{}` does not work with several copies yet", self.backend))
-                    .with_hint("set `peer_listen` to `none` for one node, or `replicas` to 1 for a cluster on disk"))
+            Some(_) if self.cluster.as_ref().is_some_and(|cluster| cluster.replicas > 1 && is_leaderless(cluster)) => {
+                let problem = format!("`{}` does not work with several leaderless copies", self.backend);
+                Err(ConfigError::new("backend", problem).with_hint(
+                    "choose `file` or `tiered` and leave `replication` out; or set `replicas` to 1, or `peer_listen` \
+                     to `none`",
+                ))
             }
             Some(_) if self.cluster.as_ref().is_some_and(|cluster| cluster.dir.is_none()) => {
                 Err(ConfigError::new("dir", "a node with data on disk must keep its identity in its cluster, too")

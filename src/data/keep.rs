@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
-use gridkv_engine::disk::{DataDirectory, DiskSpace, DiskUpkeep, FileRead, Log, LogCut, Restored};
+use gridkv_engine::disk::{DataDirectory, DiskSpace, DiskUpkeep, FileRead, Log, LogCut, NoteReader, Restored};
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::Store;
 
@@ -74,6 +74,12 @@ pub(crate) struct CoreLog {
     has_old_files: bool,
     /// The first core has it for the node.
     upkeep: Option<DiskUpkeep>,
+    /// Output waits for a sync until the log is on disk up to there; `u64::MAX` until the end of the turn.
+    sync_upto: u64,
+    /// For a backup of the cluster: the log's length beyond which output waits, and until when.
+    hold: Option<(u64, Instant)>,
+    /// Whether output has waited for the disk since the look before the last.
+    is_hanging: bool,
     /// A backup asks where the log is at a moment.
     cut: Option<WantedCut>,
     /// When this core must begin the next backup of the node, if it is the one that does.
@@ -118,12 +124,13 @@ impl CoreLog {
         store: &mut Store,
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
+        notes: &mut NoteReader<'_>,
     ) -> Result<(CoreLog, Restored), Error> {
         place.keep_history(history);
         let upkeep = (store.owned().start == 0).then(|| DiskUpkeep::start(place, LEAST_SPACE)).transpose();
         let upkeep = upkeep.map_err(|error| Error::os("starting a thread for the data directory", error))?;
         store.set_disk_full(place.space().free < LEAST_FOR_COLD_FILES);
-        let (log, restored) = Log::open_within(place, store, wake, room)?;
+        let (log, restored) = Log::open_with_notes(place, store, wake, room, notes)?;
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
         let Some(journal) = store.journal() else {
@@ -162,6 +169,9 @@ impl CoreLog {
             written_at_look: 0,
             has_old_files: restored.records > 0,
             upkeep,
+            sync_upto: 0,
+            hold: None,
+            is_hanging: false,
             cut: None,
             next_backup,
         };
@@ -183,11 +193,14 @@ impl CoreLog {
             self.cut = None;
         }
         gate.note(log.written());
-        if self.fsync == Fsync::Always {
-            gate.release(log.synced());
+        self.sync_upto = self.sync_upto.min(log.written());
+        self.hold.take_if(|(_, until)| *until <= Instant::now());
+        let held = self.hold.map_or(u64::MAX, |(length, _)| length);
+        if self.fsync == Fsync::Always || log.synced() < self.sync_upto {
+            gate.release(log.synced().min(held));
             log.sync();
         } else {
-            gate.release(log.appended());
+            gate.release(log.appended().min(held));
         }
         store.set_log_behind(gate.is_congested());
         if let Some(why) = log.failure() {
@@ -198,6 +211,29 @@ impl CoreLog {
             drop(log);
             self.limit_changes(store);
         }
+    }
+
+    /// Has further output wait for a sync of all changes up to the end of this turn.
+    pub(crate) fn sync_first(&mut self) {
+        self.sync_upto = u64::MAX;
+    }
+
+    /// Returns where the log is, and holds all output that later changes precede: until [`CoreLog::release`], or that
+    /// time at most.
+    pub(crate) fn hold(&mut self, until: Instant) -> LogCut {
+        let log = self.log.borrow();
+        self.hold = Some((log.written(), until));
+        log.cut()
+    }
+
+    /// Ends the hold. Returns false if its time was over before.
+    pub(crate) fn release(&mut self) -> bool {
+        self.hold.take().is_some()
+    }
+
+    /// Whether the disk has taken no write for a second.
+    pub(crate) fn is_hanging(&self) -> bool {
+        self.is_hanging
     }
 
     /// Keeps the next turn's changes within the room of the log.
@@ -364,7 +400,8 @@ impl CoreLog {
             let log = self.log.borrow();
             let (dir, is_short) = (log.place().dir(), log.is_short_of_room());
             let waited_at = std::mem::replace(&mut self.waited_at, (!gate.is_open()).then(|| gate.safe()));
-            if waited_at == Some(gate.safe()) && self.hangs.due(unix_ms()).is_some() {
+            self.is_hanging = waited_at == Some(gate.safe());
+            if self.is_hanging && self.hangs.due(unix_ms()).is_some() {
                 match is_short {
                     true => tracing::error!(?dir, "the disk is full in the middle of a write: replies wait for room"),
                     false => tracing::warn!(?dir, "the disk has taken no write for a second: replies wait for it"),

@@ -66,8 +66,8 @@ pub(crate) fn prepare(
         let hint = format!("start it with a backend {there}, or choose another --dir");
         return Err(StartError::Cluster { why, hint: Some(hint) }.into());
     }
-    if known.as_ref().is_some_and(|map| map.replication == ReplicationMode::Log) && storage != NodeStorage::Memory {
-        let why = "its directory belongs to a cluster with --replication log, which keeps no values on disk".to_owned();
+    if known.as_ref().is_some_and(|map| map.replication == ReplicationMode::Log) && storage == NodeStorage::Scratch {
+        let why = "its directory belongs to a cluster with --replication log, which `lsm-memory` lacks".to_owned();
         let hint = "start it with a backend in memory, or choose another --dir".to_owned();
         return Err(StartError::Cluster { why, hint: Some(hint) }.into());
     }

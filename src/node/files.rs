@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_cluster::map::{Map, NodeStorage};
-use gridkv_engine::disk::{DataDirectory, SHARDS_FILE};
+use gridkv_engine::disk::{self, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{Directory, Opened};
@@ -21,6 +21,8 @@ pub(super) struct NodeFiles {
     pub(super) member: Option<(Opened, NodeStorage)>,
     /// Its data, if it has files for that.
     pub(super) place: Option<Arc<DataDirectory>>,
+    /// The cluster with the replicated log that it remembers, or 0.
+    pub(super) logged_cluster: u64,
 }
 
 impl NodeFiles {
@@ -34,11 +36,14 @@ impl NodeFiles {
         let open = |of: &ClusterConfig| patience.wait_for(|| Directory::open(of.dir.as_deref(), unix_ms(), random));
         let own = config.cluster.as_ref().map(open).transpose()?;
         let Some(data) = &config.data else {
-            return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None });
+            return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None, logged_cluster: 0 });
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
         if !is_scratch {
             check_level(&data.dir)?;
+            if DataDirectory::is_half_set_aside(&data.dir) {
+                DataDirectory::set_aside(&data.dir)?;
+            }
             check_shards(&data.dir, config.shards.get().into(), own.as_ref())?;
         }
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
@@ -56,8 +61,52 @@ impl NodeFiles {
             () if place.has_changes()? => NodeStorage::UsedDisk,
             () => NodeStorage::EmptyDisk,
         };
-        Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)) })
+        let known = own.as_ref().and_then(|own| own.remembered.known());
+        let logged_cluster = known.filter(Map::has_log).map_or(0, |map| map.cluster);
+        Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster })
     }
+}
+
+/// Whether other nodes have a copy of all that this one has.
+fn can_be_refilled(own: &Opened) -> bool {
+    own.remembered.known().is_some_and(|map| map.last_life_of(own.id).is_some_and(|life| map.can_refill(life.no)))
+}
+
+/// Sets the data files aside after a start has failed, if they are damaged and other nodes can replace them. Returns
+/// whether the next start begins empty.
+pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
+    let (Some(data), Some(cluster)) = (&config.data, &config.cluster) else { return false };
+    let is_refilled = || Directory::open(cluster.dir.as_deref(), unix_ms(), 0).is_ok_and(|own| can_be_refilled(&own));
+    let is_damaged = || match disk::check(&data.dir) {
+        Ok(reports) => reports.iter().any(|report| matches!(report.state, FileState::Faulty(_))),
+        // Its layout is missing, or makes no sense.
+        Err(DiskError::Layout { .. }) => !is_of_later_format(&data.dir),
+        Err(_) => false,
+    };
+    let is_about_files = matches!(error, Error::Start(why) if why.to_string().contains(&*data.dir.to_string_lossy()));
+    let has_files = || fs::read_dir(&data.dir).is_ok_and(|mut files| files.any(|file| file.is_ok_and(is_log)));
+    if !is_about_files || DataDirectory::is_backup(&data.dir) || !has_files() || !is_refilled() || !is_damaged() {
+        return false;
+    }
+    match DataDirectory::set_aside(&data.dir) {
+        Ok(folder) => tracing::error!(
+            %error,
+            ?folder,
+            "the data on disk is damaged: its files are set aside, and this node gets its copies from the others"
+        ),
+        Err(why) => tracing::error!(%why, "the damaged files cannot be set aside"),
+    }
+    !DataDirectory::exists(&data.dir)
+}
+
+fn is_log(file: fs::DirEntry) -> bool {
+    file.path().extension().is_some_and(|kind| kind == "log" || kind == "snapshot") || file.file_name() == "files"
+}
+
+/// Whether a newer program has made the layout. That is no damage.
+fn is_of_later_format(data: &Path) -> bool {
+    let text = fs::read_to_string(data.join("layout")).unwrap_or_default();
+    text.lines().filter_map(|line| line.strip_prefix("format = ")?.parse::<u32>().ok()).any(|format| format > 2)
 }
 
 /// Refuses a backup, and to begin a data directory one level from an existing one: `--dir DIR` keeps its data in
@@ -83,7 +132,20 @@ fn check_level(data: &Path) -> Result<(), Error> {
 fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), Error> {
     let found = fs::read_to_string(data.join(SHARDS_FILE)).ok().as_deref().and_then(Holdings::parse);
     let expected = own.and_then(|own| Some(Holdings::of(&own.remembered.known().filter(Map::is_on_disk)?, own.id)));
+    let is_refilled = own.is_some_and(can_be_refilled);
     let (problem, hint) = match (found, expected) {
+        (None, Some(expected)) if is_refilled => {
+            if expected.count() > 0 && !DataDirectory::exists(data) {
+                tracing::warn!(dir = ?data, "the data directory is empty: this node gets its copies from the others");
+            }
+            return Ok(());
+        }
+        // The log finds out how old it is.
+        (Some(found), Some(expected)) if is_refilled && found.is_of_same_cluster(&expected) => return Ok(()),
+        (Some(_), Some(_)) if is_refilled => (
+            "has the data of another cluster".to_owned(),
+            "put the node's own data there, or move this away: the other nodes then send it its copies",
+        ),
         (_, Some(expected)) if expected.count() > 0 && !DataDirectory::exists(data) => (
             "has no data, but this node holds the only copy of some shards".to_owned(),
             "mount its disk, or restore its backup there; to go on without that data, `gridkv-node admin remove` this \
@@ -99,7 +161,7 @@ fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), E
         ),
         (Some(found), None) if (1..total).contains(&found.count()) => (
             format!("is a part of a cluster, with {} of {total} shards", found.count()),
-            "start its node as before, with --replicas 1 and --peer-listen; `gridkv-node import` sends the data to any \
+            "start its node as before, with --peer-listen; `gridkv-node import` sends the data to any \
              cluster; to use this part alone, copy it, and remove the file `shards` of the copy",
         ),
         _ => return Ok(()),

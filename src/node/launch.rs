@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use gridkv_cluster::log::LogRecovery;
 use gridkv_engine::backend::Backend;
 use gridkv_engine::disk::{DataDirectory, Restored};
+use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::peer::{Links, PeerIdentity};
@@ -26,7 +28,7 @@ use crate::clock::unix_ms;
 use crate::cluster::control::{ControlDriver, Opening};
 use crate::cluster::part::{self, ClusterPart};
 use crate::config::settings::{Facts, Settings};
-use crate::config::{Config, SCRATCH_BACKEND};
+use crate::config::{Config, Fsync, SCRATCH_BACKEND};
 use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
@@ -66,6 +68,8 @@ pub(crate) struct CoreStart {
     pub(crate) cluster: Option<ClusterStart>,
     /// The node's data directory, if it has one.
     pub(crate) place: Option<Arc<DataDirectory>>,
+    /// The cluster with the replicated log that the node remembers, or 0.
+    pub(crate) logged_cluster: u64,
 }
 
 /// What a core needs to start in a cluster.
@@ -116,13 +120,23 @@ pub(crate) fn start_core(
 }
 
 /// Reads the data that the node has on disk for this core's shards.
-fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -> Result<CoreLog, Error> {
+fn open_kept(
+    start: &CoreStart,
+    place: &Arc<DataDirectory>,
+    store: &mut Store,
+) -> Result<(CoreLog, LogRecovery), Error> {
     let Some(config) = &start.config.data else { unreachable!("a place is where the configuration says") };
     let (signal, began) = (start.signal.clone(), Instant::now());
     tracing::info!(core = start.id.0, "reading data from disk");
     let room = |more| start.config.check_loading(start.facts.cores, more);
-    let (kept, restored) =
-        CoreLog::open(place, config, start.config.keep_history, store, move || signal.post(), &room)?;
+    let backlog = part::backlog_bytes(&start.config);
+    let mut recovery = LogRecovery::new(store.owned(), start.logged_cluster, config.fsync == Fsync::Always, backlog);
+    let (history, notes) = (start.config.keep_history, &mut |note: ShardNote<'_>| recovery.on_note(note));
+    let (kept, restored) = CoreLog::open(place, config, history, store, move || signal.post(), &room, notes)?;
+    if !restored.torn.is_empty() {
+        recovery.on_torn_end();
+    }
+    recovery.finish(store);
     let core = start.id.0;
     for (path, bytes) in &restored.torn {
         tracing::warn!(
@@ -136,7 +150,7 @@ fn open_kept(start: &CoreStart, place: &Arc<DataDirectory>, store: &mut Store) -
     let keys = store.stats().keys;
     tracing::info!(core, files, bytes, records, keys, took = ?began.elapsed(), "data was read from disk");
     super::old_keys::warn_of_doubt(core, place, store)?;
-    Ok(kept)
+    Ok((kept, recovery))
 }
 
 fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
@@ -145,7 +159,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     if let Some(place) = start.place.as_ref().filter(|_| start.config.backend != SCRATCH_BACKEND) {
         start.topology.lifecycle.copy.open(place.dir());
     }
-    let kept = start.place.take().map(|place| open_kept(&start, &place, &mut store)).transpose()?;
+    let (kept, recovery) = start.place.take().map(|place| open_kept(&start, &place, &mut store)).transpose()?.unzip();
     let ring = match ring {
         // The ring also reads values from disk, which a backend of the application may have.
         None if store.is_tiered() => Some(Ring::with_io(ring_config(&start.config.limits), start.facts.io.io)?),
@@ -173,7 +187,9 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         let core = start.id.index();
         let links = Links::new(part::link_config(core, &start.config), place.identity, start.id.0);
         let opened = connections.open_links(links, (core == 0).then_some(place.peer), place.seal)?;
-        cluster_part = Some(ClusterPart::new(&start.store, config.timeout, start.config.clone(), place.identity)?);
+        let part = ClusterPart::new(&start.store, config.timeout, start.config.clone(), place.identity)?;
+        let part = cluster_part.insert(part);
+        recovery.into_iter().for_each(|recovery| part.set_disk(recovery));
         if let (Some(opening), Some((_, gossip))) = (place.opening, opened) {
             control = Some(ControlDriver::new(opening, gossip, start.topology.cores()));
         }

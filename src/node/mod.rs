@@ -122,7 +122,14 @@ impl Drop for RunningNode {
 ///
 /// # Errors
 /// [`Error::Start`]: what is missing and how to get it. Nothing keeps running.
-pub(crate) fn start(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
+pub(crate) fn start(config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
+    match start_once(config.clone(), read_cache) {
+        Err(error) if files::set_damage_aside(&config, &error) => start_once(config, read_cache),
+        started => started,
+    }
+}
+
+fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
     config.validate()?;
     // Apply the limits of a cluster even before other nodes join: longer values would be a problem then.
     config.complete();
@@ -148,7 +155,7 @@ pub(crate) fn start(mut config: Config, read_cache: Option<u64>) -> Result<Runni
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
     core_addresses.iter().try_for_each(|addr| patience.port(*addr).map(drop))?;
     let seed = config.seed.unwrap_or_else(clock::random_seed);
-    let NodeFiles { member, place } = NodeFiles::open(&config, &patience, seed)?;
+    let NodeFiles { member, place, logged_cluster } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
     let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
@@ -236,6 +243,7 @@ pub(crate) fn start(mut config: Config, read_cache: Option<u64>) -> Result<Runni
             keys: keys.shared(),
             users: users.clone(),
             place: place.clone(),
+            logged_cluster,
         };
         let alive = Alive { topology: topology.clone(), core: start.id, _alive: alive.clone() };
         pulses.push(thread.pulse.clone());

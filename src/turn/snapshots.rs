@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::disk::{Snapshot, SnapshotStep};
 
 use crate::clock::unix_ms;
+use crate::cluster::ClusterPart;
 use crate::commands::saving::back_up_by_schedule;
 use crate::cores::{Core, CoreRc, Counted};
 use crate::executor::{self, BackgroundQueue};
@@ -30,6 +31,9 @@ impl Core {
         while self.state.borrow().kept.as_ref().is_some_and(|kept| kept.snapshotting) {
             executor::sleep(FOR_THE_DISK).await;
         }
+        if let Some(part) = &mut *self.cluster_part.borrow_mut() {
+            part.close(&mut self.state.borrow_mut().store);
+        }
         self.keep();
         let state = &mut *self.state.borrow_mut();
         if let Some(kept) = &mut state.kept {
@@ -49,7 +53,8 @@ pub(crate) fn attend(core: &CoreRc, queue: BackgroundQueue) {
     let state = &mut *core.state.borrow_mut();
     let Some(kept) = &mut state.kept else { return };
     kept.attend(&mut state.store, &mut state.gate, &core.topology.lifecycle);
-    if !kept.snapshotting && kept.needs_snapshot(&mut state.store) && !core.stopping() {
+    let is_allowed = core.cluster_part.borrow().as_ref().is_none_or(ClusterPart::allows_snapshot);
+    if is_allowed && !kept.snapshotting && kept.needs_snapshot(&mut state.store) && !core.stopping() {
         (kept.wanted, kept.snapshotting) = (false, true);
         queue.spawn_later(counted(core, run_snapshot(core.clone())));
     }
@@ -109,6 +114,9 @@ async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
     let Some(mut snapshot) = start(core)? else { return Ok(None) };
     while !core.stopping() {
         // A slice must not contain changes that are not in the log.
+        if let Some(part) = &mut *core.cluster_part.borrow_mut() {
+            part.record_changes(&mut core.state.borrow_mut());
+        }
         core.keep();
         let step = {
             let state = &mut *core.state.borrow_mut();
@@ -116,7 +124,13 @@ async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
             if kept.is_full() {
                 return Err("the disk is nearly full".to_owned());
             }
+            let had_switched = snapshot.has_switched();
             let step = snapshot.step(&mut kept.log.borrow_mut(), &mut state.store);
+            if let Some(part) =
+                core.cluster_part.borrow_mut().as_mut().filter(|_| snapshot.has_switched() && !had_switched)
+            {
+                part.on_new_log(&mut state.store);
+            }
             step.map_err(|error| error.to_string())?
         };
         match step {

@@ -25,6 +25,11 @@ pub enum RequestKind {
     Clear = 3,
     /// Compares the digests of the shard's replicas at one position. The log begins these itself.
     Check = 4,
+    /// Changes nothing. Once its level's replicas hold it, they hold this core's earlier writes. It has no bytes, and
+    /// an empty reply.
+    Barrier = 5,
+    /// A barrier that each replica confirms only when its disk has it.
+    Sync = 6,
 }
 
 /// A request for one shard. The writes that one core begins on a shard run in that order, each at most once.
@@ -123,6 +128,8 @@ pub struct LogLimits {
     pub record_bytes: usize,
     /// The time between two comparisons of a changing shard's digests.
     pub check_ms: Millis,
+    /// How long a promotion waits for an absent replica, if those that have answered may have lost their ends.
+    pub patience_ms: Millis,
 }
 
 impl Default for LogLimits {
@@ -139,6 +146,7 @@ impl Default for LogLimits {
             message_bytes: (64 << 20) + (128 << 10),
             record_bytes: 256 << 20,
             check_ms: 10_000,
+            patience_ms: 30_000,
         }
     }
 }
@@ -169,6 +177,12 @@ pub struct ReplicationStats {
     pub synced_bytes: u64,
     /// How often a replica differed from its primary at the same position, or could not apply a record.
     pub mismatches: u64,
+    /// How often a replica had a committed record that this primary's log lacks.
+    pub lost_commits: u64,
+    /// Values on disk that could not be read, and were fetched from another replica.
+    pub damaged_values: u64,
+    /// Copies that are back from disk, and have not caught up.
+    pub returning: u64,
     /// Shards whose primary is this node.
     pub primaries: u64,
     /// Shards in a full sync.
@@ -215,6 +229,8 @@ pub struct CopyState {
     pub is_whole: bool,
     /// Whether this is a primary that runs requests.
     pub is_serving: bool,
+    /// Whether an earlier life has left it, and it has not caught up. `commit` is then only the last record it shows.
+    pub is_returning: bool,
 }
 
 /// How far a comparison of replicas is that somebody has asked for, or how it ended.

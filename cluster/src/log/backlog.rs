@@ -82,6 +82,8 @@ pub(super) struct RecordLog {
     pub(super) origins: OriginTable,
     /// The newest shard epoch whose first record this log has had.
     pub(super) epoch: u64,
+    /// It has got a `Sync` since its shard's last turn.
+    pub(super) wants_sync: bool,
     /// The first bytes of a long record, and the position before it.
     part: Option<Box<(LogPosition, Vec<u8>)>>,
 }
@@ -170,12 +172,19 @@ impl RecordLog {
         LogRecord::read(&self.bytes[self.bytes_until(index - 1)..]).expect("it was read before it was kept").0
     }
 
+    /// The bytes of the records after one index, up to another.
+    #[inline]
+    pub(super) fn records(&self, after: u64, until: u64) -> &[u8] {
+        &self.bytes[self.bytes_until(after)..self.bytes_until(until)]
+    }
+
     /// Appends a record. Returns its index.
     #[inline]
     pub(super) fn push(&mut self, record: &LogRecord<'_>) -> u64 {
         record.write(&mut self.bytes);
         self.ends.push(self.bytes.len() as u32);
         let index = self.last().index;
+        self.wants_sync |= record.kind == RecordKind::Sync;
         if record.kind == RecordKind::Epoch {
             self.epoch = record.id;
             if record.word() != self.last_term {

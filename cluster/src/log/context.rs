@@ -8,7 +8,9 @@ use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::store::Store;
 
 use super::api::{LogLimits, ReplicationStats};
+use super::cold::ColdReads;
 use super::links::{CoreLinks, LinkIndex};
+use super::notes::NoteWriter;
 use super::wire::LogSection;
 use crate::ids::Now;
 use crate::map::Placement;
@@ -69,6 +71,11 @@ pub(super) struct LogCommons {
     pub(super) wanted: Vec<KeyHash>,
     /// Whether the driver runs requests itself, unrecorded.
     pub(super) is_solo: bool,
+    /// Set if the store's journal outlasts the process.
+    pub(super) disk: Option<NoteWriter>,
+    /// The output of this turn must wait for a sync.
+    pub(super) wants_sync: bool,
+    pub(super) cold: ColdReads,
     pub(super) spare: Vec<Vec<u8>>,
 }
 

@@ -17,6 +17,7 @@ use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
 use super::backlog::RecordLog;
 use super::context::ShardContext;
 use super::record::RecordKind;
+use super::returning::ReturnedCopy;
 use super::sync::FullSync;
 use super::wire::LogStanding;
 use crate::ids::LogPosition;
@@ -34,6 +35,9 @@ pub(super) struct ShardCopy {
     /// The last record that the store shows. Never below the log's base.
     pub(super) applied: u64,
     pub(super) sync: Option<Box<FullSync>>,
+    pub(super) returned: Option<Box<ReturnedCopy>>,
+    /// The end of the tail that the journal has last got.
+    pub(super) noted: LogPosition,
 }
 
 impl ShardCopy {
@@ -48,26 +52,29 @@ impl ShardCopy {
     pub(super) fn shows(&self, position: LogPosition) -> bool {
         let reaches = |index| self.log.position(index).is_some_and(|at| at >= position);
         self.is_whole()
+            && self.returned.is_none()
             && (reaches(self.applied.min(self.log.commit()))
                 || self.log.has(position) && self.applied >= position.index)
     }
 
     pub(super) fn standing(&self, cx: &ShardContext<'_>) -> LogStanding {
         let claim = self.sync.as_ref().map(|sync| sync.claim).filter(|_| !cx.core.planted.has(Bug::SyncingCounts));
-        LogStanding { base: self.log.base(), commit: self.log.committed(), last: self.log.last(), claim }
+        let (base, commit, last) = (self.log.base(), self.log.committed(), self.log.last());
+        LogStanding { base, commit, last, claim, sure: self.sure_commit(), worth: self.worth() }
     }
 
     /// Continues from whatever the store has. No other log has this position, so every other replica is synced.
     pub(super) fn skip(&mut self, term: u64) {
         let base = LogPosition { term, index: self.log.last().index + 1 };
         let log = RecordLog::after(base, std::mem::take(&mut self.log.origins), self.log.epoch);
-        *self = ShardCopy { log, applied: base.index, sync: None };
+        *self = ShardCopy { log, applied: base.index, ..ShardCopy::default() };
     }
 
     /// Begins a full sync, or begins it again.
-    pub(super) fn begin_sync(&mut self, cx: &ShardContext<'_>, differed: bool) {
+    pub(super) fn begin_sync(&mut self, cx: &mut ShardContext<'_>, differed: bool) {
         let claim = self.sync.as_ref().map_or(self.log.last(), |sync| sync.claim);
-        self.sync = Some(FullSync::new(cx, claim, differed));
+        self.sync = Some(FullSync::new(cx.store, cx.shard, claim, differed));
+        self.note_state(cx.store, cx.core, cx.shard);
     }
 
     /// The store does not show what the log says: a bug, broken memory, or a backend that has failed.
@@ -86,11 +93,18 @@ impl ShardCopy {
             let fits = match record.kind {
                 RecordKind::Check => cursor.is_some() || record.word() == digest_word(&cx.store.digest(cx.shard)),
                 _ if cx.core.planted.has(Bug::ChangeLeftOut) && self.applied.is_multiple_of(23) => true,
-                _ => record.changes.is_empty() || cx.store.replay(cx.shard, record.changes, cursor).is_ok(),
+                _ if record.changes.is_empty() => true,
+                _ if cursor.is_some() => cx.store.journaled(|it| it.replay(cx.shard, record.changes, cursor)).is_ok(),
+                _ => cx.store.replay(cx.shard, record.changes, None).is_ok(),
             };
-            if !fits {
-                self.on_mismatch(cx);
+            if fits {
+                self.note_applied(cx);
+                continue;
             }
+            self.on_mismatch(cx);
+            // The store may have some of the changes, and the journal has none.
+            let changes = Changes::new(self.log.record(self.applied).changes).flatten();
+            changes.filter_map(|change| key_of(&change)).for_each(|key| cx.store.discard(cx.shard, key));
         }
     }
 
@@ -103,8 +117,9 @@ impl ShardCopy {
         }
         cx.store.commit(cx.shard, self.log.commit());
         self.applied = self.applied.min(self.log.commit());
-        if cx.store.roll_back(cx.shard, self.log.commit()).is_err() {
-            self.on_mismatch(cx);
+        match cx.store.journaled(|store| store.roll_back(cx.shard, self.log.commit())) {
+            Ok(()) => self.note_state(cx.store, cx.core, cx.shard),
+            Err(_) => self.on_mismatch(cx),
         }
     }
 

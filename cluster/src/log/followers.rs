@@ -105,6 +105,8 @@ impl LogFollower {
         }
         (self.rewound_round, self.quiet_since) = (cx.core.links.round(), None);
         let Some(common) = log.common_with(standing.last, standing.commit) else {
+            let is_lost = standing.sure.index > log.base() && !log.has(standing.sure) && standing.claim.is_none();
+            cx.core.stats.lost_commits += u64::from(is_lost);
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
             let (base, origins) = (log.committed(), pack_origins(&log.origins));
             // The record that begins the epoch may be among those that it never gets.
@@ -113,7 +115,7 @@ impl LogFollower {
             return cx
                 .send(self.link, &LogSection::Restart { base, answers: standing.commit, epoch, origins: &origins });
         };
-        log.commit_until(standing.commit.index.min(common.index));
+        log.commit_until(standing.sure.index.min(common.index));
         (self.next, self.is_due) = (Some(LogCursor { after: common.index, offset: 0 }), true);
         (self.is_whole, self.holds) = (standing.claim.is_none(), common.index);
         if self.is_whole {
@@ -158,14 +160,17 @@ impl LogFollower {
             let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
             let (commit, commits) = (log.commit(), self.is_pair && end.after >= term_start);
             let asks = std::mem::take(&mut self.is_due) || asks;
-            cx.send(self.link, &LogSection::Append(Append { prev, offset: next.offset, commit, commits, asks, bytes }));
+            // A primary that is back from disk does not know its commit before that of its term.
+            let told = if commit < term_start && cx.core.disk.is_some() { 0 } else { commit };
+            let append = Append { prev, offset: next.offset, commit: told, commits, asks, bytes };
+            cx.send(self.link, &LogSection::Append(append));
             (next, self.told_commit) = (end, commit);
         }
         self.next = Some(next);
         if let Some(page) = self.page.take_if(|_| cx.core.links.has_room(self.link)) {
             let shows = if cx.core.planted.has(Bug::PageShowsTail) { log.last().index } else { log.commit() };
             cx.store.commit(cx.shard, shows);
-            page.answer(cx, self.link, log.commit());
+            self.page = (!page.answer(cx, self.link, log.commit())).then_some(page);
         }
     }
 }

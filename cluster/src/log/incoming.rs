@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use gridkv_engine::Millis;
 
 use super::api::{RequestKind, RequestRunner};
+use super::cold::is_at_hand;
 use super::context::{RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_tail};
 use super::primary::Primary;
@@ -140,7 +141,10 @@ fn read_alone(
         return false;
     }
     let link = cx.core.links.find(incoming.from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
-    let Some(link) = link.filter(|_| !meets_tail(cx, runner, request.bytes)) else { return false };
+    let Some(link) = link.filter(|_| !meets_tail(cx, runner, request.bytes) && is_at_hand(cx, runner, request.bytes))
+    else {
+        return false;
+    };
     let reply = copy.read(cx, runner, request.bytes, None);
     cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
     cx.core.recycle(reply);

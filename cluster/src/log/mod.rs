@@ -16,6 +16,8 @@
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
+//! | `notes`, `recovery`, `returning` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `cold` | when a request waits for a value on disk |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
@@ -29,18 +31,22 @@
 
 mod api;
 mod backlog;
+mod cold;
 mod context;
 mod copy;
 mod followers;
 mod incoming;
 mod links;
 mod memory;
+mod notes;
 mod primary;
 mod progress;
 mod promotion;
 mod record;
+mod recovery;
 mod replica;
 mod requests;
+mod returning;
 mod shard;
 mod shards;
 mod sync;
@@ -51,5 +57,6 @@ mod waiters;
 mod wire;
 
 pub use api::*;
+pub use recovery::LogRecovery;
 pub use shards::LogShards;
 pub use wire::{LogWireError, is_log_message};

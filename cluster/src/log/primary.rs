@@ -15,6 +15,7 @@ use gridkv_engine::store::ShardRole;
 
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::backlog::OriginTable;
+use super::cold::is_at_hand;
 use super::context::{RETRY_MS, ShardContext, prefetch_whole};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
@@ -47,6 +48,7 @@ impl Primary {
     pub(super) fn new(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, answers: &[(NodeNo, LogStanding)]) -> Primary {
         if copy.log.is_void() {
             copy.skip(cx.term);
+            copy.note_state(cx.store, cx.core, cx.shard);
         }
         let term_start = copy.log.last().index + 1;
         let mut primary = Primary {
@@ -211,7 +213,13 @@ impl Primary {
         if cx.store.role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
             return false;
         }
+        if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
+            return false;
+        }
         let (index, answer, bytes) = match request.kind {
+            RequestKind::Barrier | RequestKind::Sync => {
+                (barrier(cx, copy, origin, request), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
+            }
             RequestKind::Check => (self.check(cx, copy, (origin, request.id)), WaiterAnswer::Check, Vec::new()),
             RequestKind::Clear => {
                 (clear(cx, copy, origin, request.id), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
@@ -246,7 +254,7 @@ impl Primary {
         let found = records.find(|(_, record)| record.origin == origin && record.id <= request.id);
         let (index, answer, note) = match found {
             Some((index, record)) if record.id == request.id => match record.kind {
-                RecordKind::Request => (index, WaiterAnswer::Reply(ReplyKind::Final), record.note),
+                RecordKind::Request | RecordKind::Sync => (index, WaiterAnswer::Reply(ReplyKind::Final), record.note),
                 RecordKind::Check => (index, WaiterAnswer::Check, &[][..]),
                 _ => (index, WaiterAnswer::Reply(ReplyKind::Lost), &[][..]),
             },
@@ -280,6 +288,7 @@ impl Primary {
         let link = cx.core.links.find(origin, cx.shard).filter(|_| token.is_none());
         if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
             || !remove_expired(cx, runner, request.bytes)
+            || !is_at_hand(cx, runner, request.bytes)
         {
             return false;
         }
@@ -326,7 +335,10 @@ fn demand_here(cx: &ShardContext<'_>, request: &Forward<'_>) -> Demand {
 #[inline]
 fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>) -> u64 {
     let index = copy.log.push(record);
-    copy.applied += u64::from(copy.applied + 1 == index);
+    if copy.applied + 1 == index {
+        copy.applied = index;
+        copy.note_applied(cx);
+    }
     cx.core.stats.records += 1;
     index
 }
@@ -338,6 +350,7 @@ fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogReco
     cx.store.seal_changes(cx.shard, index);
     debug_assert_eq!(copy.applied + 1, index, "only a primary that serves changes its store");
     copy.applied = index;
+    copy.note_applied(cx);
     cx.core.stats.records += 1;
     index
 }
@@ -394,6 +407,12 @@ fn write(
     let (kind, note) =
         if reply.len() <= KEPT_REPLY { (RecordKind::Request, &reply[..]) } else { (RecordKind::LongRequest, &[][..]) };
     (push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note, changes: &[] }), reply)
+}
+
+#[cold]
+fn barrier(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, request: &Forward<'_>) -> u64 {
+    let kind = if request.kind == RequestKind::Sync { RecordKind::Sync } else { RecordKind::Request };
+    push(cx, copy, &LogRecord { kind, origin, id: request.id, note: &[], changes: &[] })
 }
 
 /// Appends a record that empties the shard. The store applies it at its commit, like a replica.

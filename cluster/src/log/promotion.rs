@@ -8,6 +8,9 @@
 //! A replica in a full sync has no log to offer. It counts, but only beside a whole one that is as far as it ever was.
 //! If there is none, the new primary reports that: the map cannot show it.
 //!
+//! A replica that is back from disk may not count (`returning`). If too few do once all have answered, the new primary
+//! reports that, too. The map then counts a possible loss, and the best of them wins.
+//!
 //! Not here: who is named (the map), and the first record of the term (`primary`).
 
 use gridkv_engine::Millis;
@@ -15,15 +18,19 @@ use gridkv_engine::Millis;
 use super::backlog::LogCursor;
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::ShardCopy;
+use super::returning::CopyWorth;
 use super::wire::{Append, LogSection, LogStanding};
 use crate::ids::{LogPosition, NodeNo};
-use crate::map::majority;
+use crate::map::{Standing, majority};
 use crate::planted::Bug;
 
 /// How long the former primary is waited for if it seems to be alive. Its tail has the writes that were answered early.
 const FORMER_MS: Millis = 50;
 /// A source that sends nothing for so long is given up.
 const SOURCE_MS: Millis = 500;
+
+/// Beside a replica that is back from disk, those in reach are waited for: this part of the patience, as a divisor.
+const IN_REACH_PART: Millis = 3;
 
 /// The replica whose records are being fetched.
 #[derive(Clone, Debug)]
@@ -41,6 +48,7 @@ pub(super) struct Promotion {
     pub(super) answers: Vec<(NodeNo, LogStanding)>,
     /// The former primary, and until when it is waited for.
     former: (NodeNo, Millis),
+    began: Millis,
     ask_at: Millis,
     source: Option<FetchSource>,
     /// This copy cannot continue the best log, which is that node's.
@@ -52,7 +60,15 @@ pub(super) struct Promotion {
 impl Promotion {
     pub(super) fn new(now: Millis, former: NodeNo) -> Box<Promotion> {
         let former = (former, now + FORMER_MS);
-        Box::new(Promotion { answers: Vec::new(), former, ask_at: now, source: None, behind: None, is_hopeless: false })
+        Box::new(Promotion {
+            answers: Vec::new(),
+            former,
+            began: now,
+            ask_at: now,
+            source: None,
+            behind: None,
+            is_hopeless: false,
+        })
     }
 
     pub(super) fn on_standing(&mut self, from: NodeNo, standing: LogStanding) {
@@ -78,6 +94,7 @@ impl Promotion {
         if cx.placement().replicas.len() == 1 && copy.sync.is_some() {
             // There is nothing better than what the store has.
             copy.skip(cx.term);
+            copy.note_state(cx.store, cx.core, cx.shard);
         }
         if let Some(source) = self.source.take_if(|source| source.gives_up_at <= cx.now.mono) {
             self.answers.retain(|answer| answer.0 != source.node);
@@ -89,9 +106,7 @@ impl Promotion {
         self.is_hopeless = false;
         if self.source.is_none() {
             let Some((node, best)) = self.best(cx, copy) else {
-                let is_gone = |node| !cx.view.is_alive(node) && cx.view.map.member(node).is_none_or(|m| m.is_over());
-                let mut others = cx.placement().replicas.iter().filter(|r| !r.filling && r.node != cx.view.me);
-                self.is_hopeless = others.all(|r| is_gone(r.node) || self.has_answered(r.node));
+                self.is_hopeless = self.have_all_answered(cx) || self.has_waited_in_vain(cx, copy);
                 return false;
             };
             if node == cx.view.me {
@@ -123,6 +138,24 @@ impl Promotion {
         self.answers.iter().any(|answer| answer.0 == node)
     }
 
+    /// Whether no further complete replica can answer. On disk, a node that is away may return with its copy.
+    fn have_all_answered(&self, cx: &ShardContext<'_>) -> bool {
+        let has_ended = |standing| standing == Standing::Lost || standing == Standing::Away && cx.core.disk.is_none();
+        let is_gone = |node| !cx.view.is_alive(node) && cx.view.map.member(node).is_none_or(|m| has_ended(m.standing));
+        let mut others = cx.placement().replicas.iter().filter(|r| !r.filling && r.node != cx.view.me);
+        others.all(|r| is_gone(r.node) || self.has_answered(r.node))
+    }
+
+    /// Whether enough replicas have answered long ago, but some of them may have lost their ends.
+    fn has_waited_in_vain(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> bool {
+        let replicas = &cx.placement().replicas;
+        let complete = self.answers.iter().filter(|answer| replicas.iter().any(|r| r.node == answer.0 && !r.filling));
+        let worths = || complete.clone().map(|answer| answer.1.worth).chain([copy.worth()]);
+        self.began + cx.core.limits.patience_ms <= cx.now.mono
+            && worths().count() >= cx.view.map.sources(replicas.len())
+            && worths().any(|worth| worth > CopyWorth::Intact)
+    }
+
     fn ask(&mut self, cx: &mut ShardContext<'_>) {
         if self.ask_at > cx.now.mono {
             return;
@@ -143,7 +176,12 @@ impl Promotion {
         let own = (me, copy.standing(cx));
         let answers = || self.answers.iter().chain([&own]).filter(|answer| counts(answer.0));
         let need = replicas.len() - majority(replicas.len()) + 1;
-        if answers().count() < need && !planted.has(Bug::PromotionAsksNobody) {
+        let least = match () {
+            () if replicas.len() == 1 || planted.has(Bug::ShortCounts) => CopyWorth::Short,
+            () if self.have_all_answered(cx) => CopyWorth::Torn,
+            () => CopyWorth::Intact,
+        };
+        if answers().filter(|answer| answer.1.worth <= least).count() < need && !planted.has(Bug::PromotionAsksNobody) {
             return None;
         }
         let rank = |at: LogPosition| if planted.has(Bug::LongestLogWins) { (0, at.index) } else { (at.term, at.index) };
@@ -151,9 +189,14 @@ impl Promotion {
         let may_answer = |node| node != me && counts(node) && cx.view.is_alive(node) && !self.has_answered(node);
         // After an accepted loss void replicas count. They must not outvote one that has more data.
         let has_void = answers().any(|answer| answer.1.last == LogPosition::default());
+        // Neither must one that is back from disk: it may be older than it seems.
+        let has_returned = answers().any(|answer| answer.1.worth != CopyWorth::Current)
+            && cx.now.mono < self.began + cx.core.limits.patience_ms / IN_REACH_PART
+            && !planted.has(Bug::ShortCounts)
+            && !planted.has(Bug::OldDirectoryCounts);
         let waits = answers().any(|answer| answer.1.claim.is_some_and(|claim| claim > best.1.last))
             || may_answer(self.former.0) && cx.now.mono < self.former.1 && !planted.has(Bug::PromotionAsksNobody)
-            || has_void && replicas.iter().any(|r| may_answer(r.node));
+            || (has_void || has_returned) && replicas.iter().any(|r| may_answer(r.node));
         (!waits).then_some(*best)
     }
 }

@@ -31,6 +31,8 @@ pub(super) enum RecordKind {
     Epoch = 4,
     /// The note is the primary's digest. It may be a request, too.
     Check = 5,
+    /// A request without changes, which a replica confirms only after a sync of its disk.
+    Sync = 6,
 }
 
 /// A record, borrowed from where it lies.
@@ -81,6 +83,7 @@ impl<'a> LogRecord<'a> {
             3 => RecordKind::Upkeep,
             4 if note.len() == 8 => RecordKind::Epoch,
             5 if note.len() == 8 => RecordKind::Check,
+            6 => RecordKind::Sync,
             _ => return None,
         };
         Some((LogRecord { kind, origin: NodeNo((lengths >> 32) as u16), id: word & MAX_ID, note, changes }, length))

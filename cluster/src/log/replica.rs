@@ -24,18 +24,20 @@ pub(super) struct LogReplica {
     verified: u64,
     owes_ack: bool,
     owes_standing: bool,
+    /// Its disk is full, so it has refused the last records.
+    is_refusing: bool,
 }
 
 impl LogReplica {
     /// It tells the primary where it stands without being asked: the question may have come before the map.
     pub(super) fn new() -> LogReplica {
-        LogReplica { verified: 0, owes_ack: false, owes_standing: true }
+        LogReplica { verified: 0, owes_ack: false, owes_standing: true, is_refusing: false }
     }
 
     /// Whether the primary sends it records.
     #[inline]
     pub(super) fn is_following(&self) -> bool {
-        self.verified > 0
+        self.verified > 0 && !self.is_refusing
     }
 
     /// Handles a section of the primary.
@@ -58,6 +60,7 @@ impl LogReplica {
                     copy.begin_sync(cx, false);
                     (copy.log, copy.applied) = (RecordLog::after(base, unpack_origins(origins), epoch), base.index);
                     self.verified = base.index;
+                    copy.returned.iter_mut().for_each(|returned| returned.shown = 0);
                 }
                 self.owes_standing = true;
             }
@@ -84,6 +87,12 @@ impl LogReplica {
 
     #[inline]
     fn on_append(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, append: &Append<'_>) {
+        // A change that the journal cannot take would hold up all output of this core.
+        self.is_refusing = !cx.store.has_room_for_removals();
+        if self.is_refusing {
+            self.owes_ack = true;
+            return;
+        }
         let before = copy.log.last().index;
         let Some(LogCursor { after: index, .. }) = copy.log.accept(append.prev, append.offset, append.bytes, cx.term)
         else {
@@ -114,7 +123,7 @@ impl LogReplica {
             cx.send(primary, &LogSection::Standing(copy.standing(cx)));
         }
         if std::mem::take(&mut self.owes_ack) {
-            let is_whole = copy.is_whole() || cx.core.planted.has(Bug::SyncingCounts);
+            let is_whole = copy.is_whole() && !self.is_refusing || cx.core.planted.has(Bug::SyncingCounts);
             let differed = copy.sync.as_ref().is_some_and(|sync| sync.differed);
             cx.send(primary, &LogSection::Ack(Ack { index: self.verified, applied: copy.applied, is_whole, differed }));
         }
@@ -136,6 +145,9 @@ impl LogReplica {
                     Ok(true) => {
                         (copy.sync, self.owes_ack) = (None, true);
                         cx.core.stats.syncs += 1;
+                        copy.note_state(cx.store, cx.core, cx.shard);
+                        // Its next answer may confirm a `Sync` that it has never seen.
+                        cx.core.wants_sync = true;
                     }
                     Err(_) => return copy.on_mismatch(cx),
                 }
@@ -149,8 +161,9 @@ impl LogReplica {
         let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
         if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
             // A copy that is only behind goes on: its sync also removes entries.
-            match cx.placement().is_filling(cx.view.me) && is_too_full_to_fill(cx.store) {
+            match cx.placement().is_filling(cx.view.me) && (is_too_full_to_fill(cx.store) || cx.store.is_disk_full()) {
                 true => cx.core.stats.times_full += 1,
+                false if cx.store.is_disk_behind() => {}
                 false => sync.ask(cx, primary),
             }
         }

@@ -19,6 +19,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 
 use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
+use super::cold::is_at_hand;
 use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
 use super::incoming::can_read_alone;
@@ -101,9 +102,19 @@ pub(super) struct OwnRequests {
     queue: VecDeque<OwnRequest>,
     /// The last write that was answered. Reads that may be old are not older.
     seen: LogPosition,
+    /// The id of the last write that has begun.
+    last_write: u64,
+    /// The id and the copies of the last `Barrier` that was answered, and of the last `Sync`.
+    barriers: [(u64, u8); 2],
 }
 
 impl OwnRequests {
+    /// Whether some write is not known to be on so many replicas, or with `syncs` on their disks.
+    pub(super) fn needs_barrier(&self, syncs: bool, copies: u8) -> bool {
+        let covers = |&(id, held): &(u64, u8)| id > self.last_write && held >= copies;
+        self.last_write > 0 && !self.barriers[usize::from(syncs)..].iter().any(covers)
+    }
+
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
@@ -118,6 +129,9 @@ impl OwnRequests {
     #[inline]
     pub(super) fn begin(&mut self, core: &mut LogCommons, now: Millis, id: u64, request: &LogRequest<'_>) -> usize {
         let LogRequest { token, hash, kind, level, .. } = *request;
+        if matches!(kind, RequestKind::Blind | RequestKind::Conditional | RequestKind::Clear) {
+            self.last_write = id;
+        }
         let mut bytes = core.buffer();
         request.bytes.iter().for_each(|part| bytes.extend_from_slice(part));
         let (len, deadline) = (bytes.len(), now + core.limits.timeout_ms);
@@ -210,7 +224,13 @@ impl OwnRequests {
                 return true;
             };
             match result {
-                Ok(()) => {}
+                Ok(()) => {
+                    if let (RequestKind::Barrier | RequestKind::Sync, Level::Exactly(copies)) =
+                        (request.kind, request.level)
+                    {
+                        self.barriers[usize::from(request.kind == RequestKind::Sync)] = (request.id, copies);
+                    }
+                }
                 Err(RequestError::Failed(_)) => cx.core.stats.failed += 1,
                 Err(_) => cx.core.stats.unknown += 1,
             }
@@ -257,7 +277,10 @@ impl OwnRequest {
                 if route.copy.is_whole()
                     && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
                 {
-                    return self.read_here(cx, route.copy, runner);
+                    self.read_here(cx, route.copy, runner);
+                    if !is_overdue || self.progress != Cleared(index) {
+                        return;
+                    }
                 }
                 (self.progress, self.forwards) = (New, true);
             }
@@ -302,8 +325,12 @@ impl OwnRequest {
         cx.now.mono < self.deadline
     }
 
+    /// Runs a read on this core's copy, unless it must wait for the disk.
     #[inline]
     fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
+        if !is_at_hand(cx, runner, &self.bytes) {
+            return;
+        }
         self.reply = copy.read(cx, runner, &self.bytes, Some(self.token));
         self.progress = RequestProgress::Ended(Ok(()));
     }

@@ -104,6 +104,7 @@ impl LoggedShard {
             applied: *applied,
             is_whole: self.copy.is_whole(),
             is_serving,
+            is_returning: self.copy.returned.is_some(),
         }
     }
 
@@ -136,7 +137,38 @@ impl LoggedShard {
         self.end_role(cx);
         self.copy = ShardCopy::default();
         // What a failing backend keeps is replaced by the next full sync.
-        let _ = cx.store.drop_shard(self.id, 0);
+        let _ = cx.store.journaled(|store| store.drop_shard(self.id, 0));
+        self.copy.note_state(cx.store, cx.core, self.id);
+    }
+
+    /// This node's life has ended. On disk its copy waits for the next one.
+    pub(super) fn on_life_over(&mut self, cx: &mut ShardContext<'_>) {
+        if cx.core.disk.is_some() {
+            self.end_role(cx);
+            self.copy.on_life_over(cx.view.me);
+        } else {
+            self.drop_copy(cx);
+        }
+        self.requests.on_life_over();
+    }
+
+    /// A life on disk begins. Call it before [`LoggedShard::on_map`].
+    pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
+        self.losses = cx.placement().losses;
+        self.copy.on_new_life(cx);
+        self.copy.note_state(cx.store, cx.core, self.id);
+    }
+
+    /// Drops a value that cannot be read, and begins the full sync that brings it again.
+    #[cold]
+    pub(super) fn on_damaged(&mut self, cx: &mut ShardContext<'_>, key: &[u8]) {
+        cx.core.stats.damaged_values += 1;
+        if self.as_primary().is_some() {
+            self.end_role(cx);
+            self.role = LogRole::Promoting(Promotion::new(cx.now.mono, NodeNo(0)));
+        }
+        self.copy.begin_sync(cx, false);
+        cx.store.discard(self.id, key);
     }
 
     /// Adopts the placement; `cx.term` is its term.
@@ -149,9 +181,13 @@ impl LoggedShard {
                 self.copy.log.cut(self.copy.log.commit());
             }
         }
-        if std::mem::replace(&mut self.losses, placement.losses) != placement.losses && self.copy.sync.is_some() {
-            // It counts as it is.
-            self.copy = ShardCopy::default();
+        if std::mem::replace(&mut self.losses, placement.losses) != placement.losses {
+            if self.copy.sync.is_some() {
+                // It counts as it is.
+                self.copy = ShardCopy::default();
+            }
+            self.copy.on_loss();
+            self.copy.note_state(cx.store, cx.core, self.id);
         }
         self.link = cx.core.links.find(self.primary, self.id);
         self.is_changing = placement.stage != Stage::Normal || placement.is_filling(me);
@@ -160,7 +196,9 @@ impl LoggedShard {
             cx.store.set_role(self.id, ShardRole::Closed);
         }
         match &mut self.role {
+            _ if me == NodeNo(0) && cx.core.disk.is_some() => {}
             _ if !placement.names(me) => {
+                self.copy.returned = None;
                 if !self.copy.log.is_void() || cx.store.digest(self.id).count > 0 {
                     self.drop_copy(cx);
                 }
@@ -256,6 +294,9 @@ impl LoggedShard {
             LogRole::Primary(primary) => primary.commit(cx, &mut self.copy),
             LogRole::Outside | LogRole::Promoting(_) => {}
         }
+        if !matches!(self.role, LogRole::Outside) {
+            self.copy.settle_return(cx);
+        }
         if self.as_primary().is_some() && !self.copy.is_whole() {
             // Its store has failed. The promotion finds a better replica.
             self.end_role(cx);
@@ -300,6 +341,8 @@ impl LoggedShard {
         if let LogRole::Primary(primary) = &mut self.role {
             primary.send(cx, &self.copy);
         }
+        self.copy.note_tail(cx);
+        cx.core.wants_sync |= std::mem::take(&mut self.copy.log.wants_sync);
         if self.is_changing && self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
             self.filled_epoch = cx.placement().epoch;
             cx.out.filled(self.id, self.filled_epoch);

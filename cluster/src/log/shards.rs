@@ -14,17 +14,20 @@ use super::api::{
     CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestError, RequestKind,
     RequestRun, RequestRunner,
 };
+use super::cold::ColdReads;
 use super::context::{LogCommons, LogUsage, ShardContext, prefetch_whole};
 use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
+use super::notes::{self, NoteWriter};
 use super::progress::SyncPace;
+use super::recovery::LogRecovery;
 use super::shard::LoggedShard;
 use super::tombstones::TombstoneRemoval;
 use super::wire::{BatchHead, LogSection, LogWireError};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
 use crate::outbox::Outbox;
-use crate::planted::Planted;
+use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
 use crate::view::View;
 
@@ -85,6 +88,9 @@ impl LogShards {
             usage: LogUsage::default(),
             wanted: Vec::new(),
             is_solo: false,
+            disk: None,
+            wants_sync: false,
+            cold: ColdReads::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -114,6 +120,44 @@ impl LogShards {
             shard.copy.skip(map.epoch);
         }
         log
+    }
+
+    /// Has the store's journal follow the log, and takes over the copies that it has kept. Call it before the first map.
+    pub(crate) fn keep_on_disk(&mut self, store: &mut Store, recovery: LogRecovery) {
+        self.core.disk = Some(NoteWriter { syncs_always: recovery.syncs_always, ..NoteWriter::default() });
+        recovery.into_copies(store).for_each(|(at, copy)| self.shards[at].copy = copy);
+        store.journal().into_iter().for_each(|journal| journal.follow_log(true));
+    }
+
+    /// A snapshot has begun a new log. Notes there what the older ones say of each copy, for they will go.
+    pub fn note_states(&mut self, store: &mut Store) {
+        let has_tail = ![Bug::TailLostWithOldLog, Bug::TailNotNoted].iter().any(|&bug| self.core.planted.has(bug));
+        for shard in &mut self.shards {
+            self.core.disk.iter().for_each(|writer| writer.note_state(store, shard.id, &shard.copy, has_tail));
+            shard.copy.noted = shard.copy.log.last();
+        }
+    }
+
+    /// Notes that the node stops cleanly. No turn may follow, and the journal must be synced.
+    pub fn close(&mut self, store: &mut Store) {
+        for shard in self.shards.iter().filter(|_| self.core.disk.is_some()) {
+            notes::note(store, shard.id, &[&[notes::CLOSED, 0]], &[]);
+        }
+    }
+
+    /// Whether the output of the last turns must wait for a sync, whatever `fsync` says.
+    #[inline]
+    pub fn take_wants_sync(&mut self) -> bool {
+        std::mem::take(&mut self.core.wants_sync)
+    }
+
+    /// The disk has read a value for each of these tickets.
+    pub fn on_disk(&mut self, arrived: &[u64]) {
+        for &ticket in arrived {
+            if let Some(at) = self.core.cold.on_arrived(ticket).and_then(|shard| self.place(shard)) {
+                self.mark(at);
+            }
+        }
     }
 
     #[inline]
@@ -168,11 +212,12 @@ impl LogShards {
         if self.view.me != me && self.view.me != NodeNo(0) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
-                shard.drop_copy(&mut cx);
-                shard.requests.on_life_over();
+                shard.on_life_over(&mut cx);
             }
             self.core.links.clear();
         }
+        let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
+        let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
         store.set_node(me.0);
         store.keep_tombstones(false);
@@ -181,6 +226,9 @@ impl LogShards {
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
             cx.term = cx.placement().primary_epoch;
+            if is_new_life {
+                shard.on_new_life(&mut cx);
+            }
             shard.on_map(&mut cx);
             // A shard that is alone serves when this returns, so that the core can be solo.
             if cx.placement().replicas.len() == 1 {
@@ -324,6 +372,11 @@ impl LogShards {
             let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);
             shard.is_due = false;
             let (requests, bytes) = shard.turn(&mut cx, runner);
+            if let Some(key) = cx.core.cold.damaged.take() {
+                shard.on_damaged(&mut cx, &key);
+                shard.is_due = true;
+                self.due.push_back(at);
+            }
             shard.recount(&mut cx);
             self.under_way = (self.under_way.0 - requests, self.under_way.1 - bytes);
             if let Some(primary) = shard.as_primary().filter(|primary| !primary.waiters.is_empty()) {
@@ -333,6 +386,7 @@ impl LogShards {
                 }
             }
         }
+        self.core.cold.release(store);
         self.trim(now, store, out);
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, out);
@@ -406,6 +460,10 @@ impl LogShards {
             store.seal_changes(shard.id, 0);
             store.commit(shard.id, shard.copy.applied);
             store.set_role(shard.id, role);
+            shard.copy.note_state(store, &self.core, shard.id);
+        }
+        if self.core.disk.is_some() {
+            store.journal().into_iter().for_each(|journal| journal.follow_log(!is_solo));
         }
         self.mark_all();
     }
@@ -460,6 +518,12 @@ impl LogShards {
         self.shards.iter().all(|shard| !shard.is_waiting() && is_at_rest(shard.state()))
     }
 
+    /// Whether this core has begun a write on a shard since its last [`RequestKind::Barrier`] for so many copies, or
+    /// with `syncs` since such a [`RequestKind::Sync`].
+    pub fn needs_barrier(&self, shard: ShardId, syncs: bool, copies: u8) -> bool {
+        self.place(shard).is_some_and(|at| self.shards[at].requests.needs_barrier(syncs, copies))
+    }
+
     /// Whether a copy that the map calls complete is in a full sync: it has fallen behind the backlog.
     pub fn is_catching_up(&self) -> bool {
         let is_complete = |shard: &LoggedShard| self.view.map.placement(shard.id).is_readable(self.view.me);
@@ -496,6 +560,7 @@ impl LogShards {
             begun: self.last_id,
             primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
             syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,
+            returning: self.shards.iter().filter(|shard| shard.copy.returned.is_some()).count() as u64,
             tail_bytes: self.core.usage.tail_bytes as u64,
             backlog_bytes: self.core.usage.backlog_bytes as u64,
             ..self.core.stats

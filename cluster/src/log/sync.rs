@@ -14,10 +14,11 @@
 //! Not here: when it begins (`replica`, `copy`), and how a store makes a page.
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
-use gridkv_engine::store::{HashRange, StoreError};
+use gridkv_engine::store::{HashRange, PageObstacle, Store, StoreError};
 
+use super::cold;
 use super::context::{RETRY_MS, ShardContext};
 use super::links::LinkIndex;
 use super::wire::{LogSection, pack_version};
@@ -59,8 +60,8 @@ pub(super) struct FullSync {
 }
 
 impl FullSync {
-    pub(super) fn new(cx: &ShardContext<'_>, claim: LogPosition, differed: bool) -> Box<FullSync> {
-        let cursor = cx.store.keyspace().first_hash(cx.shard);
+    pub(super) fn new(store: &Store, shard: ShardId, claim: LogPosition, differed: bool) -> Box<FullSync> {
+        let cursor = store.keyspace().first_hash(shard);
         Box::new(FullSync { cursor, claim, differed, question: None, wait_ms: 2 * RETRY_MS })
     }
 
@@ -118,10 +119,11 @@ impl FullSync {
         for (at, (hash, version)) in versions.into_iter().enumerate() {
             let is_kept = page.kept.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 != 0);
             if !is_kept && page.next.is_none_or(|next| hash < next) {
-                cx.store.drop_version(cx.shard, hash, version)?;
+                cx.store.journaled(|store| store.drop_version(cx.shard, hash, version))?;
             }
         }
-        cx.core.stats.synced_entries += cx.store.replay(cx.shard, &page.changes, page.next)? as u64;
+        let entries = cx.store.journaled(|store| store.replay(cx.shard, &page.changes, page.next))?;
+        cx.core.stats.synced_entries += entries as u64;
         cx.core.stats.synced_bytes += page.changes.len() as u64;
         (self.cursor, self.wait_ms) = (page.next.unwrap_or(self.cursor), 2 * RETRY_MS);
         Ok(page.next.is_none())
@@ -137,14 +139,27 @@ pub(super) struct WantedPage {
 }
 
 impl WantedPage {
-    /// Sends the page, which shows the state at `commit`.
-    pub(super) fn answer(self, cx: &mut ShardContext<'_>, to: LinkIndex, commit: u64) {
+    /// Sends the page, which shows the state at `commit`. Returns false if it must wait for values on disk.
+    pub(super) fn answer(&self, cx: &mut ShardContext<'_>, to: LinkIndex, commit: u64) -> bool {
+        let Some(ticket) = cx.core.cold.ticket_for((cx.shard, None)) else { return false };
         let (mut kept, mut changes) = (vec![0u8; self.versions.len().div_ceil(8)], Vec::new());
         let mut has = |hash, version| {
             self.versions.binary_search(&(hash, version)).map(|at| kept[at / 8] |= 1 << (at % 8)).is_ok()
         };
-        let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries);
-        let next = cx.store.committed_page(cx.shard, self.range, size, &mut has, &mut changes);
-        cx.send(to, &LogSection::Page { number: self.number, commit, next, kept: &kept, changes: &changes });
+        let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries, ticket);
+        let mut missing = 0;
+        match cx.store.committed_page(cx.shard, self.range, size, &mut has, &mut changes) {
+            Ok(next) => {
+                cx.send(to, &LogSection::Page { number: self.number, commit, next, kept: &kept, changes: &changes })
+            }
+            Err(PageObstacle::Awaited(values)) => missing = values,
+            // If nobody can replace it, the replica asks in vain until the key is written again.
+            Err(PageObstacle::Damaged(key)) => _ = cold::repairs(cx, &key),
+            Err(_) => {}
+        }
+        if cx.store.is_tiered() {
+            cx.core.cold.expect((cx.shard, None), ticket, missing);
+        }
+        missing == 0
     }
 }

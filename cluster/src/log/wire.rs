@@ -28,6 +28,7 @@ use rkyv::rancor::Failure;
 use super::api::RequestKind;
 use super::backlog::OriginTable;
 use super::record::MAX_ID;
+use super::returning::CopyWorth;
 use crate::ids::{LogPosition, NodeNo};
 
 const KIND_AT: usize = 22;
@@ -106,6 +107,9 @@ pub(super) struct LogStanding {
     pub(super) last: LogPosition,
     /// During a full sync: the highest position that it has ever confirmed.
     pub(super) claim: Option<LogPosition>,
+    /// What it knows to be committed. Below `commit` only in a copy that is back from disk.
+    pub(super) sure: LogPosition,
+    pub(super) worth: CopyWorth,
 }
 
 /// Records, or a part of one.
@@ -247,10 +251,11 @@ impl<'a> LogSection<'a> {
                 return put(to, [index, applied]);
             }
             LogSection::Probe => return head(to, 3, 0, 0),
-            LogSection::Standing(LogStanding { base, commit, last, claim }) => {
-                head(to, 4, u8::from(claim.is_some()), 0);
+            LogSection::Standing(LogStanding { base, commit, last, claim, sure, worth }) => {
+                head(to, 4, u8::from(claim.is_some()) | (worth as u8) << 1, 0);
                 let claim = claim.unwrap_or_default();
-                return put(to, [base, commit.term, commit.index, last.term, last.index, claim.term, claim.index]);
+                put(to, [base, commit.term, commit.index, last.term, last.index, claim.term, claim.index]);
+                return put(to, [sure.term, sure.index]);
             }
             LogSection::Restart { base, answers, epoch, origins } => {
                 head(to, 5, 0, origins.len());
@@ -327,9 +332,9 @@ impl<'a> LogSection<'a> {
             }
             3 => LogSection::Probe,
             4 => {
-                let [base, a, b, c, d, e, f] = take(message)?;
-                let claim = first.then_some(at(e, f)?);
-                LogSection::Standing(LogStanding { base, commit: at(a, b)?, last: at(c, d)?, claim })
+                let [base, a, b, c, d, e, f, g, h] = take(message)?;
+                let (claim, sure, worth) = (first.then_some(at(e, f)?), at(g, h)?, CopyWorth::from_bits(flags >> 1));
+                LogSection::Standing(LogStanding { base, commit: at(a, b)?, last: at(c, d)?, claim, sure, worth })
             }
             5 => {
                 let [a, b, c, d, epoch] = take(message)?;
@@ -350,9 +355,9 @@ impl<'a> LogSection<'a> {
                 LogSection::Page { number, commit, next: first.then_some(KeyHash(next)), kept, changes }
             }
             9 => {
-                use RequestKind::{Blind, Check, Clear, Conditional, Read};
+                use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sync};
                 let [id, after, hash] = take(message)?;
-                let kind = [Read, Blind, Conditional, Clear, Check].get(usize::from(flags & 15));
+                let kind = [Read, Blind, Conditional, Clear, Check, Barrier, Sync].get(usize::from(flags & 15));
                 let kind = *kind.filter(|_| id <= MAX_ID).ok_or(LogWireError)?;
                 let demand = match flags >> 4 {
                     0 => Demand::Commit,

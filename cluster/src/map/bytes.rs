@@ -13,7 +13,10 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, ReleasedMap, ReplicationMode};
+use super::{
+    ClusterFollowing, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, NodeReturns, ReleasedMap,
+    ReplicationMode,
+};
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
@@ -24,6 +27,8 @@ struct MapAdditions {
     /// By shard: the primary and its epoch. Empty in a leaderless cluster.
     primaries: Vec<(NodeNo, u64)>,
     switch: ModeSwitch,
+    following: Option<ClusterFollowing>,
+    returns: NodeReturns,
 }
 
 fn aligned(bytes: &[u8]) -> AlignedVec<16> {
@@ -44,11 +49,11 @@ impl MapAdditions {
             ReplicationMode::Leaderless => Vec::new(),
             ReplicationMode::Log => map.placements.iter().map(|p| (p.primary, p.primary_epoch)).collect(),
         };
-        MapAdditions { primaries, switch: map.switch }
+        MapAdditions { primaries, switch: map.switch, following: map.following, returns: map.returns.clone() }
     }
 
     fn add_to(self, map: &mut Map) -> Result<(), String> {
-        map.switch = self.switch;
+        (map.switch, map.following, map.returns) = (self.switch, self.following, self.returns);
         if !self.primaries.is_empty() {
             if self.primaries.len() != map.placements.len() {
                 return Err("not a map: it does not name one primary for each shard".into());

@@ -3,8 +3,19 @@
 //! [`MapChange`] is part of the released API and gains no variant, so other changes are added here. A proposal never
 //! leaves its node: only the map that results from it does.
 
-use super::{Candidate, Map, MapChange, MapRefusal, SwitchStep};
-use crate::ids::NodeNo;
+use rkyv::{Archive, Deserialize, Serialize};
+
+use super::{Candidate, MAX_COPIES, Map, MapChange, MapRefusal, Quorums, SwitchStep, invalid, majority};
+use crate::ids::{NodeId, NodeNo};
+
+/// A cluster that copies a Redis or Valkey server. Only that server's changes are written, and no key ends by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ClusterFollowing {
+    /// The node that has the link.
+    pub by: NodeId,
+    /// Whether the cluster has all data of some moment of that server.
+    pub is_whole: bool,
+}
 
 /// A change of the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +42,10 @@ pub enum MapProposal {
         /// The step.
         step: SwitchStep,
     },
+    /// Sets the number of copies, with majorities as quorums. The planner then moves the shards. Only under the log.
+    Replicas(u8),
+    /// Sets [`Map::following`]. Only under the log.
+    Following(Option<ClusterFollowing>),
 }
 
 impl From<MapChange> for MapProposal {
@@ -51,6 +66,17 @@ impl Map {
             MapProposal::Change(change) => self.apply(change),
             MapProposal::Admit { candidate, highest } => self.admitting(candidate, *highest),
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
+            MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
+                "this needs the replicated log: run `gridkv-node admin upgrade`, then `gridkv-node admin replication log`",
+            )),
+            MapProposal::Replicas(n) if !(1..=MAX_COPIES).contains(&usize::from(*n)) => {
+                Err(invalid(format!("a shard has 1 to {MAX_COPIES} copies")))
+            }
+            &MapProposal::Replicas(n) => {
+                let most = majority(n.into()) as u8;
+                Ok(Map { epoch: self.epoch + 1, quorums: Quorums { n, w: most, r: most }, ..self.clone() })
+            }
+            &MapProposal::Following(following) => Ok(Map { epoch: self.epoch + 1, following, ..self.clone() }),
         }?;
         next.cancel_switch();
         Ok(next)

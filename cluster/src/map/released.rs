@@ -106,6 +106,8 @@ impl Map {
             replication: ReplicationMode::Leaderless,
             version: LEADERLESS_VERSION,
             switch: ModeSwitch::default(),
+            following: None,
+            returns: Default::default(),
         }
     }
 }

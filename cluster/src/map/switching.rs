@@ -90,8 +90,8 @@ impl Map {
             "the cluster uses the replicated log already".into()
         } else if self.switch.stage.is_some() {
             format!("member {} is switching the cluster already: wait until that has ended", self.switch.by)
-        } else if self.present().any(|member| member.about.storage != NodeStorage::Memory) {
-            "the replicated log needs a backend in memory on every node, and this cluster has data on disk".into()
+        } else if self.present().any(|member| member.about.storage == NodeStorage::Scratch) {
+            "the replicated log does not support the backend `lsm-memory`, which a node of this cluster has".into()
         } else if self.version < LOG_VERSION {
             format!(
                 "the log needs cluster version {LOG_VERSION}: upgrade all nodes, then run `gridkv-node admin upgrade`"
@@ -232,7 +232,7 @@ mod tests {
         let refused = [
             (three(), "admin upgrade"),
             (repair, "member 1 is switching"),
-            (on_disk, "backend in memory"),
+            (on_disk, "lsm-memory"),
             (rest.apply(&MapChange::Drain(NodeNo(2), true)).unwrap(), "member 2 is draining"),
             (rest.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).unwrap(), "member 3 has stopped"),
             (rest.apply(&MapChange::Lose(NodeNo(3))).unwrap(), "lack a copy"),

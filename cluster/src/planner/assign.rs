@@ -7,6 +7,7 @@
 //!   1 a slot of a life that is over        -> a node that takes it   (never counts against balance: copies come first)
 //!   2 fewer copies than there could be     -> a node that joins, or takes the place of one that is down
 //!   3 a copy on a draining node            -> another node, or nobody when there is none
+//!     more copies than are wanted          -> nobody
 //!   4 two copies in one zone               -> a node in another zone
 //!   5 a node with less than 97 % of its fair share pulls, one with more than 103 % pushes
 //! ```
@@ -112,6 +113,7 @@ pub fn assign(map: &Map, alive: &BTreeSet<NodeNo>) -> Vec<Exchange> {
     table.replace_lost();
     table.grow();
     table.drain();
+    table.shrink(usize::from(map.quorums.n));
     table.part_zones();
     table.balance();
     table.done
@@ -279,6 +281,16 @@ impl Table {
                 && let Some(node) = self.taker_of_any_zone(shard, missing)
             {
                 self.exchange(shard, missing, Some(node));
+            }
+        }
+    }
+
+    /// Drops the copy of the fullest node, where a shard has more than are `wanted`.
+    fn shrink(&mut self, wanted: usize) {
+        for shard in 0..self.slots.len() {
+            if self.hands[shard] == Hands::Free && self.slots[shard].len() > wanted {
+                let fullest = self.slots[shard].iter().copied().max_by(|&a, &b| self.compare_load(a, b));
+                self.exchange(shard, fullest, None);
             }
         }
     }

@@ -26,7 +26,8 @@
 //!   longer if a shard could not be completed any more without its copy ([`MERCY`]). `docs/protocols/leaving.md`
 //!   has the rules, and why they are safe.
 //! - Data is given up only when no complete copy is left anywhere. All other cases wait for an operator.
-//! - A cluster on disk gives up neither nodes nor data by itself: each node has the only copy, and returns with it.
+//! - A cluster on disk waits for its nodes, which return with their data. It gives one up late, and only if no shard
+//!   needs it and other nodes can take its copies.
 //! - If the view stays the same, the planner comes to rest.
 //!
 //! Not here: agreeing on a change (the register), finding out which nodes are alive (membership), filling a
@@ -238,7 +239,8 @@ impl Planner {
 
     /// Finds a life to give up.
     fn lose(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<NodeNo> {
-        if map.is_on_disk() {
+        let there = map.present().filter(|m| m.standing == Standing::Up && view.alive.contains(&m.no)).count();
+        if map.is_on_disk() && !(map.repairs_disks() && there >= usize::from(map.quorums.n)) {
             return None;
         }
         let holders = map.holders();
@@ -259,6 +261,13 @@ impl Planner {
             let replace_after = self.settings.replace_after_ms;
             let is_away = member.standing == Standing::Away;
             let patience = match () {
+                () if map.is_on_disk() => {
+                    let is_spare = map.needing(member.no, |other| view.alive.contains(&other)) == 0;
+                    match is_spare && has_room && !is_zone_down(&member.about.zone) {
+                        true => replace_after.saturating_mul(MERCY),
+                        false => continue,
+                    }
+                }
                 () if !is_away && !holders.contains(&member.no) => replace_after / SOON,
                 () if is_zone_down(&member.about.zone) => continue,
                 // Another node that is down may be the dead one, and this one only cut off.
@@ -346,7 +355,8 @@ impl Planner {
         self.exchanges = assign(&drained(map, view), &staying).into();
         // A set gets smaller only when the node has gone: another one may come in its place.
         let is_up = |no: NodeNo| map.member(no).is_some_and(|m| m.standing == Standing::Up);
-        let shrinks = |e: &Exchange| e.joining.is_none() && e.leaving.is_some_and(is_up);
+        let has_too_many = |e: &Exchange| map.placements[usize::from(e.shard)].replicas.len() > map.quorums.n.into();
+        let shrinks = |e: &Exchange| e.joining.is_none() && e.leaving.is_some_and(is_up) && !has_too_many(e);
         self.exchanges.retain(|exchange| !shrinks(exchange));
         (self.found_for, self.found_at) = (members, map.epoch);
     }
@@ -541,8 +551,11 @@ fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeNo]) -> Opti
     let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
     // A voter that is down is waited for, unless other nodes have taken all its places.
     let is_replaced = |m: &Member| m.standing == Standing::Up && !map.placements.iter().any(|p| p.names(m.no));
-    let is_missed =
-        |m: &Member| view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now || is_replaced(m));
+    // On disk it returns with its vote. Without a node to take that, fewer voters would only depend on fewer disks.
+    let is_awaited = map.repairs_disks() && map.remembering().count() <= map.voters.len();
+    let is_missed = |m: &Member| {
+        view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now && !is_awaited || is_replaced(m))
+    };
     let stays = |m: &&Member| takes_part(m) && !goes(m) && !is_missed(m);
     let mut kept: Vec<&Member> = map.voters.iter().filter_map(life).filter(stays).collect();
     kept.sort_by_key(|m| (!view.alive.contains(&m.no), m.seat));
@@ -633,7 +646,7 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             {
                 return Some(Transition::Filled { node });
             }
-            let nobody_serves = filling().count() == copies && !map.is_on_disk();
+            let nobody_serves = filling().count() == copies && (!map.is_on_disk() || map.repairs_disks());
             (nobody_serves && filling().any(|node| view.alive.contains(&node) && !is_lost(map, node)))
                 .then_some(Transition::AcceptLoss)
         }

@@ -31,11 +31,17 @@ const FETCHED_MS: Millis = 1000;
 enum Fitness {
     Good,
     Draining,
+    /// Its disk is full, or hangs.
+    BadDisk,
     WrongClock,
     /// If writes are answered early, the lowest number is best: that node stays longest when all stop.
     Stopping(NodeNo),
     LeavingSet,
     Unreachable,
+}
+
+fn has_bad_disk(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
+    map.is_on_disk() && view.full.contains(&no)
 }
 
 fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> Fitness {
@@ -46,6 +52,7 @@ fn fitness(map: &Map, view: &PlannerView, placement: &Placement, no: NodeNo) -> 
             Fitness::Stopping(if map.answers_early(placement.replicas.len()) { no } else { NodeNo(0) })
         }
         () if view.quarantined.contains(&no) => Fitness::WrongClock,
+        () if has_bad_disk(map, view, no) => Fitness::BadDisk,
         () if map.member(no).is_some_and(|m| m.standing == Standing::Draining) => Fitness::Draining,
         () => Fitness::Good,
     }
@@ -202,7 +209,7 @@ impl Primaries {
         // For a primary that must go, a shunned node is better than none, unless it has just failed with this shard.
         let may_try = |shunning: &Shunning| match present {
             Fitness::Unreachable => true,
-            Fitness::LeavingSet | Fitness::Stopping(_) => !shunning.shards.contains(&shard),
+            Fitness::LeavingSet | Fitness::Stopping(_) | Fitness::BadDisk => !shunning.shards.contains(&shard),
             _ => false,
         };
         let is_doubtful = |no| self.shunning(now, no).is_some() || view.syncing.contains(&no);
@@ -227,7 +234,8 @@ impl Primaries {
     pub(super) fn spread(&self, now: Millis, map: &Map, view: &PlannerView, steps: &mut BTreeMap<u16, Transition>) {
         let filling: BTreeSet<NodeNo> =
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
-        let takes = |no| self.shunning(now, no).is_none() && !filling.contains(&no) && !view.syncing.contains(&no);
+        let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || has_bad_disk(map, view, no);
+        let takes = |no| self.shunning(now, no).is_none() && !is_behind(no);
         spread_primaries(map, view, takes, |placement| can_promote(map, view, placement), steps);
     }
 }

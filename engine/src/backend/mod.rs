@@ -28,7 +28,7 @@ use crate::table::{BucketPlace, RecordTable, TableBucket};
 use tiered::{Tier, TierSize, no_keeper};
 
 pub use tiered::WantedEntries;
-pub(crate) use tiered::{Warmed, can_leave};
+pub(crate) use tiered::{UnloadedValue, Warmed, can_leave};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]

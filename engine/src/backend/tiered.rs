@@ -6,7 +6,7 @@
 use super::{InMemory, place, walk};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue};
 use crate::hash::{KeyHash, ShardId};
-use crate::record::{MAX_VALUE_LEN, Meta, Record};
+use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};
 
 /// What such tables have in addition.
 #[derive(Debug, Default)]
@@ -25,6 +25,13 @@ pub enum WantedEntries<'a> {
     Hashes(&'a [KeyHash]),
     /// Those of a shard in hash order from a position on, at most so many.
     From(ShardId, KeyHash, usize),
+}
+
+/// A value that is only on disk.
+pub(crate) struct UnloadedValue<'a> {
+    pub(crate) place: ColdPlace,
+    pub(crate) len: usize,
+    pub(crate) keeper: &'a mut dyn ColdValues,
 }
 
 /// Since when a value is in memory.
@@ -197,6 +204,24 @@ impl InMemory {
             }
         }
         failed.filter(|_| awaited.values == 0).map_or(Ok(awaited), Err)
+    }
+
+    /// Visits a shard like [`Backend::visit_while`](super::Backend::visit_while), but reads no disk: for a cold value
+    /// `look` gets an empty one, and its place, its length and its keeper.
+    pub(crate) fn visit_without_loading(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        look: &mut dyn FnMut(KeyHash, Entry<'_>, Option<UnloadedValue<'_>>) -> bool,
+    ) -> Option<KeyHash> {
+        let InMemory { tables, tier, keyspace, bits, first, .. } = self;
+        let mut keeper = tier.as_mut().and_then(|tier| tier.keeper.as_mut());
+        walk(tables, (*keyspace, *bits, *first), shard, from, true, &mut |hash, record| {
+            let cold = record.place().filter(|_| record.is_cold()).zip(keeper.as_mut());
+            let cold =
+                cold.map(|(place, keeper)| UnloadedValue { place, len: record.value_len(), keeper: &mut ***keeper });
+            look(hash, record.entry(), cold)
+        })
     }
 
     /// Takes the keeper away, for other tables.

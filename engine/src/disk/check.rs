@@ -19,7 +19,7 @@ use super::{DataDirectory, DiskError, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdValues};
 use crate::hlc::Hlc;
-use crate::journal::{Changes, JournalChange};
+use crate::journal::{FrameChanges, JournalChange};
 use crate::store::{Store, StoreConfig};
 
 /// Pause while a snapshot waits for the disk.
@@ -142,7 +142,7 @@ fn examine(
     let mut frames = frames?;
     let (mut entries, mut end) = (0, None);
     while let Some((frame, records)) = frames.next()? {
-        for change in Changes::new(records) {
+        for change in FrameChanges::new(records) {
             let change = change.map_err(|error| DiskError::damaged(&report.path, frame.position, error.to_string()))?;
             report.records += 1;
             look(change);
@@ -203,7 +203,7 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
         loop {
             while let Some((frame, records)) = frames.next()? {
                 hlc = hlc.max(frame.hlc);
-                for change in Changes::new(records).map_while(Result::ok) {
+                for change in FrameChanges::new(records).map_while(Result::ok) {
                     // The new directory has all shards in one file, where no record is out of place.
                     if !shards.has(shard_of(keyspace, &change)) && !strays.has(name, &shards, &change) {
                         continue;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
 use super::names::{FileKind, Name};
-use super::read::{self, Restored};
+use super::read::{self, NoteReader, Restored};
 use super::space::{LogSpace, is_full};
 use super::writers::{LogFile, LogWriters, QueuedFrame, SyncState, Wake};
 use super::{DataDirectory, DiskError, HEAD};
@@ -113,6 +113,18 @@ impl Log {
         wake: impl Fn() + Send + Sync + 'static,
         room: &dyn Fn(usize) -> Result<(), String>,
     ) -> Result<(Log, Restored), DiskError> {
+        Log::open_with_notes(place, store, wake, room, &mut |_| Ok(()))
+    }
+
+    /// As [`Log::open_within`]. `notes` gets what a replicated log has noted about the store's shards.
+    #[doc(hidden)]
+    pub fn open_with_notes(
+        place: &Arc<DataDirectory>,
+        store: &mut Store,
+        wake: impl Fn() + Send + Sync + 'static,
+        room: &dyn Fn(usize) -> Result<(), String>,
+        notes: &mut NoteReader<'_>,
+    ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
         let space = LogSpace::new(place, owned.len());
         let cores = space.cores;
@@ -127,7 +139,7 @@ impl Log {
             let why = "it has cold files, which only the backend `tiered` reads".to_owned();
             return Err(DiskError::Layout { path: place.dir().to_owned(), why });
         }
-        let restored = read::read(place, store, cold.as_deref(), room)?;
+        let restored = read::read(place, store, cold.as_deref(), room, notes)?;
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let _loan = place.lend_for_start(cores);
         let file = OpenLog::create(place, name)?;
@@ -155,6 +167,13 @@ impl Log {
         if let Some(cold) = &self.cold {
             cold.borrow_mut().limit_queue(self.most_queued as usize);
         }
+    }
+
+    /// Gives the directory the format that allows notes, before any further frame is appended. The log fails if that
+    /// is not possible.
+    #[doc(hidden)]
+    pub fn allow_notes(&self) {
+        self.writers.allow_notes();
     }
 
     /// Takes the records, and has them appended as one frame. [`Log::appended`] tells when that is done.

@@ -10,6 +10,7 @@
 //!   <dir>/shards      which shards of a cluster are here
 //!   <dir>/backups/    links to the files of earlier moments
 //!   <dir>/history/    files that snapshots have replaced, for a while
+//!   <dir>/damaged/    files that a start could not read, until other nodes have replaced their data
 //!   <dir>/reserve     empty; holds space for the case of a full disk
 //!   <dir>/*.new       not finished; removed at the next start
 //! ```
@@ -32,6 +33,7 @@
 //! Promises: after the process was killed, all answered writes are there. After a power failure, all synced writes
 //! are there, and per core a prefix of the later ones.
 
+mod aside;
 mod backup;
 mod check;
 mod cold;
@@ -72,6 +74,8 @@ pub use self::entries::read_entries;
 pub use self::log::{Log, LogStats};
 #[doc(hidden)]
 pub use self::old_keys::{KeyReport, OldKey, convert_keys};
+#[doc(hidden)]
+pub use self::read::NoteReader;
 pub use self::read::Restored;
 pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};
@@ -97,6 +101,8 @@ use crate::system::Cpus;
 
 /// Number of the format of all files.
 const FORMAT: u32 = 1;
+/// The format of a directory whose logs may have notes. The headers of its files still say [`FORMAT`].
+const FORMAT_WITH_NOTES: u32 = 2;
 /// Bytes of a file's header.
 const HEAD: usize = 64;
 const LOG_MAGIC: [u8; 8] = *b"GRIDKV L";
@@ -201,7 +207,7 @@ pub struct DataDirectory {
     dir: PathBuf,
     keyspace: Keyspace,
     start: u32,
-    /// Held by a core while it shortens a file, as other cores may be reading it.
+    /// Held by a core while it shortens a file, as other cores may be reading it, or changes the layout.
     shortening: Mutex<()>,
     /// Held while a snapshot gets its name, while files are removed, and while a backup is made.
     changing: Mutex<()>,
@@ -313,6 +319,18 @@ impl DataDirectory {
         let is_empty = |name| fs::metadata(self.path(name)).is_ok_and(|file| file.len() <= (HEAD + FRAME_HEAD) as u64);
         let names = self.names()?;
         Ok(!names.iter().all(is_empty))
+    }
+
+    /// Keeps versions from the directory that cannot read notes.
+    fn allow_notes(&self) -> Result<(), DiskError> {
+        let (_one, path) = (self.shortening.lock().unwrap_or_else(PoisonError::into_inner), self.dir.join("layout"));
+        let text = fs::read_to_string(&path).map_err(DiskError::io("reading", &path))?;
+        if number_in(&text, "format") == Some(FORMAT_WITH_NOTES.into()) {
+            return Ok(());
+        }
+        let _loan = self.lend_for_append();
+        let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
+        write_whole(&path, &format!("format = {FORMAT_WITH_NOTES}\n{}", others.collect::<String>()))
     }
 
     /// Where the threads of the calling core run.
@@ -544,8 +562,9 @@ fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Res
     let wrong = |why: String| DiskError::Layout { path: path.to_owned(), why };
     let number = |name: &str| number_in(text, name).ok_or_else(|| wrong(format!("the number '{name}' is missing")));
     let format = number("format")?;
-    if format != u64::from(FORMAT) {
-        return Err(wrong(format!("its format is {format}, but this version reads only format {FORMAT}")));
+    if ![FORMAT, FORMAT_WITH_NOTES].map(u64::from).contains(&format) {
+        let known = format!("{FORMAT} and {FORMAT_WITH_NOTES}");
+        return Err(wrong(format!("its format is {format}, but this version reads only the formats {known}")));
     }
     let (of, found) = (number("shards")?, number("seed")?);
     if of != u64::from(shards.get()) {

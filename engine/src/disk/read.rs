@@ -17,7 +17,7 @@ use super::names::{Age, FileKind, Name, Newest};
 use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::hash::Keyspace;
 use crate::hlc::Hlc;
-use crate::journal::{Changes, FRAME_HEAD, FRAME_MAGIC, JournalChange, JournalFrame};
+use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, ShardNote};
 use crate::store::Store;
 
 /// Bytes read at once.
@@ -40,6 +40,9 @@ pub struct Restored {
     pub torn: Vec<(PathBuf, u64)>,
 }
 
+/// Takes the notes of a replicated log in their order, or says why one makes no sense.
+pub type NoteReader<'a> = dyn FnMut(ShardNote<'_>) -> Result<(), &'static str> + 'a;
+
 /// Reads the store's shards from the directory into the store, which must be empty. For `room` see
 /// [`super::Log::open_within`].
 pub(super) fn read(
@@ -47,6 +50,7 @@ pub(super) fn read(
     store: &mut Store,
     cold: Option<&RefCell<ColdFiles>>,
     room: &dyn Fn(usize) -> Result<(), String>,
+    notes: &mut NoteReader<'_>,
 ) -> Result<Restored, DiskError> {
     let room = &|bytes| {
         room(bytes).map_err(|why| DiskError::io("reading", place.dir())(io::Error::new(ErrorKind::OutOfMemory, why)))
@@ -55,7 +59,7 @@ pub(super) fn read(
     let mut reading = DiskReading::new(place, &names, store.owned(), room, ReadingEffect::Settles);
     // The bytes that the store may reach before `room` is asked again.
     let (mut granted, mut records) = (store.memory_bytes() + UNASKED, 0);
-    reading.files(&mut |source, change| {
+    reading.files(notes, &mut |source, change| {
         if !source.shards.has(shard_of(place.keyspace, &change)) {
             return Ok(());
         }
@@ -91,7 +95,7 @@ pub(super) fn replay(
     let ends = listed_files(&path, &list)?;
     let all = 0..place.keyspace.shards.get();
     let mut reading = DiskReading::new(place, &names, all, &|_| Ok(()), ReadingEffect::Looks { ends: &ends });
-    reading.files(&mut look)?;
+    reading.files(&mut |_| Ok(()), &mut look)?;
     Ok(reading.hlc)
 }
 
@@ -165,15 +169,17 @@ impl<'a> DiskReading<'a> {
     /// Shows the changes of all files that count for an owned shard, those of other shards included.
     fn files(
         &mut self,
+        notes: &mut NoteReader<'_>,
         look: &mut impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
         let names = self.names;
-        names.iter().try_for_each(|name| self.file(name, look))
+        names.iter().try_for_each(|name| self.file(name, notes, look))
     }
 
     fn file(
         &mut self,
         name: &Name,
+        notes: &mut NoteReader<'_>,
         look: &mut impl FnMut(&ChangeSource<'_>, JournalChange<'_>) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
         let newest = Newest::new(self.names);
@@ -198,7 +204,14 @@ impl<'a> DiskReading<'a> {
             closed = frame.len == 0 && frame.synced == frame.position;
             let end_of_frame = frame.position + FRAME_HEAD as u64 + u64::from(frame.len);
             let source = ChangeSource { name, shards: &shards, path: &path, position: frame.position };
-            for change in Changes::new(records) {
+            let mut changes = FrameChanges::new(records);
+            loop {
+                while let Some(note) = changes.next_note() {
+                    if shards.has(note.shard.0) {
+                        notes(note).map_err(|why| source.damaged(format!("a note makes no sense ({why})")))?;
+                    }
+                }
+                let Some(change) = changes.next() else { break };
                 let change = change.map_err(|error| source.damaged(error.to_string()))?;
                 if let JournalChange::After { length } = change
                     && is_first
@@ -212,9 +225,11 @@ impl<'a> DiskReading<'a> {
                     end = Some(entries);
                 }
                 is_first = false;
-                self.lengths.insert((name.age(), name.first), end_of_frame);
                 entries += u64::from(matches!(change, JournalChange::Put { .. } | JournalChange::Cold { .. }));
                 look(&source, change)?;
+            }
+            if frame.len > 0 {
+                self.lengths.insert((name.age(), name.first), end_of_frame);
             }
         }
         self.restored.files += 1;

@@ -21,7 +21,7 @@ use super::read::{LogFrames, shard_of};
 use super::{DataDirectory, DiskError, LIST, number_in, read_list, reopen, sync_directory, write_whole};
 use crate::Millis;
 use crate::hlc::Hlc;
-use crate::journal::{Changes, FRAME_HEAD, JournalChange, JournalFrame};
+use crate::journal::{FRAME_HEAD, FrameChanges, JournalChange, JournalFrame};
 
 /// The files to copy, by name: where each is, and how many of its bytes count if that is known.
 type ChosenFiles = BTreeMap<String, (PathBuf, Option<u64>)>;
@@ -162,7 +162,7 @@ fn add_cold_files(backup: &Path, place: &DataDirectory, summary: &mut BackupSumm
         let counts: Vec<bool> = (0..place.keyspace.shards.get()).map(|shard| newest.counts(name, shard)).collect();
         let mut frames = LogFrames::open(place, name)?;
         while let Some((_, records)) = frames.next()? {
-            for change in Changes::new(records).map_while(Result::ok) {
+            for change in FrameChanges::new(records).map_while(Result::ok) {
                 if let JournalChange::Cold { place: at, .. } = change
                     && counts[usize::from(shard_of(place.keyspace, &change))]
                 {

@@ -203,6 +203,12 @@ impl Snapshot {
         Ok(self.send(Slice::Records(records, store.last_hlc())))
     }
 
+    /// Whether the new log has begun. Notes in the older ones go with them.
+    #[doc(hidden)]
+    pub fn has_switched(&self) -> bool {
+        self.at.is_some()
+    }
+
     fn send(&mut self, slice: Slice) -> SnapshotStep {
         let Some(slices) = &self.slices else { return SnapshotStep::Wait };
         let is_last = matches!(slice, Slice::Last { .. });

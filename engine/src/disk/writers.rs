@@ -66,6 +66,8 @@ enum LogJob {
     Hold(Arc<LogFile>, u64),
     /// Gives that space back.
     Release,
+    /// Raises the format of the directory.
+    AllowNotes,
     /// Dropped when everything before is appended.
     Tell(Sender<()>),
 }
@@ -222,6 +224,10 @@ impl LogWriters {
         self.ask(LogJob::Release);
     }
 
+    pub(super) fn allow_notes(&self) {
+        self.ask(LogJob::AllowNotes);
+    }
+
     /// Waits until all frames so far are appended, or the log has failed.
     pub(super) fn wait(&self) {
         let (says, said) = channel();
@@ -326,6 +332,12 @@ fn append_all(
                 shared.hold(&mut space, end);
             }
             LogJob::Release => space.release(),
+            LogJob::AllowNotes => {
+                if let Err(error) = space.place.allow_notes() {
+                    shared.fail(error.to_string());
+                    return wake();
+                }
+            }
             LogJob::Tell(says) => drop(says),
         }
     }

@@ -26,7 +26,7 @@
 use std::collections::VecDeque;
 
 use super::books::Shard;
-use super::{RemovalCause, Store};
+use super::{RemovalCause, ShardRole, Store};
 use crate::Millis;
 use crate::backend::{Backend, Chosen, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
@@ -159,6 +159,8 @@ impl Store {
 
     /// As [`Store::set_shared`], for one shard.
     pub(super) fn leave_alone(&mut self, shard: ShardId, is_shared: bool) {
+        // Each replica chooses for itself which values go to disk.
+        let is_shared = is_shared && !self.is_tiered();
         let was_shared = std::mem::replace(&mut self.shard(shard).is_shared, is_shared);
         self.eviction.shared = self.eviction.shared + usize::from(is_shared) - usize::from(was_shared);
         self.switch_eviction();
@@ -411,7 +413,7 @@ impl Store {
             if spared == Some(hash) || self.state(shard).is_shared {
                 continue;
             }
-            gone &= match has_expired {
+            gone &= match has_expired && self.role(shard) != ShardRole::Closed {
                 true => self.expire(shard, hash, key, now).is_ok(),
                 false if self.is_tiered() => self.cool(hash, key),
                 false => self.drop_entry(shard, hash, key),

@@ -83,7 +83,8 @@ impl Store {
         self.removal_room = bytes;
     }
 
-    pub(super) fn has_room_for_removals(&self) -> bool {
+    /// Whether the log on disk has room for removals, at least.
+    pub fn has_room_for_removals(&self) -> bool {
         self.removal_room > FOR_CLEARING
     }
 
@@ -141,6 +142,7 @@ impl Store {
         };
         (self.limit, self.bounds.most, self.bounds.evicts_to) = match self.bounds.shared {
             None => (limit, max, max),
+            Some((most, _)) if self.is_tiered() => (lower(limit, most), lower(max, most), lower(max, most)),
             Some((most, _)) if self.config.eviction == EvictionPolicy::NoEviction => {
                 (lower(limit, most), lower(max, most), 0)
             }

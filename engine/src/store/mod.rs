@@ -76,7 +76,7 @@ pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
-pub use pages::HashRange;
+pub use pages::{HashRange, PageObstacle};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
 pub use stamps::KeyStamp;

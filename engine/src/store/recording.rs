@@ -163,11 +163,14 @@ impl Store {
         self.role(shard) == ShardRole::Open
     }
 
-    /// Saves the entry under a key, or that there is none.
+    /// Saves the entry under a key, or that there is none. Of a cold value it saves the place, and reads no disk.
     pub(super) fn save_entry(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) {
-        let inverse = match self.backend.get(shard, hash, key) {
-            Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
-            None => JournalChange::Remove { key },
+        let inverse = match self.tiered().and_then(|tables| tables.cold_value(hash, key)) {
+            Some((place, len, meta)) => JournalChange::Cold { key, len: len as u32, meta, place },
+            None => match self.backend.get(shard, hash, key) {
+                Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
+                None => JournalChange::Remove { key },
+            },
         };
         self.recordings.shards[usize::from(shard.0 - self.config.owned.start)].save(hash, inverse, 0);
     }

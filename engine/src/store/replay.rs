@@ -104,6 +104,7 @@ impl Store {
             }
             JournalChange::Patch { key, at, bytes, meta } => {
                 self.clock.resume(meta.version.hlc);
+                self.bring(hash, key)?;
                 let (from, to) = (at as usize, at as usize + bytes.len());
                 let part = ValuePart { whole: self.length_for_change(shard, hash, key)?.max(to), from, to };
                 if part.whole > MAX_VALUE_LEN {
@@ -131,6 +132,25 @@ impl Store {
         known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
     }
 
+    /// Runs `change`, and has the journal keep what it does, also if that [follows a log](crate::journal::Journal::follow_log).
+    pub fn journaled<T>(&mut self, change: impl FnOnce(&mut Store) -> T) -> T {
+        self.journal().into_iter().for_each(|journal| journal.take_own_changes(true));
+        let result = change(self);
+        self.journal().into_iter().for_each(|journal| journal.take_own_changes(false));
+        result
+    }
+
+    /// Removes a key whose entry is in doubt, in memory and in the journal, so that a full sync brings it again.
+    pub fn discard(&mut self, shard: ShardId, key: &[u8]) {
+        let hash = self.locate(key);
+        if self.config.keyspace.shard(hash) == shard {
+            self.reads.doomed = None;
+            // What a failing backend keeps has a version, which the full sync compares.
+            let _ = self.take_out(shard, hash, key);
+            self.journaled(|store| store.journal().map(|journal| journal.note(JournalChange::Remove { key })));
+        }
+    }
+
     /// Removes whatever is stored under a key.
     pub(super) fn take_out(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
         if let Some(old) = self.backend.remove(shard, hash, key)? {
@@ -147,6 +167,14 @@ impl Store {
         inverse: JournalChange<'_>,
     ) -> Result<(), StoreError> {
         self.reads.doomed = None;
+        match inverse {
+            JournalChange::Cold { key, len, meta, place } => {
+                let value = self.load_former(place, key, len)?;
+                return self.write_anew(entry.hash, key, &value, meta);
+            }
+            JournalChange::Patch { key, .. } => self.bring(entry.hash, key)?,
+            _ => {}
+        }
         if let JournalChange::Patch { key, .. } = inverse
             && let Some(after) = self.raw(entry.hash, key).filter(|after| after.value.len() > entry.value_len as usize)
         {
@@ -225,7 +253,7 @@ mod tests {
             let (mut synced, mut from) = (logged(ShardRole::Closed).0, Some(KeyHash(0)));
             while let Some(at) = from {
                 let mut page = Vec::new();
-                from = primary.committed_page(shard, (at, None), (page_bytes, 3), &mut |_, _| false, &mut page);
+                from = primary.committed_page(shard, (at, None), (page_bytes, 3, 0), &mut |_, _| false, &mut page).unwrap();
                 synced.replay(shard, &page, None).unwrap();
             }
             prop_assert_eq!(&contents(&mut synced), &states[committed]);

@@ -15,7 +15,8 @@ impl Store {
         let max = self.config.max_memory;
         // With a policy only data counts, as for any eviction.
         let taken = if self.config.eviction == EvictionPolicy::NoEviction { self.bounds.taken } else { 0 };
-        (max != 0).then(|| max.saturating_sub(taken).max(1))
+        // Values that can go to disk leave room for any write.
+        (max != 0 && !self.has_values_to_move()).then(|| max.saturating_sub(taken).max(1))
     }
 
     /// Bytes in use, without those that [`Store::tidy`] can free.

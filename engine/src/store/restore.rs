@@ -8,6 +8,7 @@
 use super::books::Graves;
 use super::expiry::will_expire;
 use super::limit::RECLAIMED_AT_ONCE;
+use super::tiers::unreadable;
 use super::{Store, StoreError};
 use crate::backend::{Backend, BackendError, ValuePart};
 use crate::database::is_marked;
@@ -36,6 +37,7 @@ impl Store {
             JournalChange::Patch { key, at, bytes, meta } => {
                 let hash = self.locate(key);
                 let shard = self.shard_of(hash);
+                self.tiered().map(|tables| tables.warm(hash, key, true)).transpose().map_err(unreadable)?;
                 let Some(entry) = self.backend.get(shard, hash, key).filter(|entry| !entry.tombstone) else {
                     return Ok(());
                 };

@@ -20,6 +20,10 @@ const READS_TO_STAY: u8 = 3;
 /// Most values that are known to have come from disk lately.
 const MOST_BROUGHT: usize = 256;
 
+pub(super) fn unreadable(error: ColdError) -> StoreError {
+    BackendError(error.to_string()).into()
+}
+
 impl Store {
     /// The tables of a backend that has values on disk.
     #[inline]
@@ -80,7 +84,7 @@ impl Store {
     /// [`StoreError::Backend`]: the value cannot be read.
     #[inline]
     pub fn bring(&mut self, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
-        self.warm(hash, key, true).map(drop).map_err(|error| BackendError(error.to_string()).into())
+        self.warm(hash, key, true).map(drop).map_err(unreadable)
     }
 
     fn warm(&mut self, hash: KeyHash, key: &[u8], waits: bool) -> Result<bool, ColdError> {
@@ -185,6 +189,12 @@ impl Store {
     /// Bytes that the values on disk take there.
     pub fn cold_bytes(&self) -> u64 {
         if let Chosen::InMemory(tables) = &self.backend { tables.tier_size().placed } else { 0 }
+    }
+
+    /// Reads a value that an entry once had. Waits for the disk.
+    pub(super) fn load_former(&mut self, place: ColdPlace, key: &[u8], len: u32) -> Result<Vec<u8>, StoreError> {
+        let keeper = self.tiered().and_then(InMemory::keeper).expect("only a keeper gives places");
+        keeper.load(place, key, len as usize).map_err(unreadable)
     }
 
     /// Where the value of a key is on disk, if it is there.

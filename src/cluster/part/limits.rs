@@ -39,10 +39,9 @@ pub(crate) fn link_config(core: usize, config: &Config) -> LinkConfig {
     LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, max_queued_bytes, ..most }
 }
 
-/// The limits of a core's replicated logs. `timeout_ms` is for one attempt, and `memory` is
-/// [`Config::memory_for_peers`].
-pub(super) fn log_limits(timeout_ms: Millis, memory: Option<usize>) -> LogLimits {
-    let (most, queue) = (LogLimits::default(), memory.map_or(usize::MAX, link_queue));
+/// The limits of a core's replicated logs. `timeout_ms` is for one attempt.
+pub(super) fn log_limits(timeout_ms: Millis, config: &Config) -> LogLimits {
+    let (most, queue) = (LogLimits::default(), config.memory_for_peers.map_or(usize::MAX, link_queue));
     LogLimits {
         timeout_ms: timeout_ms + timeout_ms / 2,
         // It may grow to twice as much, which is the part of hints in the other mode.
@@ -52,8 +51,14 @@ pub(super) fn log_limits(timeout_ms: Millis, memory: Option<usize>) -> LogLimits
         // A full link would lose messages, which then have to be sent again.
         window_bytes: most.window_bytes.min(queue.min(LinkConfig::default().max_queued_bytes) / 2),
         message_bytes: MAX_MESSAGE,
+        patience_ms: config.cluster.as_ref().map_or(most.patience_ms, |of| of.replace_after.as_millis() as Millis),
         ..most
     }
+}
+
+/// Bytes of committed records that a core keeps.
+pub(crate) fn backlog_bytes(config: &Config) -> usize {
+    log_limits(0, config).backlog_bytes
 }
 
 /// Bytes of one queue of a core that has so much `memory` for other nodes.

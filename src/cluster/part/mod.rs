@@ -4,6 +4,7 @@
 //! Not here: the course of a request (`requests`), and when a core does all this (`turn/`). Its links are in `peers`,
 //! and its exchange with the control plane is in `news`.
 
+mod disk;
 mod limits;
 mod news;
 mod peers;
@@ -31,7 +32,7 @@ use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::Request;
 use gridkv_net::session::RemoteAnswer;
 
-pub(crate) use self::limits::link_config;
+pub(crate) use self::limits::{backlog_bytes, link_config};
 use self::limits::{leaderless_limits, link_queue, log_limits};
 use crate::Error;
 use crate::clock::{unix_ms, unix_us};
@@ -49,6 +50,7 @@ use crate::cluster::unlogged::Unlogged;
 use crate::config::Config;
 use crate::data::CoreState;
 use crate::data::exchange::ReplyTo;
+use crate::data::keep::CoreLog;
 use crate::data::room::ReplyRoom;
 use crate::data::serve;
 
@@ -72,6 +74,8 @@ pub(crate) struct ClusterPart {
     /// [`Replication::times_full`] at the last look, and when to look again.
     times_full: u64,
     look_for_room_at: Millis,
+    /// Whether damaged files may wait for the end of a refill.
+    may_have_damaged_files: bool,
     /// Whether sessions must wait, because the disk is behind.
     is_disk_behind: bool,
     requests: Requests,
@@ -132,7 +136,7 @@ impl ClusterPart {
         let timeout_ms = timeout.as_millis() as Millis;
         let limits = leaderless_limits(timeout_ms, config.memory_for_peers);
         let mut shards = Replication::new(store.owned.clone(), control::no_map(store), limits, Default::default());
-        shards.set_log_limits(log_limits(timeout_ms, config.memory_for_peers));
+        shards.set_log_limits(log_limits(timeout_ms, &config));
         Ok(ClusterPart {
             shards,
             out: Outbox::new(),
@@ -140,6 +144,7 @@ impl ClusterPart {
             waiting_map: None,
             times_full: 0,
             look_for_room_at: 0,
+            may_have_damaged_files: true,
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             replies: RequestReplies::default(),
@@ -407,6 +412,9 @@ impl ClusterPart {
             let started = self.started;
             let (requests, mut lent) = self.lend(state);
             requests.direct.turn(&mut lent, started);
+            if self.shards.log_mut().is_some_and(LogShards::take_wants_sync) {
+                state.kept.iter_mut().for_each(CoreLog::sync_first);
+            }
         }
         has_work
     }

@@ -15,6 +15,7 @@ use crate::Error;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cluster::sharing::WaitingMap;
 use crate::data::CoreState;
+use crate::data::keep::CoreLog;
 use crate::data::owners::Owners;
 
 /// Time between two checks whether further shards fit.
@@ -101,6 +102,8 @@ impl ClusterPart {
         self.paused.is_pausing = map.switch.is_pausing() && me != NodeNo(0);
         let is_lonely = self.is_solo_in(map, me);
         if map.replication == ReplicationMode::Log {
+            self.prepare_disk(state, map, me);
+            state.on_following(map.following);
             let stays_solo = is_lonely && state.solo && self.is_logged() && self.shards.view().me == me;
             if let Some(log) = self.shards.log_mut().filter(|_| state.solo && !stays_solo) {
                 log.set_solo(&mut state.store, false);
@@ -140,7 +143,8 @@ impl ClusterPart {
     /// Makes the core solo if it is alone and its log has ended all work. Returns the answer to the map then.
     pub(crate) fn become_solo(&mut self, state: &mut CoreState) -> Option<ControlInput> {
         let is_through = self.requests.under_way() == 0 && self.waiting.is_empty() && !self.paused.holds();
-        let log = self.shards.log_mut().filter(|_| self.solo_after.is_some() && is_through)?;
+        let log =
+            self.shards.log_mut().filter(|_| self.solo_after.is_some() && is_through && !state.store.has_changes())?;
         let epoch = self.solo_after.take_if(|_| log.is_idle())?;
         log.set_solo(&mut state.store, true);
         state.solo = true;
@@ -163,7 +167,7 @@ impl ClusterPart {
             .chain(doubts)
             .chain(is_syncing.then_some(ControlInput::Syncing))
             .chain(self.take_switch_report(&state.store))
-            .chain(self.lacks_room(&state.store).then_some(ControlInput::Full))
+            .chain(self.lacks_room(state).then_some(ControlInput::Full))
     }
 
     /// Says once in each stage of the switch to the log that this core is ready.
@@ -176,12 +180,13 @@ impl ClusterPart {
     }
 
     /// Whether further shards do not fit into this core. It says so a few times a second.
-    fn lacks_room(&mut self, store: &Store) -> bool {
+    fn lacks_room(&mut self, state: &CoreState) -> bool {
         if self.looked_at < self.look_for_room_at {
             return false;
         }
         self.look_for_room_at = self.looked_at + ROOM_MS;
         let before = std::mem::replace(&mut self.times_full, self.shards.times_full());
-        store.is_disk_full() || before < self.times_full
+        let is_hanging = self.is_logged() && state.kept.as_ref().is_some_and(CoreLog::is_hanging);
+        state.store.is_disk_full() || is_hanging || before < self.times_full
     }
 }

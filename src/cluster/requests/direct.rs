@@ -66,6 +66,8 @@ pub(crate) enum ShardOrder<'a> {
     Clear,
     /// Has its primary run these bytes.
     Write(&'a [u8]),
+    /// Waits until the level's replicas hold this core's earlier writes, with `syncs` on their disks.
+    Barrier { syncs: bool },
 }
 
 /// The reply to a [`ShardOrder`], or the error for a client.
@@ -321,6 +323,7 @@ impl DirectRequests {
         let Some(log) = lent.shards.log_mut() else { return };
         let (kind, bytes): (_, &[&[u8]]) = match order {
             ShardOrder::Clear => (RequestKind::Clear, &[]),
+            ShardOrder::Barrier { syncs } => (if syncs { RequestKind::Sync } else { RequestKind::Barrier }, &[]),
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
         };
         let (token, hash) =

@@ -1,0 +1,130 @@
+//! What a copy notes in its core's journal, so that the next start knows where the store stands in the log.
+//!
+//! ```text
+//!   State   1 flags | cluster life base epoch applied claim sure origins_len | origins | the records after `base`
+//!   Tail    2 0     | the index before them | records that the store does not show yet
+//!   Record  3 0     | index - commit:u32 | a record that the store now shows; its changes follow as the journal's own
+//!   Closed  4 0     the node has stopped cleanly
+//! ```
+//!
+//! The journal follows the store: it has a primary's changes when they are made, and their undo if that comes. So a
+//! reader that skips the notes gets the entries. What no record says, such as a page, is
+//! [journaled](Store::journaled) as it happens. A copy in a full sync notes only its claim.
+//!
+//! **The driver lets nothing leave a core before the journal has it.** So a crash takes back only what nobody has seen,
+//! and no machine waits for a disk.
+//!
+//! Not here: reading notes (`recovery`), and what a copy is worth afterwards (`returning`).
+
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::Store;
+
+use super::context::{LogCommons, ShardContext};
+use super::copy::ShardCopy;
+use super::returning::CopyWorth;
+use super::wire::pack_origins;
+use crate::ids::{LogPosition, NodeNo};
+use crate::planted::Bug;
+
+pub(super) const STATE: u8 = 1;
+pub(super) const TAIL: u8 = 2;
+pub(super) const RECORD: u8 = 3;
+pub(super) const CLOSED: u8 = 4;
+
+/// Flags of a `State`. Its [`CopyWorth`] is above them.
+pub(super) const HAS_CLAIM: u8 = 1;
+pub(super) const SYNCS_ALWAYS: u8 = 2;
+pub(super) const WORTH_SHIFT: u8 = 2;
+pub(super) const STATE_WORDS: usize = 11;
+
+/// Who writes the notes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NoteWriter {
+    pub(super) cluster: u64,
+    pub(super) life: NodeNo,
+    /// Whether output waits for a sync.
+    pub(super) syncs_always: bool,
+}
+
+pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
+    if let Some(journal) = store.journal() {
+        journal.note_log(shard, parts, changes);
+    }
+}
+
+impl NoteWriter {
+    /// Notes all that a start must know of a copy.
+    pub(super) fn note_state(self, store: &mut Store, shard: ShardId, copy: &ShardCopy, has_tail: bool) {
+        let log = &copy.log;
+        let base = log.position(copy.applied.min(log.commit())).expect("what is applied is in the log");
+        let (claim, origins) = (copy.sync.as_ref().map(|sync| sync.claim), pack_origins(&log.origins));
+        let (applied, until) = match claim {
+            Some(_) => (base.index, base.index),
+            None => (copy.applied, if has_tail { log.last().index } else { copy.applied }),
+        };
+        let flags = u8::from(claim.is_some()) * HAS_CLAIM + u8::from(self.syncs_always) * SYNCS_ALWAYS;
+        let (claim, sure) = (claim.unwrap_or_default(), copy.sure_commit());
+        let words: [u64; STATE_WORDS] = [
+            self.cluster,
+            self.life.0.into(),
+            base.term,
+            base.index,
+            log.epoch,
+            applied,
+            claim.term,
+            claim.index,
+            sure.term,
+            sure.index,
+            origins.len() as u64,
+        ];
+        let (head, words) = ([STATE, flags | (copy.worth() as u8) << WORTH_SHIFT], words.map(u64::to_le_bytes));
+        note(store, shard, &[&head, words.as_flattened(), &origins, log.records(base.index, until)], &[]);
+    }
+}
+
+impl ShardCopy {
+    /// Call it when anything but a record or the tail has changed, before the store changes again.
+    pub(super) fn note_state(&mut self, store: &mut Store, core: &LogCommons, shard: ShardId) {
+        if let Some(writer) = core.disk {
+            writer.note_state(store, shard, self, !core.planted.has(Bug::TailNotNoted));
+            self.noted = self.log.last();
+        }
+    }
+
+    /// Notes the record that the store has just begun to show.
+    #[inline]
+    pub(super) fn note_applied(&self, cx: &mut ShardContext<'_>) {
+        if cx.core.disk.is_some() && self.sync.is_none() {
+            let (bytes, changes) =
+                (self.log.records(self.applied - 1, self.applied), self.log.record(self.applied).changes);
+            let ahead = self.applied.saturating_sub(self.log.commit()) as u32;
+            note(
+                cx.store,
+                cx.shard,
+                &[&[RECORD, 0], &ahead.to_le_bytes(), &bytes[..bytes.len() - changes.len()]],
+                changes,
+            );
+        }
+    }
+
+    /// Notes the records that this copy may confirm, and that its store does not show.
+    #[inline]
+    pub(super) fn note_tail(&mut self, cx: &mut ShardContext<'_>) {
+        let last = self.log.last();
+        if cx.core.disk.is_none() || last.index == self.applied || last == self.noted || self.sync.is_some() {
+            return;
+        }
+        let noted: LogPosition = std::mem::replace(&mut self.noted, last);
+        let after = if self.log.has(noted) { noted.index.max(self.applied) } else { self.applied };
+        if !cx.core.planted.has(Bug::TailNotNoted) {
+            note(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes(), self.log.records(after, last.index)], &[]);
+        }
+    }
+}
+
+impl CopyWorth {
+    /// The worth in two bits of a note or a message.
+    pub(super) fn from_bits(bits: u8) -> CopyWorth {
+        [CopyWorth::Current, CopyWorth::Intact, CopyWorth::Torn, CopyWorth::Short][usize::from(bits & 3)]
+    }
+}

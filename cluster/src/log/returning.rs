@@ -1,0 +1,97 @@
+//! What a copy is worth that an earlier life of its node has left.
+//!
+//! | worth | its last life | in a promotion |
+//! |---|---|---|
+//! | intact | stopped cleanly, or synced before each answer | counts |
+//! | torn | synced before each answer, and the end of its file is unreadable | counts if all replicas have answered |
+//! | short | may have lost its end, or is not the last one of the map | offers its log, and never counts |
+//!
+//! A former primary's store shows its tail, and the undo is gone. So a returned copy treats all that it shows as
+//! committed, and gets a full sync if the log has gone another way. It tells nobody of that commit, and answers no read
+//! alone. It is *current* again when it has the first record of a shard epoch of this life: all that it ever confirmed
+//! and that was committed comes before.
+//!
+//! Not here: what a promotion does if too few count (`promotion`).
+
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+use crate::ids::{LogPosition, NodeNo};
+use crate::planted::Bug;
+
+/// See the file's head. Best first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(super) enum CopyWorth {
+    #[default]
+    Current = 0,
+    Intact = 1,
+    Torn = 2,
+    Short = 3,
+}
+
+/// A copy that is not current.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReturnedCopy {
+    pub(super) worth: CopyWorth,
+    /// The life that has left it.
+    pub(super) life: NodeNo,
+    /// The shard epoch in which this life has got it.
+    pub(super) epoch: u64,
+    /// The last record that is known to be committed, and the last one that is only treated so.
+    pub(super) sure: LogPosition,
+    pub(super) shown: u64,
+}
+
+impl ShardCopy {
+    #[inline]
+    pub(super) fn worth(&self) -> CopyWorth {
+        self.returned.as_ref().map_or(CopyWorth::Current, |returned| returned.worth)
+    }
+
+    /// The last record that is known to be committed.
+    pub(super) fn sure_commit(&self) -> LogPosition {
+        let is_unsure = |returned: &&ReturnedCopy| self.log.commit() <= returned.shown;
+        self.returned.as_deref().filter(is_unsure).map_or(self.log.committed(), |returned| returned.sure)
+    }
+
+    /// The life has ended, and the process goes on.
+    pub(super) fn on_life_over(&mut self, life: NodeNo) {
+        let (worth, sure) = (self.worth().max(CopyWorth::Intact), self.sure_commit());
+        self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure, shown: self.log.commit() }));
+    }
+
+    /// A new life adopts its first map.
+    pub(super) fn on_new_life(&mut self, cx: &ShardContext<'_>) {
+        if self.log.last().term > cx.view.map.epoch {
+            // The voters have lost their newest maps, and will give these terms again.
+            *self = ShardCopy::default();
+        }
+        let former = cx.view.map.returns.former_life(cx.view.me);
+        if former.is_none() && self.log.is_void() {
+            self.returned = None;
+            return;
+        }
+        let nothing =
+            ReturnedCopy { worth: CopyWorth::Short, life: NodeNo(0), epoch: 0, sure: LogPosition::default(), shown: 0 };
+        let returned = self.returned.get_or_insert_with(|| Box::new(nothing));
+        returned.epoch = cx.placement().epoch;
+        if former != Some(returned.life) && !cx.core.planted.has(Bug::OldDirectoryCounts) {
+            returned.worth = CopyWorth::Short;
+        }
+    }
+
+    /// The map has counted a loss: the copy counts as it is.
+    pub(super) fn on_loss(&mut self) {
+        self.returned.iter_mut().for_each(|returned| returned.worth = CopyWorth::Intact);
+    }
+
+    /// Makes the copy current, if it has caught up.
+    #[inline]
+    pub(super) fn settle_return(&mut self, cx: &mut ShardContext<'_>) {
+        let Some(returned) = &self.returned else { return };
+        if self.is_whole() && self.log.epoch >= returned.epoch && self.log.commit() > returned.shown {
+            self.returned = None;
+            self.note_state(cx.store, cx.core, cx.shard);
+        }
+    }
+}

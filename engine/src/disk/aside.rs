@@ -1,0 +1,69 @@
+//! Sets the files of a damaged directory aside, so that a node can start empty and get its data from other nodes.
+//!
+//! Nothing is deleted before those have replaced it: `salvage` reads the folder like any directory. Backups stay where
+//! they are.
+//!
+//! Not here: whether other nodes have the data, and when they have sent it (the driver).
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::cold::is_cold_name;
+use super::names::Name;
+use super::{DataDirectory, DiskError, FileRole, LIST, SHARDS_FILE, lock, make_directory, sync_directory};
+
+const FOLDER: &str = "damaged";
+/// Its name while files are moved there. A start that finds it goes on with that.
+const UNFINISHED: &str = "damaged.moving";
+
+#[doc(hidden)]
+impl DataDirectory {
+    /// Moves all data files of a directory that no node uses into a folder, and returns that. Files that an earlier
+    /// call has set aside stay instead: the present ones have only a part of what was to replace them.
+    ///
+    /// # Errors
+    /// [`DiskError`]. A further call goes on with the rest.
+    pub fn set_aside(dir: &Path) -> Result<PathBuf, DiskError> {
+        let (_lock, moving, folder) = (lock(dir)?, dir.join(UNFINISHED), dir.join(FOLDER));
+        make_directory(&moving, FileRole::Data).map_err(DiskError::io("making", &moving))?;
+        for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
+            let name = entry.map_err(DiskError::io("reading", dir))?.file_name();
+            let is_data = |name: &str| {
+                ["layout", "history", LIST, SHARDS_FILE].contains(&name)
+                    || Name::parse(name).is_some()
+                    || is_cold_name(name)
+            };
+            if name.to_str().is_some_and(is_data) {
+                let from = dir.join(&name);
+                fs::rename(&from, moving.join(&name)).map_err(DiskError::io("moving", &from))?;
+            }
+        }
+        sync_directory(&moving).and_then(|()| sync_directory(dir)).map_err(DiskError::io("syncing", dir))?;
+        let ended = if folder.exists() { fs::remove_dir_all(&moving) } else { fs::rename(&moving, &folder) };
+        ended.and_then(|()| sync_directory(dir)).map_err(DiskError::io("moving", &moving))?;
+        Ok(folder)
+    }
+
+    /// Whether [`DataDirectory::set_aside`] was cut short. The directory has only some of its files then.
+    pub fn is_half_set_aside(dir: &Path) -> bool {
+        dir.join(UNFINISHED).exists()
+    }
+
+    /// The folder with the files that are set aside, if there are any.
+    pub fn damaged_files(dir: &Path) -> Option<PathBuf> {
+        Some(dir.join(FOLDER)).filter(|folder| folder.exists())
+    }
+
+    /// Removes that folder.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`].
+    pub fn remove_damaged_files(dir: &Path) -> Result<(), DiskError> {
+        let folder = dir.join(FOLDER);
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(DiskError::io("removing", &folder)(error)),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! A core's replicated logs and its data on disk: what a start hands over, and what snapshots and stops need.
+//!
+//! Not here: the notes themselves ([`gridkv_cluster::log`]), and the gate that holds all output for them
+//! ([`crate::data::gate`]).
+
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::LogRecovery;
+use gridkv_cluster::map::Map;
+use gridkv_engine::disk::DataDirectory;
+use gridkv_engine::store::Store;
+
+use super::ClusterPart;
+use crate::data::CoreState;
+
+impl ClusterPart {
+    /// Takes what the start has read. Call it before the first map.
+    pub(crate) fn set_disk(&mut self, recovery: LogRecovery) {
+        self.shards.set_disk(recovery);
+    }
+
+    /// Whether a snapshot may begin: not while positions from disk wait for the first map.
+    pub(crate) fn allows_snapshot(&self) -> bool {
+        !self.shards.holds_positions()
+    }
+
+    /// Gives the journal what expiry and eviction have changed since the last turn.
+    pub(crate) fn record_changes(&mut self, state: &mut CoreState) {
+        if state.store.has_changes() {
+            self.turn_log(state);
+        }
+    }
+
+    /// A snapshot has begun a new log.
+    pub(crate) fn on_new_log(&mut self, store: &mut Store) {
+        self.shards.log_mut().into_iter().for_each(|log| log.note_states(store));
+    }
+
+    /// The core stops, and has had its last turn.
+    pub(crate) fn close(&mut self, store: &mut Store) {
+        self.shards.log_mut().into_iter().for_each(|log| log.close(store));
+    }
+
+    /// Prepares the directory for a map with the log, before this core adopts it.
+    pub(super) fn prepare_disk(&mut self, state: &CoreState, map: &Map, me: NodeNo) {
+        let Some(log) = state.kept.as_ref().map(|kept| kept.log.borrow()) else { return };
+        if !self.is_logged() {
+            log.allow_notes();
+        }
+        // A copy stops filling only when its disk has it. After a loss the files may have what is missing.
+        let last = &self.shards.view().map;
+        let is_filling = |map: &Map| map.placements.iter().any(|placement| placement.is_filling(me));
+        let has_lost = last.placements.iter().zip(&map.placements).any(|(before, now)| now.losses > before.losses);
+        self.may_have_damaged_files &= !has_lost || last.epoch == 0;
+        if self.may_have_damaged_files && me != NodeNo(0) && is_filling(last) && !is_filling(map) {
+            self.may_have_damaged_files = false;
+            let dir = log.place().dir().to_owned();
+            let remove = move || match DataDirectory::damaged_files(&dir)
+                .map(|_| DataDirectory::remove_damaged_files(&dir))
+            {
+                Some(Ok(())) => tracing::info!("this node has all its copies again: the damaged files are removed"),
+                Some(Err(error)) => tracing::warn!(%error, "the damaged files are not needed any more: remove them"),
+                None => {}
+            };
+            if state.store.owned().start == 0 {
+                // Without a thread the files stay, which `admin status` shows.
+                let _ = std::thread::Builder::new().name("gridkv-tidy".to_owned()).spawn(remove);
+            }
+        }
+    }
+}
