@@ -188,8 +188,7 @@ pub static SETTINGS: &[Setting] = &[
         at: Node(|c| Text(&mut c.backend)),
         help: "Storage: `memory-sharded`, `memory`, `cache`, `file` (on disk), `tiered` (more data than memory)",
         more: "`cache` is `memory-sharded` with `allkeys-lfu`. `cache` and `tiered` need `maxmemory`. `file` and \
-               `tiered` need `dir`, and `peer_listen` = `none` or `replicas` = 1. [STORAGE](STORAGE.md) compares \
-               them, and has `lsm` and `lsm-memory`.",
+               `tiered` need `dir`. [STORAGE](STORAGE.md) compares them, and has `lsm` and `lsm-memory`.",
     },
     Setting {
         name: "fsync",
@@ -322,7 +321,7 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Replicating(&mut p.cluster.replication)),
         help: "How copies are kept equal: by a replicated log per shard, or leaderless; counts at the bootstrap",
-        more: "`log` needs a backend in memory. `auto` chooses it there if the write quorum is a majority. A node that \
+        more: "`auto` chooses `log` on disk, and in memory if the write quorum is a majority. A node that \
                joins takes the cluster's mode, and warns if it was given the other one.",
     },
     Setting {
@@ -338,7 +337,8 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Time(&mut p.cluster.replace_after)),
         help: "How long a node may be down before it is declared dead and other nodes take over its copies",
-        more: "At least 1s; ten times as long if it is the only source for a full sync. The leader's value applies, \
+        more: "At least 1s; ten times as long on disk, or if it is the only source for a full sync. The leader's value \
+               applies, \
                so give all nodes the same.",
     },
     Setting {

@@ -237,7 +237,7 @@ impl Builder {
     }
 
     /// How the copies are kept equal. Only the node that founds the cluster uses this value; without it, that node
-    /// chooses. [`ReplicationMode::Log`] needs a backend in memory.
+    /// chooses. Several copies on disk need [`ReplicationMode::Log`].
     pub fn replication(mut self, mode: ReplicationMode) -> Builder {
         self.cluster().replication = Some(mode);
         self
