@@ -393,8 +393,10 @@ pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn unpack_origins(mut bytes: &[u8]) -> OriginTable {
-    let mut pairs = std::iter::from_fn(|| take(&mut bytes).ok()).map(|[origin, id]| (NodeNo(origin as u16), id));
+/// The bytes need not be aligned: in a journal they are not.
+pub(super) fn unpack_origins(bytes: &[u8]) -> OriginTable {
+    let words = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter().map(|pair| pair.map(u64::from_le_bytes));
+    let mut pairs = words.map(|[origin, id]| (NodeNo(origin as u16), id));
     let mut origins = OriginTable { last: Vec::new(), forgotten: pairs.next().unwrap_or_default().0 };
     pairs.for_each(|(origin, id)| origins.note(origin, id));
     origins
@@ -423,7 +425,14 @@ mod tests {
             LogSection::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
             LogSection::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
             LogSection::Probe,
-            LogSection::Standing(LogStanding { base: 1, commit: at, last: LogPosition::default(), claim: Some(at) }),
+            LogSection::Standing(LogStanding {
+                base: 1,
+                commit: at,
+                last: LogPosition::default(),
+                claim: Some(at),
+                sure: at,
+                worth: CopyWorth::Torn,
+            }),
             LogSection::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
             LogSection::Fetch { after: 1, offset: 2 },
             LogSection::PageWanted { number: 1, from: hash, until: None, versions: bytes },
