@@ -185,7 +185,7 @@ impl Rule {
             Bug::ExpiredDropped | Bug::PurgeWithoutFence | Bug::NoTombstones => &[Durability, Monotonic, Resurrection],
             Bug::AgainWithNewVersion => &[OneVersion],
             Bug::AnyFuture => &[Future],
-            Bug::JointUnion | Bug::VoterForgets => &[OneMap],
+            Bug::JointUnion | Bug::VoterForgets | Bug::OldVoterVotes => &[OneMap],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
             Bug::SwitchesUnequal => &[Durability, Monotonic, Resurrection, Counters, Linearizable, EqualCopies],
@@ -207,6 +207,11 @@ impl Rule {
             | Bug::TakesOlderTerm
             | Bug::FillingCounts
             | Bug::FilledTooSoon
+            | Bug::ShortCounts
+            | Bug::TailNotNoted
+            | Bug::TailLostWithOldLog
+            | Bug::OldDirectoryCounts
+            | Bug::AnswersBeforeSync
             | Bug::MoveCommitsOldOnly => &[Linearizable, Durability, Committed],
         }
     }

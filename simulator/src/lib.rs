@@ -9,6 +9,7 @@
 //! | [`options`] | the options that follow from a seed, as data |
 //! | [`world`] | the queue of events, the nodes, the faults, the clients |
 //! | [`node`] | one node: its machines, its stores, its clock |
+//! | [`files`] | the data files of a core, under the replicated log on disk |
 //! | [`network`] | what arrives, and when |
 //! | [`authority`] | the map's decisions, if one holder makes them |
 //! | [`plane`] | the control plane of a node and its disk, if the nodes decide together |
@@ -19,9 +20,10 @@
 //! | [`forged`] | wrong histories, to test the checkers |
 //! | [`trace`] | the events of a run, as a hash and as a drawing |
 //!
-//! Run it with `scripts/sim`; `docs/TESTING.md` explains its output. Not here: sockets, threads, disks.
+//! Run it with `scripts/sim`; `docs/TESTING.md` explains its output. Not here: sockets, threads, real files.
 
 pub mod authority;
+pub mod files;
 pub mod forged;
 pub mod founding;
 pub mod history;
@@ -159,6 +161,13 @@ mod tests {
             let [first, second] = [0, 1].map(|_| run(&options, Planted::default()));
             assert_eq!((first.violation, first.hash), (None, second.hash), "seed {seed}");
             assert!(first.stats.checked > 50, "seed {seed}: {:?}", first.stats);
+        }
+    }
+
+    #[test]
+    fn a_few_seeds_of_the_log_on_disk() {
+        for seed in 1..=3 {
+            assert_eq!(run(&Options::of_log_on_disk(seed, 7), Planted::default()).violation, None, "seed {seed}");
         }
     }
 

@@ -22,6 +22,9 @@ const CHECKED: u64 = 5;
 /// [`Bug::SameLife`] needs the simulated authority; [`Bug::FillingCounts`] lets a replica without memory count.
 const OF_CONTROL: [Bug; 2] = [Bug::JointUnion, Bug::VoterForgets];
 
+/// `--planted` looks for this bug only if `--bug` names it. A test of the control plane shows it.
+const TOO_RARE: Bug = Bug::OldVoterVotes;
+
 /// How the copies of a shard are kept equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
@@ -47,7 +50,7 @@ struct Args {
     #[arg(long)]
     seconds: Option<u64>,
     /// The replication mode of the clusters.
-    #[arg(long, value_enum, default_value = "leaderless", conflicts_with_all = ["control", "disks", "founding"])]
+    #[arg(long, value_enum, default_value = "leaderless", conflicts_with_all = ["control", "founding"])]
     replication: Mode,
     /// Under the log: go on after a check inside the replicas has failed, and report what clients notice.
     #[arg(long)]
@@ -61,7 +64,7 @@ struct Args {
     /// Ordinary weeks: deploys, restarts, mistakes.
     #[arg(long)]
     week: bool,
-    /// Clusters with one copy of each shard, on disk.
+    /// Clusters on disk: with one copy of each shard, or with several under `--replication log`.
     #[arg(long, conflicts_with = "week")]
     disks: bool,
     /// Instances that start together and found a cluster, instead.
@@ -118,6 +121,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
             Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
         }
     }
@@ -129,6 +133,10 @@ impl Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    if args.disks && args.replication == Mode::Switch {
+        eprintln!("--disks needs --replication leaderless or log");
+        return ExitCode::from(2);
+    }
     // Panics are caught and reported; their message would only disturb the output.
     std::panic::set_hook(Box::new(|_| {}));
     if let Some(departures) = args.small_worlds {
@@ -223,6 +231,9 @@ fn draw(seed: u64, args: &Args) -> Options {
 }
 
 fn draw_world(seed: u64, args: &Args) -> Options {
+    if args.replication == Mode::Log && args.disks {
+        return Options::of_log_on_disk(seed, args.seconds());
+    }
     if args.replication == Mode::Log {
         return if args.week {
             Options::week_of_log(seed, args.seconds())
@@ -301,6 +312,7 @@ struct Sum {
     changes: u64,
     checked: u64,
     ended: [u64; 3],
+    losses: [u64; 2],
     faults: BTreeMap<&'static str, u64>,
     failures: BTreeMap<&'static str, u64>,
     fewest: Option<(u64, u64)>,
@@ -357,6 +369,10 @@ fn many(args: &Args, planted: Planted) -> usize {
     );
     let at = |part: usize| sum.settled.get(sum.settled.len() * part / 100).copied().unwrap_or(0) as f64 / 1e6;
     println!("from healing to rest: half {:.1} s, 99 % {:.1} s", at(50), at(99));
+    if args.replication == Mode::Log && args.disks {
+        let [possible, real] = sum.losses;
+        println!("counted losses of shards: {possible} that must not be real, {real} that may be");
+    }
     println!("run twice and equal: {}", sum.repeated);
     // A seed of the log is short, and may lose its data early. So only the average counts.
     let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs || done < failed + unknown;
@@ -376,6 +392,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.changes += run.stats.changes;
     sum.checked += run.stats.checked;
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
+    sum.losses.iter_mut().zip(run.stats.losses).for_each(|(sum, n)| *sum += n);
     run.stats.failures.iter().for_each(|(name, count)| *sum.failures.entry(name).or_default() += count);
     let mut faults = 0;
     for (name, count) in &run.stats.faults {
@@ -405,7 +422,8 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
 
 fn planted(args: &Args) -> ExitCode {
     let mut missed = 0;
-    for bug in args.bugs().into_iter().filter(|&bug| args.bug.is_none() || args.planted().has(bug)) {
+    let is_wanted = |&bug: &Bug| if args.bug.is_some() { args.planted().has(bug) } else { bug != TOO_RARE };
+    for bug in args.bugs().into_iter().filter(is_wanted) {
         let begun = Instant::now();
         let next = AtomicU64::new(args.start);
         let found: Mutex<Option<(u64, String)>> = Mutex::new(None);

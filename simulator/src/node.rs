@@ -9,9 +9,11 @@ use gridkv_engine::backend::Registry;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
 
+use crate::files::CoreFiles;
 use crate::history::EPOCH_MS;
 use crate::options::Options;
 use crate::plane::{Disk, Plane};
+use crate::world::DiskDriver;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::context::Pages;
 use gridkv_cluster::leaderless::shards::Limits;
@@ -52,6 +54,8 @@ pub struct LogDriver {
     pub closed: Vec<NodeNo>,
     /// By shard: its replica, as it was last checked.
     pub copies: Vec<Option<CopyState>>,
+    /// Its part for a log on disk.
+    pub disk: DiskDriver,
 }
 
 /// The origin of an ordered command.
@@ -122,6 +126,10 @@ pub struct Node {
     pub plane: Option<Plane>,
     /// The data that survives its process.
     pub disk: Disk,
+    /// By core: the files of a replicated log on disk.
+    pub files: Vec<CoreFiles>,
+    /// When its last process with such files ended.
+    pub stopped_at: u64,
 }
 
 /// The key with a number.
@@ -165,6 +173,8 @@ impl Node {
             next_token: 1,
             plane: None,
             disk: Disk::new(NodeId(index as u128 + 1)),
+            files: Vec::new(),
+            stopped_at: 0,
         }
     }
 
@@ -201,8 +211,8 @@ impl Node {
                         && !planted.has(Bug::NoTombstones),
                     ..StoreConfig::default()
                 };
-                let backend =
-                    Registry::default().make("memory-sharded", &config.backend()).expect("the backend is built in");
+                let name = if options.disks().is_some() { "file" } else { "memory-sharded" };
+                let backend = Registry::default().make(name, &config.backend()).expect("the backend is built in");
                 let mut limits = Limits::default();
                 limits.coordinator.operations = options.operations;
                 limits.coordinator.timeout_ms = options.timeout_ms;
@@ -236,7 +246,7 @@ impl Node {
             })
             .collect();
         let former = std::mem::take(&mut self.former);
-        if options.is_on_disk {
+        if options.is_on_disk && options.disks().is_none() {
             self.cores.iter_mut().zip(former).for_each(|(core, former)| restore(&mut core.store, former));
         }
     }

@@ -4,10 +4,12 @@
 //! first draws *which* kinds of trouble exist, and then how strong they are. A run with all kinds at once hides
 //! faults that a run with one kind shows (Groce et al., "Swarm Testing", ISSTA 2012).
 
+mod disks;
 mod log;
 
 use gridkv_engine::Millis;
 
+pub use self::disks::{DiskDamage, DiskOptions};
 pub use self::log::{LogOptions, MOST_KEYS};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
@@ -71,6 +73,31 @@ pub enum Kind {
         /// The node.
         node: usize,
         /// Time until the new node starts.
+        down_ms: Millis,
+    },
+    /// Machines lose power, and with it what their disks have not synced.
+    PowerCut {
+        /// The node; `None` for all.
+        node: Option<usize>,
+        /// Least time until the next life.
+        down_ms: Millis,
+    },
+    /// Waits until a primary answers a write. From then on its messages are held back, and all other nodes crash.
+    CrashAtAnswer {
+        /// Whether they lose power; otherwise they are killed.
+        cuts_power: bool,
+        /// Time from the answer to the crash.
+        after_ms: Millis,
+        /// For how long the messages are held back.
+        ms: Millis,
+    },
+    /// A process dies, and its next life finds a spoilt directory.
+    BadDisk {
+        /// The node.
+        node: usize,
+        /// What happens to it.
+        damage: DiskDamage,
+        /// Time until the next life.
         down_ms: Millis,
     },
     /// Kills a node that takes part in a move at that time, if there is one.
@@ -171,6 +198,12 @@ impl Kind {
             Kind::Kill { .. } => "kill",
             Kind::Replace { .. } => "machine replaced",
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
+            Kind::PowerCut { node: Some(_), .. } => "power cut",
+            Kind::PowerCut { node: None, .. } => "power cut of all",
+            Kind::CrashAtAnswer { .. } => "crash at an answer",
+            Kind::BadDisk { damage: DiskDamage::Empty, .. } => "empty disk",
+            Kind::BadDisk { damage: DiskDamage::FlippedBit, .. } => "flipped bit",
+            Kind::BadDisk { .. } => "old directory",
             Kind::Pause { .. } => "pause",
             Kind::Slow { .. } => "slow",
             Kind::Partition { .. } | Kind::CutInStage { .. } => "partition",

@@ -62,13 +62,15 @@ pub struct Disk {
     pub queue: VecDeque<Job>,
     /// When the last of them will be durable.
     pub done_at: u64,
+    /// Whether its last start has found data files that are not empty.
+    pub has_data: bool,
 }
 
 impl Disk {
     /// The empty directory of a new node.
     pub fn new(id: NodeId) -> Disk {
         let voter = register::AcceptorState::default();
-        Disk { id, boot: 0, map: None, voter, queue: VecDeque::new(), done_at: 0 }
+        Disk { id, boot: 0, map: None, voter, queue: VecDeque::new(), done_at: 0, has_data: false }
     }
 
     /// Drops the writes that are not durable, because the process has ended.
@@ -94,7 +96,7 @@ impl Disk {
     }
 
     /// The data for the next life.
-    fn remembered(&self, planted: Planted) -> Remembered {
+    pub fn remembered(&self, planted: Planted) -> Remembered {
         let map = self.map.as_ref().map(|map| (**map).clone());
         let voter =
             if planted.has(Bug::VoterForgets) { register::AcceptorState::default() } else { self.voter.clone() };
@@ -170,7 +172,11 @@ impl Plane {
             }),
             false => Start::Join(seeds.iter().copied().map(address).collect()),
         };
-        let storage = if options.is_on_disk { NodeStorage::EmptyDisk } else { NodeStorage::Memory };
+        let storage = match () {
+            () if disk.has_data => NodeStorage::UsedDisk,
+            () if options.is_on_disk => NodeStorage::EmptyDisk,
+            () => NodeStorage::Memory,
+        };
         let gossip = &options.gossip;
         let mut membership = membership::MembershipSettings::default();
         (membership.probe_period, membership.probe_rtt) = (gossip.probe_ms, gossip.probe_ms * 2 / 5);

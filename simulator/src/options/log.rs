@@ -8,7 +8,7 @@ use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
-use super::{Control, Fault, Gossip, Kind, Options, node, partition};
+use super::{Control, DiskOptions, Fault, Gossip, Kind, Options, node, partition};
 use crate::random::Random;
 
 /// Most keys of a shard.
@@ -52,6 +52,8 @@ pub struct LogOptions {
     pub clears: u64,
     /// The share of requests with another level than the default.
     pub other_levels: u64,
+    /// Set if the copies are on disk.
+    pub disks: Option<DiskOptions>,
 }
 
 impl Options {
@@ -159,6 +161,7 @@ impl LogOptions {
             clears: *r.pick(&[0, 0, 3, 30]),
             other_levels: *r.pick(&[0, 200, 600]),
             calm_ms: if r.chance(100) { 12_000 } else { 500 },
+            disks: None,
         }
     }
 }
@@ -184,6 +187,7 @@ fn limits(r: &mut Random) -> LogLimits {
         message_bytes: if r.chance(100) { 1500 } else { usual.message_bytes },
         record_bytes: if r.chance(100) { 700 } else { usual.record_bytes },
         check_ms: *r.pick(&[300, 2000, usual.check_ms]),
+        ..usual
     }
 }
 

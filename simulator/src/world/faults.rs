@@ -17,6 +17,9 @@ impl World {
         }
         // A founder that dies before its disk has the map founds a second cluster.
         let is_reckless = self.options.log.as_ref().is_some_and(|log| log.is_reckless);
+        if self.options.disks().is_some() {
+            return self.nodes[0].disk.map.is_some();
+        }
         if self.options.is_on_disk || is_reckless && self.nodes[0].disk.map.is_some() {
             return true;
         }
@@ -60,6 +63,9 @@ impl World {
         let happened = match &kind {
             Kind::Kill { node, down_ms } => self.kill(node % nodes, *down_ms),
             Kind::Replace { node, down_ms } => self.replace_machine(node % nodes, *down_ms),
+            Kind::PowerCut { node, down_ms } => self.cut_power(*node, *down_ms),
+            Kind::CrashAtAnswer { .. } => self.await_answer(at),
+            Kind::BadDisk { node, damage, down_ms } => self.damage_disk(node % nodes, *damage, *down_ms),
             Kind::KillMover { pick, down_ms } => {
                 let map = self.map().clone();
                 let filling =
@@ -152,6 +158,7 @@ impl World {
             Kind::Kill { .. }
                 | Kind::KillMover { .. }
                 | Kind::Replace { .. }
+                | Kind::BadDisk { .. }
                 | Kind::Pause { .. }
                 | Kind::Drain { .. }
                 | Kind::Clock { .. }

@@ -30,6 +30,8 @@ use gridkv_engine::hash::ShardId;
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::log::CoreOutput;
+pub use self::log::DiskDriver;
 use crate::authority::{Authority, MapSource, first_map, is_whole};
 use crate::history::{Asked, Came, EPOCH_MS, History, Op, Rule, Seen, Violation};
 use crate::network::Network;
@@ -180,6 +182,8 @@ pub struct Stats {
     pub checked: u64,
     /// Reasons for failed operations.
     pub failures: BTreeMap<&'static str, u64>,
+    /// Losses that a cluster on disk has counted: those that must not be real, and those that may be.
+    pub losses: [u64; 2],
     /// Changes of the map.
     pub changes: u64,
     /// Messages sent.
@@ -564,6 +568,9 @@ impl World {
     fn drain(&mut self, node: usize, core: usize) {
         self.turn_log(node, core);
         self.turn_switched(node, core);
+        if core < self.nodes[node].cores.len() {
+            self.keep_journal(node, core);
+        }
         loop {
             let Some(state) = self.nodes[node].cores.get_mut(core) else { return };
             let orders = state.shards.take_orders();
@@ -587,8 +594,9 @@ impl World {
             let doubts = state.out.take_doubts();
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (to, shard, bytes) in sends {
-                self.transmit((node, no), to, shard, &bytes);
+                self.emit(node, core, CoreOutput::Message(no, to, shard, bytes));
             }
+            let filled = self.hold_filled(node, core, filled);
             self.pass_doubts(node, doubts);
             let filled = match self.has_planes() {
                 true => self.tell_plane(node, filled, wanted),

@@ -90,6 +90,11 @@ pub(super) struct Votes {
 }
 
 impl Votes {
+    /// A voter's disk has gone back, by no fault of its process.
+    pub(super) fn forget(&mut self, id: NodeId) {
+        self.reached.remove(&id);
+    }
+
     /// Records a voter's state that is now on disk. Returns a map if this state makes it chosen.
     fn on_disk(&mut self, id: NodeId, bytes: &[u8]) -> Result<Option<Arc<Map>>, String> {
         let Some(state) = slots::decode_state(bytes) else { return Err("a voter's state cannot be read".into()) };
@@ -143,6 +148,7 @@ impl World {
     pub(super) fn start_plane(&mut self, node: usize) {
         let (map, planted) = (no_map(&self.options), self.planted);
         self.nodes[node].start(&self.options, self.options.cores_of(node), &map, planted);
+        self.read_files(node);
         let (boot, wall) = (self.nodes[node].boot, self.nodes[node].wall(self.time));
         let seed = self.random.next();
         // The operator gives the node seeds that still exist.
@@ -396,6 +402,7 @@ impl World {
         if map.epoch <= self.newest.epoch {
             return;
         }
+        self.judge_counted_losses(map);
         self.newest = map.clone();
         self.changed_at = self.time;
         self.look_for_losses(map);
@@ -517,11 +524,14 @@ impl World {
         // Two nodes have one voter, and a drained node is about to lose its vote.
         let staying = map.present().filter(|m| m.standing == Standing::Up).count();
         let may = runs && !lately && whole && staying >= 3 && self.may_lose(node);
+        let may = may && (self.options.disks().is_none() || self.can_spare_a_disk());
         if may {
             self.stop(node);
             let id = NodeId(self.nodes[node].id.0 + (1 << 16));
             self.nodes[node].id = id;
             self.nodes[node].disk = Disk::new(id);
+            self.nodes[node].files.clear();
+            self.note_bad_disk(node);
             self.votes.replaced_at = Some(self.time);
             self.trace.note(self.time, node, None, || "the machine is replaced".into());
             self.push(down_ms * MS, What::Start { node });

@@ -5,7 +5,7 @@ use gridkv_cluster::log::{LogRequest, RequestError, RequestKind, RequestRun, Req
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::ShardId;
 
-use super::LogEvent;
+use super::{CoreOutput, LogEvent};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, request_of};
 use crate::log::history::{LogCommand, LogOp, RunNo, Told};
@@ -171,7 +171,7 @@ impl World {
             Told::Reply(first_run + 1)
         };
         self.note_runs(core, first_run);
-        self.end_request(op, told, None);
+        self.emit(node, core, CoreOutput::End(op, told, None));
     }
 
     /// The clients of a process that ends hear nothing more.

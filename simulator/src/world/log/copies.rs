@@ -10,6 +10,7 @@ use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::Map;
 use gridkv_engine::hash::ShardId;
 
+use super::CoreOutput;
 use crate::history::{Rule, Violation};
 use crate::log::history::ShardContents;
 use crate::node::Core;
@@ -28,17 +29,35 @@ pub(super) struct Commits {
     contents: BTreeMap<LogPosition, (ShardContents, usize)>,
 }
 
+/// What a replica calls committed after a turn.
+#[derive(Debug)]
+pub(in crate::world) struct CommitReport {
+    shard: u16,
+    node: usize,
+    /// How many losses its map has counted.
+    losses: u32,
+    commit: LogPosition,
+    /// The records that it has not reported before.
+    records: Vec<LogPosition>,
+    /// What its store has, and how many keys, if that shows the commit.
+    contents: Option<(ShardContents, u64)>,
+}
+
 impl Commits {
-    /// Takes the records that a replica has committed after `known`.
-    fn add(&mut self, log: &LogShards, shard: ShardId, node: usize, known: u64) -> Result<(), String> {
-        let commit = log.copy(shard).commit;
-        for index in known.clamp(1, commit.index - 1) + 1..=commit.index {
-            let term = if index == commit.index { Some(commit.term) } else { log.term_at(shard, index) };
-            let Some(term) = term else { continue };
+    fn add(&mut self, report: &CommitReport) -> Result<(), (Rule, String)> {
+        let CommitReport { node, commit, .. } = *report;
+        for &LogPosition { term, index } in &report.records {
             let (first, other) = *self.terms.entry(index).or_insert((term, node));
             if first != term {
-                return Err(format!("index {index} is committed in term {first} on n{other}, in {term} on n{node}"));
+                let what = format!("index {index} is committed in term {first} on n{other}, in {term} on n{node}");
+                return Err((Rule::Committed, what));
             }
+        }
+        let Some((contents, count)) = report.contents else { return Ok(()) };
+        let (first, other) = *self.contents.entry(commit).or_insert((contents, node));
+        if first != contents || count != contents.count() as u64 {
+            let what = format!("at {commit:?} n{other} has {first:x?}, and n{node} has {contents:x?}");
+            return Err((Rule::EqualCopies, what));
         }
         Ok(())
     }
@@ -66,11 +85,24 @@ impl World {
         }
         for at in 0..self.log_options().shards.len() {
             let shard = self.log_options().shards[at];
-            if let Err((rule, what)) = self.look_at_copy(node, core, ShardId(shard)) {
-                let (what, key) = (format!("shard {shard}: {what}"), Some((shard.into(), false)));
-                self.violation.get_or_insert(Violation { rule, what, at: self.time, key });
-                self.over |= !self.options.is_patient;
+            if let Err(broken) = self.look_at_copy(node, core, ShardId(shard)) {
+                self.on_broken_copy(shard, broken);
             }
+        }
+    }
+
+    fn on_broken_copy(&mut self, shard: u16, (rule, what): (Rule, String)) {
+        let (what, key) = (format!("shard {shard}: {what}"), Some((shard.into(), false)));
+        self.violation.get_or_insert(Violation { rule, what, at: self.time, key });
+        self.over |= !self.options.is_patient;
+    }
+
+    pub(super) fn on_commit_report(&mut self, report: &CommitReport) {
+        let commits = &mut self.log.commits[usize::from(report.shard)];
+        if commits.losses == report.losses
+            && let Err(broken) = commits.add(report)
+        {
+            self.on_broken_copy(report.shard, broken);
         }
     }
 
@@ -86,6 +118,8 @@ impl World {
             let (commit, last) = (copy.commit, copy.last);
             let role = if copy.is_serving {
                 " serves"
+            } else if copy.is_returning && copy.is_whole {
+                " returns"
             } else if copy.is_whole {
                 ""
             } else {
@@ -100,23 +134,26 @@ impl World {
         let is_current =
             placement.losses == commits.losses && (commits.losses == 0 || copy.commit.term >= commits.since);
         // Index 1 is no record: a primary without a log begins after it, and may be the only one to know.
-        if driver.is_solo || copy.commit.index <= 1 || !is_current {
+        // A copy that is back from disk only treats what it shows as committed.
+        if driver.is_solo || copy.commit.index <= 1 || !is_current || copy.is_returning {
             return Ok(());
         }
-        let known = before.filter(|before| before.is_whole).map_or(u64::MAX, |before| before.commit.index);
-        commits.add(log, shard, node, known).map_err(|what| (Rule::Committed, what))?;
-        if copy.is_serving && before.is_none_or(|before| !before.is_serving) {
-            commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what))?;
+        let (commit, was_current) = (copy.commit, before.filter(|before| before.is_whole && !before.is_returning));
+        let known = was_current.map_or(u64::MAX, |before| before.commit.index);
+        let position = |index| Some(LogPosition { term: log.term_at(shard, index)?, index });
+        let records =
+            (known.clamp(1, commit.index - 1) + 1..commit.index).filter_map(position).chain([commit]).collect();
+        let primary = match copy.is_serving && before.is_none_or(|before| !before.is_serving || before.is_returning) {
+            true => commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what)),
+            false => Ok(()),
+        };
+        let shows_commit = copy.is_whole && copy.applied == commit.index && !store.has_changes();
+        let contents = shows_commit.then(|| (self.log.keys[shard.index()].contents(store), store.digest(shard).count));
+        let report = CommitReport { shard: shard.0, node, losses: commits.losses, commit, records, contents };
+        if self.log_options().shards.contains(&shard.0) {
+            self.emit(node, core, CoreOutput::Commit(Box::new(report)));
         }
-        if copy.is_whole && copy.applied == copy.commit.index && !store.has_changes() {
-            let contents = self.log.keys[shard.index()].contents(store);
-            let (first, other) = *commits.contents.entry(copy.commit).or_insert((contents, node));
-            if first != contents || store.digest(shard).count != contents.count() as u64 {
-                let what = format!("at {:?} n{other} has {first:x?}, and n{node} has {contents:x?}", copy.commit);
-                return Err((Rule::EqualCopies, what));
-            }
-        }
-        Ok(())
+        primary
     }
 
     /// No replica has found itself different from its primary.
@@ -137,6 +174,6 @@ impl World {
                 self.log.losses.entry(shard).or_insert(self.time);
             }
         }
-        self.options.log.as_ref().is_some_and(|log| log.is_reckless)
+        self.options.log.as_ref().is_some_and(|log| log.is_reckless || log.disks.is_some())
     }
 }

@@ -8,6 +8,9 @@
 //! |---|---|
 //! | `clients.rs` | which requests are begun, and what their ends mean |
 //! | `copies.rs` | the checks that look into the replicas |
+//! | `crashes.rs` | on disk: kills, power cuts, bad disks, and starts |
+//! | `disks.rs` | on disk: output that waits for the journal; snapshots |
+//! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
 //! | `rest.rs` | the checks after healing |
 //!
@@ -15,6 +18,9 @@
 
 mod clients;
 mod copies;
+mod crashes;
+mod disks;
+mod losses;
 mod operator;
 mod rest;
 #[cfg(test)]
@@ -23,13 +29,15 @@ mod tests;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::{Map, Placement};
 use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(super) use self::disks::CoreOutput;
+pub use self::disks::DiskDriver;
 use super::planes::Note;
 use super::{MS, What, World};
 use crate::history::Rule;
@@ -50,6 +58,10 @@ pub(super) enum LogEvent {
     Closed { node: usize, boot: u64, core: usize, life: NodeNo },
     /// The requests of a client reach a node.
     Submit { node: usize, boot: u64, client: usize },
+    /// Something happens at the disk of a core.
+    Disk { node: usize, boot: u64, core: usize, event: disks::DiskEvent },
+    /// A node loses power, or is killed.
+    Crash { node: usize, cuts_power: bool },
     /// The operator changes a placement.
     Meddle,
 }
@@ -70,6 +82,10 @@ pub(super) struct LogWorld {
     /// Those that have failed in the burst of all, and are begun once more, each alone. `None` during the burst.
     second_probes: Option<Vec<LogOp>>,
     rests: bool,
+    /// The fault that waits for the answer to a write.
+    awaits_answer: Option<usize>,
+    flaws: losses::CopyFlaws,
+    old_directories: BTreeMap<NodeId, crashes::OldDirectory>,
 }
 
 impl LogWorld {
@@ -126,6 +142,12 @@ impl World {
                     self.submit(client, node);
                 }
             }
+            LogEvent::Disk { node, boot, core, event } => {
+                if self.is_life(node, boot) {
+                    self.on_disk_event(node, core, event);
+                }
+            }
+            LogEvent::Crash { node, cuts_power } => self.crash(node, cuts_power),
             LogEvent::Meddle => self.meddle(),
         }
     }
@@ -170,7 +192,8 @@ impl World {
         let ended = runner.ended;
         self.note_runs(core, first_run);
         self.look_at_copies(node, core);
-        ended.into_iter().for_each(|(op, told, error)| self.end_request(op, told, error));
+        self.look_at_returns(node, core);
+        ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));
     }
 
     /// The sweep may have removed keys. This is also the time for the driver's regular reports.
@@ -212,6 +235,7 @@ impl World {
         let Some(options) = &self.options.log else { return };
         let (life, closes_links) = (self.nodes[node].no, options.closes_links);
         self.abandon_requests(node);
+        self.close_files(node);
         for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
             for core in 0..self.nodes[peer].cores.len() {
                 if let [Some(at), _] = self.network.arrivals(self.time, node, peer, true) {

@@ -5,7 +5,7 @@ use gridkv_engine::hash::ShardId;
 
 use crate::history::{Rule, Violation};
 use crate::log::history::{LogCommand, LogOp, Told};
-use crate::log::serial::{self, ShardFate};
+use crate::log::serial::ShardFate;
 use crate::world::{LAST, MS, PATIENCE, What, World};
 
 impl World {
@@ -86,6 +86,8 @@ impl World {
                         continue;
                     } else if !copy.is_whole || copy.commit != copy.last || copy.applied != copy.last.index {
                         return unrest("is not complete");
+                    } else if copy.is_returning {
+                        return unrest("has not caught up");
                     } else if copy.is_serving != (placement.primary == node.no) {
                         return unrest("has the wrong role");
                     } else if *first_copies[shard.index()].get_or_insert((copy.last, digest)) != (copy.last, digest) {
@@ -102,12 +104,12 @@ impl World {
         self.log.history.ops.iter_mut().for_each(|op| op.end = op.end.min(self.time + 1));
         let shards = self.options.log.iter().flat_map(|log| &log.shards);
         let violations = shards.filter_map(|&shard| {
-            let fate = match self.log.losses.get(&shard) {
+            let fate = match self.log.losses.get(&shard).filter(|_| self.options.disks().is_none()) {
                 Some(&at) => ShardFate::JudgedUntil(at),
                 None if self.log.rests => ShardFate::Rests(self.newest.placement(ShardId(shard)).primary_epoch),
                 None => ShardFate::JudgedUntil(u64::MAX),
             };
-            serial::check(&self.log.history, self.options.quorums, shard, fate).err()
+            self.judge_across_losses(shard, fate).err()
         });
         violations.min_by_key(|violation| violation.at)
     }

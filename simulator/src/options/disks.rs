@@ -1,0 +1,118 @@
+//! The options of a seed under the replicated log on disk: the times of the disks, and the faults that hit them.
+
+use gridkv_cluster::quorum::Quorums;
+use gridkv_engine::Millis;
+
+use super::{Fault, Kind, Options, node};
+use crate::random::Random;
+
+/// The random stream of these options.
+const DISKS: u64 = 30;
+/// Time in which a cluster usually has all its copies.
+const FOUNDING_MS: Millis = 3_000;
+
+/// What only a world with the replicated log on disk has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskOptions {
+    /// The time between syncs. `None`: all output waits for one.
+    pub interval_ms: Option<Millis>,
+    /// Mean time of an append.
+    pub append_us: u64,
+    /// Mean time of a sync.
+    pub sync_us: u64,
+    /// Mean time between the snapshots of a core.
+    pub snapshot_ms: Millis,
+}
+
+/// What happens to the directory of a node while it is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskDamage {
+    /// The data is gone, and the identity stays.
+    Empty,
+    /// One bit of the data flips.
+    FlippedBit,
+    /// The data is that of an earlier life.
+    OldData,
+    /// So are the map and the votes.
+    OldDirectory,
+}
+
+impl Options {
+    /// Draws a world with the replicated log, and with several copies on disk.
+    pub fn of_log_on_disk(seed: u64, seconds: u64) -> Options {
+        let r = &mut Random::new(seed, DISKS);
+        let mut options = Options { is_on_disk: true, ..Options::of_log(seed, seconds) };
+        if options.quorums.n == 1 {
+            (options.quorums, options.nodes, options.max_nodes) = (Quorums { n: 3, w: 2, r: 2 }, 3, 3);
+        }
+        let disks = DiskOptions {
+            interval_ms: *r.pick(&[None, None, Some(200), Some(1000)]),
+            append_us: *r.pick(&[50, 500, 2000]),
+            sync_us: *r.pick(&[200, 2000, 6000]),
+            snapshot_ms: *r.pick(&[50, 500, 5000]),
+        };
+        if let Some(log) = &mut options.log {
+            (log.disks, log.is_reckless, log.limits.patience_ms) = (Some(disks), false, options.replace_after_ms);
+        }
+        // The cluster would wait for a node that has gone for longer than a world does. And it needs time to recover.
+        let kept = *r.pick(&[0, 200, 600]);
+        options.faults.retain(|fault| !matches!(fault.kind, Kind::Redeploy { .. }) && r.chance(kept));
+        let (cuts_power, damages) = (r.chance(700), r.chance(500));
+        let mut at = FOUNDING_MS + r.below(1000);
+        while at + 1000 < seconds * 1000 {
+            let story = story(r, &options, cuts_power, damages);
+            options.faults.extend(story.into_iter().map(|(after, kind)| Fault { at: at + after, kind }));
+            at += r.within(500, 3500);
+        }
+        options.faults.retain(|fault| fault.at + 300 < seconds * 1000);
+        options.faults.sort_by_key(|fault| fault.at);
+        options
+    }
+
+    /// The disks, if the world has the replicated log on them.
+    pub fn disks(&self) -> Option<DiskOptions> {
+        self.log.as_ref()?.disks
+    }
+}
+
+/// A few faults that belong together, each with its delay.
+fn story(r: &mut Random, options: &Options, cuts_power: bool, damages: bool) -> Vec<(Millis, Kind)> {
+    let (down_ms, one, all) = (*r.pick(&[1, 50, 300, 1000]), node(r, options), 0..options.max_nodes);
+    let crash = |r: &mut Random, node| match cuts_power && r.chance(800) {
+        true => Kind::PowerCut { node: Some(node), down_ms },
+        false => Kind::Kill { node, down_ms },
+    };
+    let harm = |r: &mut Random, node| {
+        use DiskDamage::*;
+        let damage = *r.pick(&[Empty, FlippedBit, FlippedBit, OldData, OldDirectory]);
+        if damages && r.chance(700) { Kind::BadDisk { node, damage, down_ms } } else { crash(r, node) }
+    };
+    let mut story = match r.below(8) {
+        0 if cuts_power => vec![(0, Kind::PowerCut { node: None, down_ms })],
+        0 => all.map(|node| (0, Kind::Kill { node, down_ms })).collect(),
+        1 | 2 => vec![(0, harm(r, one))],
+        3 | 4 => {
+            let (after_ms, ms) = (*r.pick(&[0, 0, 60, 150]), r.within(2000, 4000));
+            return vec![(0, Kind::CrashAtAnswer { cuts_power, after_ms, ms })];
+        }
+        // Some nodes miss the last writes of one. That one stands still, and those that have the writes crash.
+        _ => {
+            let mut others: Vec<usize> = all.filter(|&other| other != one).collect();
+            others.rotate_left(r.below(options.max_nodes as u64 - 1) as usize);
+            let (behind, ahead) = others.split_at(others.len() / 2);
+            let (after, cut) = (r.within(20, 300), behind.iter().map(|&other| (one, other)).collect());
+            let ms = r.within(1000, 3000);
+            let mut story = vec![(0, Kind::Partition { cut, far: Vec::new(), ms: after + ms })];
+            story.push((after, Kind::Pause { node: one, ms }));
+            let after = after + *r.pick(&[0, 0, 30]);
+            story.extend(ahead.iter().map(|&other| (after, harm(r, other))));
+            return story;
+        }
+    };
+    if r.chance(300) {
+        // Once more, while they recover.
+        let again = down_ms + r.within(1, 400);
+        story.extend(story.clone().into_iter().map(|(_, kind)| (again, kind)));
+    }
+    story
+}
