@@ -1,5 +1,5 @@
 //! A running cluster of the last release upgrades node by node, under writes, and loses none of them. It can go back
-//! until `admin upgrade`; afterwards the release is refused.
+//! until `admin upgrade`; afterwards the release is refused. A cluster on disk then grows from one copy to three.
 //!
 //! The tests need that release's `gridkv-node`, named by `GRIDKV_RELEASED_NODE`; `scripts/test-long` builds it.
 
@@ -224,6 +224,73 @@ fn five_nodes_upgrade_node_by_node() {
 #[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
 fn a_cluster_with_a_secret_upgrades_node_by_node() {
     upgrade(3, true);
+}
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
+    let Some(released) = released() else { return };
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}-disk", std::process::id()));
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let machines = [0, 1, 2].map(|n| {
+        let own = dir.join(n.to_string());
+        let mut flags = vec!["--dir", own.to_str().unwrap(), "--backend", "file", "--replicas", "1"];
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    });
+    let until_all = |nodes: &[Node], what: &str, is_so: &dyn Fn(&Value) -> bool| {
+        for node in nodes {
+            until(what, || {
+                let status = status(node);
+                let rests = ["degraded", "blocked", "moving", "filling"].iter().all(|of| status["shards"][of] == 0);
+                (rests && status["members"]["alive"] == 3 && is_so(&status)).then_some(())
+            });
+        }
+    };
+    let assert_keys = |node: &Node| {
+        let values = Vec::from_iter((0..KEYS).map(|key| Reply::bulk(format!("v{key}"))));
+        let read = || Some(for_keys(node, |key| format!("GET k{key}")));
+        assert!(until("every key is served", || read().filter(|all| !all.iter().any(Reply::is_error))) == values);
+    };
+    let (counter, is_over) = (AtomicI64::new(0), AtomicBool::new(false));
+    let until_counted = || {
+        let wanted = counter.load(Ordering::Relaxed) + 20;
+        until("the cluster takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
+    };
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&dir, &is_over);
+        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        until_all(&nodes, "the shards are spread", &|status| status["here"]["copies"].as_u64() >= Some(10));
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+        scope.spawn(|| count(&machines[0], &counter, &is_over));
+        for (node, machine) in nodes.iter_mut().zip(&machines) {
+            stop(node);
+            *node = machine.start(node_binary());
+            assert_keys(node);
+            until_counted();
+        }
+        until_all(&nodes, "all nodes are back", &|_| true);
+        admin(&nodes[0], &["upgrade"]).unwrap();
+        until_all(&nodes, "each node has the version", &|status| status["version"] == 7);
+        admin(&nodes[1], &["replication", "log"]).unwrap();
+        until_all(&nodes, "each node has the log", &|status| status["replication"] == "log");
+        until_counted();
+        assert_eq!(nodes[2].connect().call(&["CLUSTER", "GRIDKV", "REPLICAS", "3"]), Reply::ok());
+        let has_all = |status: &Value| status["replicas"] == 3 && status["here"]["copies"] == 32;
+        until_all(&nodes, "each node has every shard", &has_all);
+        // Any two nodes have all data, and the third gets it back from them.
+        for n in 0..3 {
+            until_whole(&nodes);
+            stop(&mut nodes[n]);
+            assert_keys(&nodes[(n + 1) % 3]);
+            fs::remove_dir_all(dir.join(format!("{n}/data"))).unwrap();
+            nodes[n] = machines[n].start(node_binary());
+            until_all(&nodes, "each node has every shard again", &has_all);
+            until_counted();
+        }
+        assert_keys(&nodes[2]);
+        assert_eq!(status(&nodes[0])["shards"]["losses"], 0);
+    });
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! What users stored with a release opens, whole, in this one. `tests/releases/stored/` has directories that the
 //! releases themselves wrote (`tests/releases/record_stored.py`); the tests work on copies. If one fails, mend the
-//! node: a recording never changes.
+//! node: a recording never changes. `tests/stored/` has directories of later formats (`tests/stored/record`).
 
 mod support;
 
@@ -63,16 +63,22 @@ struct Recording {
 
 impl Recording {
     fn named(name: &str) -> Recording {
-        let path = root().join("tests/releases/stored").join(name);
+        Recording::at(root().join("tests/releases/stored").join(name))
+    }
+
+    fn at(path: PathBuf) -> Recording {
+        let name = path.display();
         let about = fs::read(path.join("recording.json")).unwrap_or_else(|error| panic!("{name}: {error}"));
         Recording { path, about: serde_json::from_slice(&about).unwrap() }
     }
 
-    /// Those of all releases. A failure names the last one in the test's output.
+    /// Those of all releases and formats. A failure names the last one in the test's output.
     fn all(kind: &'static str) -> impl Iterator<Item = Recording> {
-        let paths = files(&root().join("tests/releases/stored")).into_keys();
+        let folders = ["tests/releases/stored", "tests/stored"].map(|folder| root().join(folder));
+        let paths =
+            folders.into_iter().flat_map(|folder| files(&folder).into_keys().map(move |path| folder.join(path)));
         let paths = paths.filter(|path| path.ends_with("recording.json"));
-        let all = paths.map(|path| Recording::named(path.parent().unwrap().to_str().unwrap()));
+        let all = paths.map(|path| Recording::at(path.parent().unwrap().to_owned()));
         all.filter(move |found| found.about["kind"] == kind).inspect(|found| println!("{}", found.path.display()))
     }
 
@@ -223,6 +229,10 @@ fn no_recording_is_gone() {
                  first-alone first-then-log first-then-snapshot first-then-backup first-then-tiered";
     for name in later.split(' ') {
         Recording::named(&format!("a327891/{name}"));
+    }
+    for name in ["alone/dir", "cluster/node0"] {
+        let layout = fs::read_to_string(root().join(format!("tests/stored/format-2/{name}/data/layout"))).unwrap();
+        assert!(layout.contains("format = 2"), "{layout}");
     }
 }
 
