@@ -17,7 +17,7 @@ use rand::seq::SliceRandom;
 use super::clients::ChaosClients;
 use super::fills::{SecondKill, kill_in_fill};
 use super::network::SplitNetwork;
-use super::{WHOLE, copies};
+use super::{WHOLE, copies, disks};
 use crate::figures::failure::RunFailure;
 use crate::servers::link::ServerAnswer;
 use crate::servers::nodes::NodeProcesses;
@@ -29,7 +29,7 @@ const TURN_AWAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum ChaosFault {
-    /// Kill a process, and start it again without its data
+    /// Kill a process, and start it again: without its data, unless --fsync keeps that on disk
     Kill,
     /// Like kill; while copies are filled, also kill that process or one that sends it data
     KillInFill,
@@ -49,12 +49,18 @@ pub(super) enum ChaosFault {
     Drain,
     /// No fault: keep all CPUs busy with pipelined requests, and count failovers
     Load,
+    /// Like kill, and remove the node's data or its whole directory (needs --fsync)
+    Wipe,
+    /// Like kill, and flip a bit in one of the node's files (needs --fsync)
+    Corrupt,
+    /// Like kill, and give the node the directory that it had before its last start (needs --fsync)
+    Rewind,
 }
 
 /// The effect of a fault on the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Damage {
-    /// Processes end and lose their data.
+    /// Processes end, and may lose their data.
     Death,
     /// No loss: processes end when the others no longer need their copies.
     Handover,
@@ -86,12 +92,23 @@ impl ChaosFault {
     pub(super) fn damage(self) -> Damage {
         match self {
             ChaosFault::Kill | ChaosFault::KillInFill => Damage::Death,
+            ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => Damage::Death,
             ChaosFault::Restart | ChaosFault::Redeploy => Damage::Handover,
             ChaosFault::Blink | ChaosFault::Pause => Damage::Stillness,
             ChaosFault::Partition => Damage::Cut,
             ChaosFault::Join | ChaosFault::Drain => Damage::Move,
             ChaosFault::Load => Damage::Strain,
         }
+    }
+
+    /// Refuses a fault that cannot happen to nodes on disk, or to nodes in memory.
+    pub(super) fn check_storage(self, is_on_disk: bool) -> Result<(), RunFailure> {
+        let why = match self {
+            ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind if !is_on_disk => "needs --fsync",
+            ChaosFault::KillInFill | ChaosFault::Redeploy if is_on_disk => "needs nodes in memory: leave out --fsync",
+            _ => return Ok(()),
+        };
+        Err(RunFailure::Usage(format!("{} {why}", self.name())))
     }
 
     /// Whether it takes nodes away without warning.
@@ -107,7 +124,7 @@ impl ChaosFault {
     /// Whether more than half of the complete copies of each shard stay available, so that all keys must soon be
     /// served.
     pub(super) fn spares_a_majority(self) -> bool {
-        self == ChaosFault::Kill || self.damage() == Damage::Handover
+        self != ChaosFault::KillInFill && matches!(self.damage(), Damage::Death | Damage::Handover)
     }
 
     /// The shortest and the longest time that it lasts, in milliseconds, if it affects `hit` of `nodes`. A fault
@@ -123,6 +140,7 @@ impl ChaosFault {
             ChaosFault::Partition | ChaosFault::Load => [30_000, 30_000],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
+            ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => [0, 0],
         }
     }
 
@@ -143,6 +161,7 @@ impl ChaosFault {
                 hit.iter().for_each(|&node| scene.nodes.kill(node));
                 Ok(())
             }
+            ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => self.harm_disks(hit, scene),
             ChaosFault::Restart | ChaosFault::Redeploy => {
                 hit.iter().try_for_each(|&node| scene.nodes.tell_to_stop(node))
             }
@@ -168,14 +187,12 @@ impl ChaosFault {
     /// Ends the fault. Returns the second node that was killed, if there was one.
     pub(super) fn end(self, hit: &[usize], scene: &mut Scene<'_>) -> Result<Option<SecondKill>, RunFailure> {
         match self {
-            ChaosFault::Kill | ChaosFault::KillInFill => {
-                for &node in hit {
-                    let seeds = scene.nodes.live();
-                    scene.nodes.start(node, &seeds)?;
-                }
-                if self == ChaosFault::KillInFill {
-                    return kill_in_fill(scene.nodes, hit[0], &mut scene.random);
-                }
+            ChaosFault::Kill | ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => {
+                start_again(scene.nodes, hit)?;
+            }
+            ChaosFault::KillInFill => {
+                start_again(scene.nodes, hit)?;
+                return kill_in_fill(scene.nodes, hit[0], &mut scene.random);
             }
             ChaosFault::Restart | ChaosFault::Redeploy => self.follow(hit, scene)?,
             ChaosFault::Blink | ChaosFault::Pause => {
@@ -192,6 +209,25 @@ impl ChaosFault {
             ChaosFault::Load => {}
         }
         Ok(None)
+    }
+
+    /// Kills the nodes, and changes their directories.
+    fn harm_disks(self, hit: &[usize], scene: &mut Scene<'_>) -> Result<(), RunFailure> {
+        let nodes = &mut *scene.nodes;
+        if self == ChaosFault::Rewind {
+            hit.iter().for_each(|&node| nodes.kill(node));
+            hit.iter().try_for_each(|&node| disks::keep_copy(&nodes.directory(node)))?;
+            start_again(nodes, hit)?;
+            nodes.wait_until_whole(WHOLE)?;
+            // Meanwhile they confirm writes, and vote for maps, that the copies lack.
+            nodes.wait_until_settled(WHOLE)?;
+        }
+        hit.iter().for_each(|&node| nodes.kill(node));
+        hit.iter().map(|&node| nodes.directory(node)).try_for_each(|dir| match self {
+            ChaosFault::Wipe => disks::wipe(&dir, &mut scene.random),
+            ChaosFault::Corrupt => disks::corrupt(&dir, &mut scene.random),
+            _ => disks::rewind(&dir),
+        })
     }
 
     /// Starts a successor for each node that was told to stop, as soon as that node has ended.
@@ -212,6 +248,10 @@ impl ChaosFault {
         }
         hit.iter().try_for_each(|&node| scene.nodes.wait_until_it_answers(node))
     }
+}
+
+fn start_again(nodes: &mut NodeProcesses, killed: &[usize]) -> Result<(), RunFailure> {
+    killed.iter().try_for_each(|&node| nodes.start(node, &nodes.live()))
 }
 
 /// The seeds for a node that is started while `hit` are affected: one node that stays, several of these, or all

@@ -4,6 +4,7 @@
 //! | file | decides |
 //! |---|---|
 //! | [`fault`] | which faults there are: the place for new ones |
+//! | [`disks`] | what happens to the directory of a killed node |
 //! | [`schedule`] | in which order, to how many nodes, and how long |
 //! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
@@ -23,6 +24,7 @@ mod copies;
 mod counter;
 mod course;
 mod deprecated;
+mod disks;
 mod entries;
 mod fault;
 mod fills;
@@ -75,6 +77,9 @@ pub(crate) struct ChaosArgs {
     /// Replication mode. Under the log, every history must be linearizable [default: that of the nodes]
     #[arg(long, value_enum, value_name = "MODE")]
     replication: Option<ClusterMode>,
+    /// Keep the nodes' data on disk, with this --fsync: always, never, or a time [default: in memory]
+    #[arg(long, value_name = "WHEN")]
+    fsync: Option<String>,
     /// Spread the faults over at least this many acknowledged writes
     #[arg(long, default_value = "0", value_parser = units::number, value_name = "COUNT")]
     writes: u64,
@@ -108,6 +113,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     let mut random = seeded(args.load.seed, u64::MAX);
     let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
+    planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.is_some()))?;
     let count = args.nodes + schedule::joins(&faults);
     // The nodes are dropped before their network.
     let network = match planned.iter().any(|planned| planned.fault == ChaosFault::Partition) {
@@ -120,6 +126,10 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     nodes.set("--write-quorum", args.replicas / 2 + 1);
     nodes.set("--read-quorum", args.replicas / 2 + 1);
     args.replication.into_iter().for_each(|mode| nodes.ask_for_mode(mode));
+    if let Some(fsync) = &args.fsync {
+        nodes.set("--backend", "file");
+        nodes.set("--fsync", fsync);
+    }
     if let Some(time) = args.replace_after {
         nodes.set("--replace-after", format!("{}ms", time.as_millis()));
     }
@@ -128,6 +138,11 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
         let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate, mode: record.mode };
         verdict.judge(&record, planned.len(), load);
         args.entries.check(&nodes, &mut verdict)?;
+        if args.fsync.is_some() {
+            let losses = nodes.ask(nodes.live()[0], "STATUS").map(|status| status["shards"]["losses"].to_string());
+            let losses = losses.unwrap_or_else(|| "unknown".to_owned());
+            verdict.check("possible losses", losses == "0", losses);
+        }
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
         tell(&args, &record, &verdict);
         if verdict.is_good() { Ok(()) } else { Err(RunFailure::Broken) }

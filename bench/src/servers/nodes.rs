@@ -221,7 +221,7 @@ impl NodeProcesses {
         self.wait(START_PATIENCE, at, "does not find its ports free", || {
             (is_free(place.client) && is_free(place.peer)).then_some(())
         })?;
-        let dir = self.folder.join(format!("node-{at}"));
+        let dir = self.directory(at);
         fs::create_dir_all(&dir).map_err(RunFailure::io(format!("making {}", dir.display())))?;
         let log = self.log(at);
         let said = File::options().create(true).append(true).open(&log);
@@ -383,7 +383,8 @@ impl NodeProcesses {
             present: status["members"]["present"].as_u64()?,
             alive: status["members"]["alive"].as_u64()?,
             degraded: status["shards"]["degraded"].as_u64()?,
-            filling: status["shards"]["filling"].as_u64()?,
+            // Copies that are back from disk are incomplete too. Older programs do not report them.
+            filling: status["shards"]["filling"].as_u64()? + status["here"]["returning"].as_u64().unwrap_or(0),
             moving: status["shards"]["moving"].as_u64()?,
             isolated: status["isolated"].as_bool()?,
             cluster: u64::from_str_radix(status["cluster"].as_str()?, 16).ok()?,
@@ -471,6 +472,11 @@ impl NodeProcesses {
             }
             self.pause(deadline, at, what)?;
         }
+    }
+
+    /// A node's `--dir`.
+    pub(crate) fn directory(&self, at: usize) -> PathBuf {
+        self.folder.join(format!("node-{at}"))
     }
 
     fn log(&self, at: usize) -> PathBuf {
