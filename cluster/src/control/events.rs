@@ -106,6 +106,8 @@ pub struct ControlOutput {
     pub deposed: Vec<(NodeNo, usize)>,
     /// Results of [`Control::propose`], by token: an error gives the reason of a refusal.
     pub proposed: Vec<(u64, Result<(), String>)>,
+    /// What members have sent with [`Control::call`].
+    pub calls: Vec<(NodeNo, Vec<u8>)>,
 }
 
 /// A step of the voter: first write to disk, then send the answer.

@@ -110,6 +110,11 @@ impl Joining {
         self.founding.iter_mut().for_each(|founding| founding.set_doubtful(seeds));
     }
 
+    /// In how many rounds this life has asked to be admitted.
+    pub(super) fn rounds(&self) -> u32 {
+        self.rounds
+    }
+
     /// Whether this node is one of several instances that start together.
     pub(super) fn expects_others(&self) -> bool {
         matches!(self.start, Start::Agree { expect: 2.., .. })
@@ -384,10 +389,6 @@ impl Joining {
 
 #[cfg(test)]
 impl Joining {
-    pub(super) fn rounds(&self) -> u32 {
-        self.rounds
-    }
-
     pub(super) fn is_invited(&self) -> bool {
         self.invited.is_some()
     }

@@ -56,9 +56,13 @@ impl MapSender {
 
     /// Compares epochs with the sender of a message. The side with the older map gets the newer one.
     pub(super) fn on_heard(&mut self, now: Now, life: &OwnLife, sender: &Sender, out: &mut ControlOutput) {
+        // A member answers a returning node with a ticket, and is then asked. A node that waits itself answers nothing,
+        // but the sender must learn whether its directory is old.
+        let knows_sender = |map: &Map| map.repairs_disks() && map.last_life_of(sender.id).is_some();
+        let is_told = sender.no != NodeNo(0) || !life.is_member() && life.map().is_some_and(|map| knows_sender(map));
         if sender.epoch > life.epoch() {
             life.send(sender.peer, Body::MapWanted, out);
-        } else if sender.epoch < life.epoch() && sender.no != NodeNo(0) && sender.id != life.about().id {
+        } else if sender.epoch < life.epoch() && is_told && sender.id != life.about().id {
             self.send(now, life, sender.peer, out);
         }
     }

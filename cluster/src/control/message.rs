@@ -26,6 +26,8 @@ use crate::register::RegisterMessage;
 pub const MAX_CONTROL: usize = 16 << 20;
 /// Most completed shards in one status.
 pub const MAX_FILLED: usize = 16384;
+/// Most bytes of a call.
+pub const MAX_CALL: usize = 2 << 20;
 
 /// The sender of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -106,6 +108,8 @@ pub enum Body {
     /// Precedes each status while a replica of the sender is in a full sync, though the map calls it complete. Only
     /// under the replicated log.
     Syncing,
+    /// Bytes from one member's driver for another's. The control plane does not read them. Version 7.
+    Call(Vec<u8>),
 }
 
 /// How far a member is in a stage of the switch to the replicated log.
@@ -152,6 +156,7 @@ impl Envelope {
             Body::Status { filled, .. } if filled.len() > MAX_FILLED => {
                 Err("a status that names too many shards".into())
             }
+            Body::Call(bytes) if bytes.len() > MAX_CALL => Err(format!("a call of {} bytes", bytes.len())),
             _ => Ok(envelope),
         }
     }
@@ -180,6 +185,7 @@ mod tests {
                 leaving: Some(false),
                 is_full: true,
             },
+            Body::Call(vec![4, 5]),
             Body::ClockAsked { sent: 5 },
             Body::ClockTold { sent: 5, wall: 1 << 41 },
             Body::Refused { boot: 3, why: "no".into() },

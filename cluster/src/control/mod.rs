@@ -23,6 +23,8 @@
 //! | `versions` | at which version a cluster is founded; when an operator may raise it |
 //! | `maps` | who is sent the map, and who is asked for it. Only chosen values are maps |
 //! | `proposals`, `takeover` | this node's votes and proposals; when an operator may replace the voters |
+//! | `abstention` | when a restarted voter casts no vote |
+//! | `calls` | whose drivers may send bytes to each other |
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
@@ -32,7 +34,9 @@
 //!
 //! A life that the map has given up cannot return: the driver gets [`ClusterEvent::Expelled`], and starts another life.
 
+mod abstention;
 mod admission;
+mod calls;
 mod clock_rounds;
 pub mod clocks;
 mod contact;
@@ -68,6 +72,7 @@ use crate::membership::{MemberView, Membership, MembershipOutput};
 use crate::outbox::PrimaryDoubt;
 use crate::planted::Planted;
 use crate::register::ProposerOutput;
+use abstention::Abstention;
 use admission::{Admission, JoinAnswer};
 use clock_rounds::ClockRounds;
 use contact::Contact;
@@ -98,6 +103,7 @@ pub struct Control {
     switching: Switching,
     maps: MapSender,
     proposals: Proposals,
+    abstention: Abstention,
     contact: Contact,
     clock_rounds: ClockRounds,
     status: StatusReporter,
@@ -129,6 +135,7 @@ impl Control {
             (None, Start::Found(new)) => new.cluster,
             (None, Start::Join(_) | Start::Agree { .. }) => 0,
         };
+        let abstention = Abstention::new(remembered.last_boot(settings.about.id));
         let life = OwnLife::new(settings.about, settings.shards, cluster, remembered.map, seed);
         Control {
             joining: Joining::new(settings.start, life.about(), known.is_some()),
@@ -137,6 +144,7 @@ impl Control {
             switching: Switching::default(),
             maps: MapSender::default(),
             proposals: Proposals::new(&life, remembered.voter),
+            abstention,
             contact: Contact::new(settings.membership),
             clock_rounds: ClockRounds::default(),
             status: StatusReporter::new(),
@@ -153,6 +161,7 @@ impl Control {
     pub fn plant(&mut self, planted: Planted) {
         self.leading.plant(planted);
         self.proposals.plant(planted);
+        self.abstention.plant(planted);
     }
 
     /// Sets the current addresses of the seeds.
@@ -331,7 +340,8 @@ impl Control {
                     return self.life.send(sender.peer, Body::Taken { boot: sender.boot, at }, out);
                 }
                 let founds = self.joining.new_cluster(&self.life).is_some();
-                if proposals::has_vote(&self.life, founds, to, sender.peer) {
+                let abstains = self.abstention.abstains(now, &self.life, self.joining.rounds(), &sender);
+                if proposals::has_vote(&self.life, founds, to, sender.peer) && !abstains {
                     self.proposals.vote(&self.life, (to, from), sender.peer, message, out);
                 }
             }
@@ -363,8 +373,15 @@ impl Control {
             Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
             Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
             Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
+            Body::Call(bytes) => calls::on_call(&self.life, &sender, bytes, out),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
+    }
+
+    /// Sends bytes to a member, which may be this one: see [`ControlOutput::calls`]. They may be lost, and always are
+    /// below cluster version 7.
+    pub fn call(&self, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
+        calls::send(&self.life, to, bytes, out);
     }
 
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
@@ -651,6 +668,7 @@ impl Control {
         let (was_member, map) = (self.life.is_member(), Arc::new(map));
         let last = self.life.on_map(map.clone());
         self.proposals.on_map(&map, self.life.seat());
+        self.abstention.on_map(now, &self.life);
         events::tell_map(last.as_deref(), &map, was_member, out);
         // A node that was released keeps its last map until it ends: its links still carry this map. And no map touches
         // data on disk before it names the node.

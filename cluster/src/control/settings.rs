@@ -66,6 +66,12 @@ impl Remembered {
         self.map.clone().or_else(|| self.accepted())
     }
 
+    /// The boot of the last life of a node that these data know; 0 if they know none.
+    pub(super) fn last_boot(&self, id: NodeId) -> u64 {
+        let boot = |map: &Map| Some(map.last_life_of(id)?.about.boot);
+        self.accepted().iter().chain(&self.map).filter_map(boot).max().unwrap_or(0)
+    }
+
     /// The last map that it voted for.
     fn accepted(&self) -> Option<Map> {
         self.voter.accepted.as_ref().and_then(|(_, value)| Map::decode(value).ok())

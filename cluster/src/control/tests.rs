@@ -1,5 +1,6 @@
 //! Several control planes on a simulated network: messages take a millisecond, unless links are cut.
 
+mod abstention;
 mod failover;
 
 use std::collections::{BTreeMap, BinaryHeap};
