@@ -99,6 +99,61 @@ groups:
           summary: "{{ $labels.instance }} cannot write its directory"
           description: "The log has the cause. After a full disk the node goes on by itself; else repair and restart."
 
+      # The history gives way by itself, so it counts as free. Only nodes with data on disk have the last metric.
+      - alert: GridkvDiskLow
+        expr: >-
+          (gridkv_disk_free_bytes + gridkv_history_bytes < 1024 * 1024 * 1024 + 2 * gridkv_memory_bytes)
+          and gridkv_last_snapshot_timestamp_seconds
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the disk of {{ $labels.instance }} has little free space"
+          description: "A snapshot needs twice the data in memory, and under 256 MiB writes are refused. Remove old backups, or enlarge the disk."
+
+      # An old snapshot alone is no fault: a node with few writes needs none.
+      - alert: GridkvSnapshotOverdue
+        expr: >-
+          time() - gridkv_last_snapshot_timestamp_seconds > 3600
+          and gridkv_log_since_snapshot_bytes > 3 * gridkv_memory_bytes + 128 * 1024 * 1024 * gridkv_cores
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the logs of {{ $labels.instance }} grow without a snapshot"
+          description: "They fill the disk, and the next start must read them all. The log has the cause; `BGSAVE` tries at once."
+
+      # A node that is the primary of no shard has no part of a backup, so the newest one of the job counts.
+      - alert: GridkvBackupOverdue
+        expr: >-
+          time() - max by (job) (gridkv_last_backup_timestamp_seconds)
+          > 2 * max by (job) (gridkv_backup_interval_seconds > 0)
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "no backup was made for two intervals"
+          description: "The log of the leader has the cause. `gridkv-node admin backup NAME` tries at once."
+
+      - alert: GridkvCommitsLost
+        expr: increase(gridkv_cluster_log_lost_commits_total[15m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "a primary on {{ $labels.instance }} lacks committed writes"
+          description: "Answered writes may be lost. Check whether disks have lost synced data, or old directories were put back."
+
+      - alert: GridkvDamagedValues
+        expr: increase(gridkv_cluster_log_damaged_values_total[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "values on the disk of {{ $labels.instance }} are damaged"
+          description: "They are fetched from other replicas. Check that disk, and replace it."
+
+      - alert: GridkvCatchUpSlow
+        expr: gridkv_cluster_log_returning_shards > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "copies on {{ $labels.instance }} have not caught up since its restart"
+          description: "They wait for their primaries or for other replicas. `gridkv-node admin status` says what to do."
+
       - alert: GridkvPanics
         expr: increase(gridkv_panics_total[15m]) > 0
         labels: {severity: ticket}

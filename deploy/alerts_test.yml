@@ -184,3 +184,138 @@ tests:
               summary: "a replica on a differed from its primary"
               description: "It gets the primary's data by a full sync. The cause is faulty memory or a bug: please report it."
       - {eval_time: 20m, alertname: GridkvReplicaMismatch, exp_alerts: []}
+
+  # Made-up numbers: the disk of a fills up. That of b is full of history, and c has no data on disk.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_disk_free_bytes{job="gridkv", instance="a"}'
+        values: '9e9x9 2e9x20'
+      - series: 'gridkv_history_bytes{job="gridkv", instance="a"}'
+        values: '0x30'
+      - series: 'gridkv_memory_bytes{job="gridkv", instance="a"}'
+        values: '1e9x30'
+      - series: 'gridkv_disk_free_bytes{job="gridkv", instance="b"}'
+        values: '2e9x30'
+      - series: 'gridkv_history_bytes{job="gridkv", instance="b"}'
+        values: '2e9x30'
+      - series: 'gridkv_memory_bytes{job="gridkv", instance="b"}'
+        values: '1e9x30'
+      - series: 'gridkv_disk_free_bytes{job="gridkv", instance="c"}'
+        values: '0x30'
+      - series: 'gridkv_history_bytes{job="gridkv", instance="c"}'
+        values: '0x30'
+      - series: 'gridkv_memory_bytes{job="gridkv", instance="c"}'
+        values: '1e9x30'
+      - series: 'gridkv_last_snapshot_timestamp_seconds{job="gridkv", instance="a"}'
+        values: '0x30'
+      - series: 'gridkv_last_snapshot_timestamp_seconds{job="gridkv", instance="b"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 9m, alertname: GridkvDiskLow, exp_alerts: []}
+      - eval_time: 20m
+        alertname: GridkvDiskLow
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: ticket}
+            exp_annotations:
+              summary: "the disk of a has little free space"
+              description: "A snapshot needs twice the data in memory, and under 256 MiB writes are refused. Remove old backups, or enlarge the disk."
+
+  # Made-up numbers: neither node takes a snapshot for 90 minutes, but only a gets writes.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_last_snapshot_timestamp_seconds{job="gridkv", instance="a"}'
+        values: '0x89 5400x10'
+      - series: 'gridkv_log_since_snapshot_bytes{job="gridkv", instance="a"}'
+        values: '0+1e8x89 0x10'
+      - series: 'gridkv_memory_bytes{job="gridkv", instance="a"}'
+        values: '1e8x100'
+      - series: 'gridkv_cores{job="gridkv", instance="a"}'
+        values: '2x100'
+      - series: 'gridkv_last_snapshot_timestamp_seconds{job="gridkv", instance="b"}'
+        values: '0x100'
+      - series: 'gridkv_log_since_snapshot_bytes{job="gridkv", instance="b"}'
+        values: '1000x100'
+      - series: 'gridkv_memory_bytes{job="gridkv", instance="b"}'
+        values: '1e8x100'
+      - series: 'gridkv_cores{job="gridkv", instance="b"}'
+        values: '2x100'
+    alert_rule_test:
+      - {eval_time: 50m, alertname: GridkvSnapshotOverdue, exp_alerts: []}
+      - eval_time: 80m
+        alertname: GridkvSnapshotOverdue
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: ticket}
+            exp_annotations:
+              summary: "the logs of a grow without a snapshot"
+              description: "They fill the disk, and the next start must read them all. The log has the cause; `BGSAVE` tries at once."
+      - {eval_time: 95m, alertname: GridkvSnapshotOverdue, exp_alerts: []}
+
+  # Made-up numbers: backups are due every ten minutes, and pause for an hour. The node b never has a part.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_last_backup_timestamp_seconds{job="gridkv", instance="a"}'
+        values: '0x9 600x59 4200x10'
+      - series: 'gridkv_last_backup_timestamp_seconds{job="gridkv", instance="b"}'
+        values: '0x80'
+      - series: 'gridkv_backup_interval_seconds{job="gridkv", instance="a"}'
+        values: '600x80'
+      - series: 'gridkv_backup_interval_seconds{job="gridkv", instance="b"}'
+        values: '600x80'
+    alert_rule_test:
+      - {eval_time: 40m, alertname: GridkvBackupOverdue, exp_alerts: []}
+      - eval_time: 50m
+        alertname: GridkvBackupOverdue
+        exp_alerts:
+          - exp_labels: {job: gridkv, severity: ticket}
+            exp_annotations:
+              summary: "no backup was made for two intervals"
+              description: "The log of the leader has the cause. `gridkv-node admin backup NAME` tries at once."
+      - {eval_time: 75m, alertname: GridkvBackupOverdue, exp_alerts: []}
+
+  # Made-up numbers: without a schedule no backup is overdue.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_last_backup_timestamp_seconds{job="gridkv", instance="a"}'
+        values: '0x60'
+      - series: 'gridkv_backup_interval_seconds{job="gridkv", instance="a"}'
+        values: '0x60'
+    alert_rule_test:
+      - {eval_time: 50m, alertname: GridkvBackupOverdue, exp_alerts: []}
+
+  # Made-up numbers: a node returns with a bad disk, and needs twenty minutes to catch up.
+  - interval: 1m
+    input_series:
+      - series: 'gridkv_cluster_log_lost_commits_total{job="gridkv", instance="a"}'
+        values: '0x4 1x30'
+      - series: 'gridkv_cluster_log_damaged_values_total{job="gridkv", instance="a"}'
+        values: '0x4 3x30'
+      - series: 'gridkv_cluster_log_returning_shards{job="gridkv", instance="a"}'
+        values: '9x20 0x14'
+    alert_rule_test:
+      - {eval_time: 3m, alertname: GridkvCommitsLost, exp_alerts: []}
+      - eval_time: 6m
+        alertname: GridkvCommitsLost
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: page}
+            exp_annotations:
+              summary: "a primary on a lacks committed writes"
+              description: "Answered writes may be lost. Check whether disks have lost synced data, or old directories were put back."
+      - {eval_time: 30m, alertname: GridkvCommitsLost, exp_alerts: []}
+      - {eval_time: 3m, alertname: GridkvDamagedValues, exp_alerts: []}
+      - eval_time: 6m
+        alertname: GridkvDamagedValues
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: ticket}
+            exp_annotations:
+              summary: "values on the disk of a are damaged"
+              description: "They are fetched from other replicas. Check that disk, and replace it."
+      - {eval_time: 30m, alertname: GridkvDamagedValues, exp_alerts: []}
+      - {eval_time: 10m, alertname: GridkvCatchUpSlow, exp_alerts: []}
+      - eval_time: 18m
+        alertname: GridkvCatchUpSlow
+        exp_alerts:
+          - exp_labels: {job: gridkv, instance: a, severity: ticket}
+            exp_annotations:
+              summary: "copies on a have not caught up since its restart"
+              description: "They wait for their primaries or for other replicas. `gridkv-node admin status` says what to do."
+      - {eval_time: 25m, alertname: GridkvCatchUpSlow, exp_alerts: []}

@@ -27,12 +27,14 @@ const BACKUP: &str = "backup";
 const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
 const UPGRADE: &str = "upgrade";
+const REPLICAS: &str = "replicas";
 /// Orders that may cost copies or data. The node is asked for that first.
-const COSTLY: [&str; 4] = ["drain", "remove", "accept-loss", TAKEOVER];
+const COSTLY: [&str; 5] = ["drain", "remove", "accept-loss", TAKEOVER, REPLICAS];
 const DRY_RUN: &str = "dry-run";
+const LOCAL: &str = "local";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 14] = [
+const WORDS: [(&str, Option<&str>, &str); 15] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -67,7 +69,13 @@ const WORDS: [(&str, Option<&str>, &str); 14] = [
         Some("reset"),
         "`links reset`: replace, one by one, this node's connections to other nodes that began with an old secret",
     ),
-    (BACKUP, Some("NAME"), "Make a backup of this node's data on disk, in data/backups/NAME of its --dir"),
+    (REPLICAS, Some("N"), "Keep N copies of each shard from now on; needs the replicated log"),
+    (
+        BACKUP,
+        Some("NAME"),
+        "Make a backup of the data on disk, in data/backups/NAME of the --dir; under the replicated log, of the whole \
+         cluster, with a part on each node",
+    ),
 ];
 
 /// The request from the command line.
@@ -76,6 +84,7 @@ pub(crate) struct Request {
     access: NodeAccess,
     json: bool,
     is_dry_run: bool,
+    is_local: bool,
     word: String,
     about: Option<String>,
 }
@@ -91,7 +100,10 @@ pub(crate) fn command() -> Command {
     WORDS.iter().fold(command, |command, &(word, about, help)| {
         let dry_run = Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue);
         let dry_run = dry_run.help("Only say what this would cost in copies and data");
+        let local = Arg::new(LOCAL).long(LOCAL).action(ArgAction::SetTrue);
+        let local = local.help("Back up only this node's copies, as when some shards of the cluster are not served");
         let sub = Command::new(word).about(help).args(COSTLY.contains(&word).then_some(dry_run));
+        let sub = sub.args((word == BACKUP).then_some(local));
         command.subcommand(match about {
             Some(name) => sub.arg(Arg::new("about").value_name(name).required(true)),
             None if word == REPAIR => sub.arg(
@@ -118,6 +130,7 @@ pub(crate) fn request(matches: &ArgMatches) -> Request {
         access: NodeAccess::from(below, "node"),
         json: below.get_flag("json"),
         is_dry_run: COSTLY.contains(&word) && below.get_flag(DRY_RUN),
+        is_local: word == BACKUP && below.get_flag(LOCAL),
         word: word.to_owned(),
         about: below.try_get_one::<String>("about").ok().flatten().cloned(),
     }
@@ -150,6 +163,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
     };
     let mut words = vec!["CLUSTER", "GRIDKV", &request.word];
     words.extend(request.about.as_deref());
+    words.extend(request.is_local.then_some(LOCAL));
     let mut cost = Value::Null;
     if COSTLY.contains(&request.word.as_str()) {
         match ask(&[&words[..2], &["COST"], &words[2..]].concat())? {
@@ -236,10 +250,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 "members" => members(&value),
                 HOTKEYS => hot_keys(&value),
                 REPAIR => repaired(&value),
-                BACKUP => {
-                    let at = |name: &str| plain(&value[name]);
-                    format!("{} ({} files, {} bytes)\n", at("path"), at("files"), at("bytes"))
-                }
+                BACKUP => backup(&value),
                 _ => shards(&value),
             })
         }
@@ -247,6 +258,10 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         FeedReply::Done if request.word == TAKEOVER => {
             let next = "`gridkv-node admin status` names the next step";
             Ok(format!("done: the cluster goes on with the nodes in reach; {next}\n{warning}"))
+        }
+        FeedReply::Done if request.word == REPLICAS => {
+            let next = "`gridkv-node admin status` shows how far";
+            Ok(format!("done: copies are added or removed in the background; {next}\n{warning}"))
         }
         FeedReply::Done => Ok(format!("done\n{warning}")),
         FeedReply::Number(version) if request.word == UPGRADE => Ok(match request.json {
@@ -302,6 +317,33 @@ fn table(rows: &[Vec<String>]) -> String {
 
 fn heads(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+/// The folder of a backup; of a cluster's, all parts and how to gather them.
+fn backup(value: &Value) -> String {
+    let folder = |of: &Value| format!("{} ({} files, {} bytes)", plain(&of["path"]), of["files"], of["bytes"]);
+    let Some(parts) = value["parts"].as_array() else { return folder(value) + "\n" };
+    let rows: Vec<_> = parts.iter().map(|part| vec![plain(&part["node"]), folder(part)]).collect();
+    format!(
+        "the backup of the cluster has these parts, each on its node:\n{}\
+         copy each into a subfolder of one folder, such as with `rsync -a HOST:PATH/ FOLDER/HOST/`; then \
+         `gridkv-node check FOLDER` tests the backup, and `gridkv-node import FOLDER` restores it\n",
+        table(&rows)
+    )
+}
+
+/// What the node's disk has lacked, if anything.
+fn disk_here(here: &Value) -> Option<String> {
+    let counts = [
+        ("returning", "copies from disk are catching up"),
+        ("damaged_values", "damaged values were fetched again"),
+        ("lost_commits", "times committed writes were lost"),
+    ];
+    let count = |(name, text): &(&str, &str)| Some(format!("{} {text}", here[*name].as_u64().filter(|n| *n > 0)?));
+    let files = &here["damaged_files"];
+    let files = files.is_string().then(|| format!("damaged files were moved to {}", plain(files)));
+    let found: Vec<String> = counts.iter().filter_map(count).chain(files).collect();
+    (!found.is_empty()).then(|| found.join("; "))
 }
 
 /// The state of the node itself, and its problems.
@@ -482,6 +524,7 @@ fn status(value: &Value) -> String {
     ];
     let to_do = value["to_do"].as_str().map(|_| ("to do", at("/to_do")));
     let rows = rows[..1].iter().cloned().chain(to_do).chain(rows[1..].iter().cloned());
+    let rows = rows.chain(disk_here(&value["here"]).map(|text| ("disk here", text)));
     table(&rows.map(|(name, value)| vec![name.to_owned(), value]).collect::<Vec<_>>())
 }
 
@@ -608,6 +651,7 @@ mod tests {
             },
             json: true,
             is_dry_run: false,
+            is_local: false,
             word: "drain".into(),
             about: Some("3".into()),
         };
@@ -663,6 +707,16 @@ mod tests {
         assert_eq!(copies_here(&here(0.0, Some(0))), "256, complete");
         assert_eq!(copies_here(&here(64.5, Some(7))), "256, 74 % filled, 7 s left");
         assert_eq!(copies_here(&here(256.0, None)), "256, 0 % filled, no data arrives at the moment");
+    }
+
+    #[test]
+    fn the_status_names_what_the_disk_has_lacked() {
+        assert!(!status(&json!({"here": {"returning": 0, "damaged_files": null}})).contains("disk here"));
+        let text = status(&json!({"here": {"returning": 2, "lost_commits": 0, "damaged_files": "/d/damaged"}}));
+        assert!(
+            text.ends_with("2 copies from disk are catching up; damaged files were moved to /d/damaged\n"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::database::Database;
-use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries};
+use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries, read_shards, require_whole};
 use gridkv::engine::hash::{KeyHash, ShardId};
 use gridkv::engine::rdb::{RdbError, RdbFormat, RdbItem, RdbReader};
 use gridkv::engine::store::Store;
@@ -26,6 +26,7 @@ use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, RdbLoad, read_reply, 
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::offline;
+use crate::offline::parts::{self, BackupParts};
 use crate::refusal::Refusal;
 use append_only::{AppendOnlyFiles, begins_with_commands};
 
@@ -55,8 +56,8 @@ pub(crate) fn command() -> Command {
              redis-cli -h OLD --rdb - | gridkv-node import -",
         )
         .arg(Arg::new("file").value_name("FILE").required(true).help(
-            "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, or \
-                     the --dir of a stopped node",
+            "A file such as dump.rdb or appendonly.aof, `-` for standard input, an appendonlydir, a backup, a \
+             folder with the parts of a cluster's backup, or the --dir of a stopped node",
         ))
         .arg(
             Arg::new("keep-existing")
@@ -197,7 +198,7 @@ fn send_snapshot(
 fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Result<String, Refusal> {
     let mut strings = files.finish();
     let left_out = std::mem::take(&mut strings.counts.left_out);
-    let items = strings.into_stores().flat_map(|(database, store)| strings_of(store, Some(database)));
+    let items = strings.into_stores().flat_map(|(database, store)| strings_of(store, Some(database), |_| true));
     let mut counts = send(import, items.map(|item| Ok((item, 0))), 0)?;
     for (what, count) in left_out {
         *counts.left_out.entry(what).or_default() += count;
@@ -208,6 +209,9 @@ fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Res
 /// Imports a backup, the directory of a stopped node, or a directory of append-only files.
 fn run_directory(import: &Import) -> Result<String, Refusal> {
     let (dir, began) = (Path::new(&import.file), Instant::now());
+    if let Some(parts) = BackupParts::find(dir)? {
+        return send_parts(import, &parts, began);
+    }
     let data = offline::data_of(dir);
     if !DataDirectory::exists(&data) {
         if let Some(manifest) = append_only::manifest_in(dir)? {
@@ -222,7 +226,7 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
         DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
         error => offline::refused(error),
     })?;
-    let counts = send(import, strings_of(store, None).map(|item| Ok((item, 0))), 0)?;
+    let counts = send(import, strings_of(store, None, |_| true).map(|item| Ok((item, 0))), 0)?;
     let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
     let mut text =
         format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
@@ -232,9 +236,37 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
     Ok(text)
 }
 
-/// All entries of a store, a buffer's worth at a time. Its keys are those of `database`, or else inner keys.
-fn strings_of(mut store: Store, database: Option<Database>) -> impl Iterator<Item = RdbItem> {
-    let (mut shards, mut next) = (store.owned().map(ShardId), None);
+/// Imports the backup of a cluster: each shard from the part that the manifest names, one part after the other.
+fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<String, Refusal> {
+    parts.require_all()?;
+    // Nothing is sent of a backup with a damaged part.
+    parts.0.iter().try_for_each(|(folder, _)| require_whole(folder)).map_err(parts::faulty)?;
+    let items = parts.0.iter().flat_map(|(folder, manifest)| {
+        let own = manifest.own_shards();
+        let is_own = move |shard: u16| own[usize::from(shard)];
+        let (strings, failure) = match read_shards(folder, &is_own) {
+            Ok(store) => (Some(strings_of(store, None, is_own)), None),
+            Err(error) => (None, Some(Err(parts::faulty(error)))),
+        };
+        strings.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
+    });
+    let counts = send(import, items, 0)?;
+    let (strings, seconds, made) = (counts.strings, began.elapsed().as_secs_f64(), parts.made());
+    Ok(format!(
+        "{strings} strings were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",
+        import.file,
+        parts.0.len()
+    ))
+}
+
+/// The entries of a store's wanted shards, a buffer's worth at a time. Its keys are those of `database`, or else inner
+/// keys.
+fn strings_of(
+    mut store: Store,
+    database: Option<Database>,
+    is_wanted: impl Fn(u16) -> bool,
+) -> impl Iterator<Item = RdbItem> {
+    let (mut shards, mut next) = (store.owned().filter(move |shard| is_wanted(*shard)).map(ShardId), None);
     let page = move || {
         let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
         // By database, so that few SELECTs are needed.

@@ -2,6 +2,7 @@
 //! moment.
 
 mod old_keys;
+pub(crate) mod parts;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,6 +13,7 @@ use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
 use gridkv::engine::disk::{self, BackupSummary, DiskError, FileState, INCOMPLETE_FILE};
 
 use self::old_keys::KeyDecision;
+use self::parts::BackupParts;
 use crate::refusal::Refusal;
 
 /// The folder of the data in the directory of a node.
@@ -37,8 +39,8 @@ pub(crate) fn commands() -> [Command; 4] {
     let path = |name: &'static str, help: &'static str| Arg::new(name).value_name(name).required(true).help(help);
     [
         Command::new("check")
-            .about("Reads the data of a stopped node, and names files that are missing or damaged")
-            .arg(path("DIR", "The --dir of the node")),
+            .about("Reads the data of a stopped node or a backup, and names files that are missing or damaged")
+            .arg(path("DIR", "The --dir of the node, a backup, or a folder with the parts of a cluster's backup")),
         Command::new("salvage")
             .about("Saves what can be read of a damaged directory into a new one")
             .arg(path("DIR", "The --dir of the node; nothing in it is changed"))
@@ -119,7 +121,16 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
         return Err(Refusal::new(format!("there is no directory {}", source.display())).with_hint("check the path"));
     }
     match order {
-        DirectoryOrder::Check(dir) => check(&data_of(dir)),
+        DirectoryOrder::Check(dir) => match BackupParts::find(dir)? {
+            Some(parts) => check_parts(&parts),
+            None => check(&data_of(dir)),
+        },
+        DirectoryOrder::Restore(backup, ..) if parts::are_gathered_in(backup) => {
+            Err(Refusal::new(format!("{} has the parts of a cluster's backup", backup.display())).with_hint(format!(
+                "start an empty node or cluster, and send it the data: `gridkv-node import {} --into ADDRESS`",
+                backup.display()
+            )))
+        }
         DirectoryOrder::ConvertKeys(dir, decision) => old_keys::run(dir, *decision),
         DirectoryOrder::Salvage(dir, new, beyond) => {
             let from = data_of(dir);
@@ -202,6 +213,16 @@ pub(crate) fn refused(error: DiskError) -> Refusal {
         }
         error => refusal.with_hint(error.hint()),
     }
+}
+
+/// Checks the files of the parts that are there, and then that none is missing.
+fn check_parts(parts: &BackupParts) -> Result<String, Refusal> {
+    for (folder, manifest) in &parts.0 {
+        println!("{}, the part of {}:", folder.display(), manifest.parts[manifest.this]);
+        print!("{}", check(folder).map_err(|refusal| refusal.with_hint(parts::COPY_AGAIN))?);
+    }
+    parts.require_all()?;
+    Ok(format!("the backup of the cluster, as of {}, has all its {} parts\n", parts.made(), parts.0.len()))
 }
 
 fn check(dir: &Path) -> Result<String, Refusal> {

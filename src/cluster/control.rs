@@ -32,6 +32,7 @@ use gridkv_net::peer::{LinkEvent, Links, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
 
 use crate::clock::unix_ms;
+use crate::cluster::backup_calls::{BackupCall, BackupMail, CallEffect};
 use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
@@ -131,6 +132,8 @@ pub(crate) struct ControlOrders {
     pub(crate) end_if_empty: Option<&'static str>,
     /// The node is stopping, and is the last one. If it holds no key, it need not wait for another.
     pub(crate) stop_if_empty: bool,
+    /// A backup in which the node must take part: its conductor and its id.
+    pub(crate) backup: Option<(NodeNo, u64)>,
 }
 
 /// State of a node that was told to stop while others still need it.
@@ -195,6 +198,7 @@ pub(crate) struct ControlDriver {
     returns: bool,
     shutdown_timeout: Duration,
     stopping: Option<Stopping>,
+    pub(crate) backups: BackupMail,
 }
 
 /// The map of a node that has none yet: with the right number of shards, but no holders.
@@ -251,6 +255,7 @@ impl ControlDriver {
             returns: opening.returns,
             shutdown_timeout: opening.shutdown_timeout,
             stopping: None,
+            backups: BackupMail::default(),
         }
     }
 
@@ -478,6 +483,14 @@ impl ControlDriver {
                 let _ = to.send(end);
             }
         }
+        for (from, bytes) in out.calls {
+            // A later program may know other calls.
+            match serde_json::from_slice(&bytes).ok().and_then(|call| self.backups.on_call(from, call)) {
+                Some(CallEffect::Begin(id)) => orders.backup = Some((from, id)),
+                Some(CallEffect::Reply(call)) => self.call(from, &call),
+                None => {}
+            }
+        }
         for (no, shards) in out.deposed {
             let member = self.control.map().and_then(|map| map.member(no));
             let node = member.map_or_else(|| format!("member {no}"), |member| member.about.peer.to_string());
@@ -524,6 +537,14 @@ impl ControlDriver {
         let clock = out.quarantined.map(|(quarantined, behind)| ControlNews::Clock { quarantined, behind });
         orders.news.extend(alive.into_iter().chain(clock));
         again
+    }
+
+    /// Sends a call to a member, which may be this node. It leaves with the next turn, and no gate holds it.
+    pub(crate) fn call(&mut self, to: NodeNo, call: &BackupCall) {
+        let mut out = ControlOutput::default();
+        self.control.call(to, serde_json::to_vec(call).expect("a call is plain data"), &mut out);
+        out.messages.into_iter().for_each(|(to, bytes)| self.say(to, bytes));
+        self.touched = true;
     }
 
     /// Sends a control message, which may be to this node itself.
@@ -797,6 +818,10 @@ fn tell(event: &ClusterEvent, control: &Control) {
             %voter,
             "the only voter of the cluster cannot be reached: until it is back, no node can join and no lost copy is \
              replaced; `gridkv-node admin status` says what to do"
+        ),
+        ClusterEvent::Released if control.map().is_some_and(|map| map.repairs_disks()) => tracing::info!(
+            "this node keeps its shards on disk, and gets what it has missed when it is back. Until then the other \
+             copies serve them, if a majority runs; to remove a node, drain it first"
         ),
         ClusterEvent::Released if control.about().storage.lasts() => tracing::info!(
             shards = control.needing(|_| false),

@@ -19,6 +19,7 @@
 //! | `requests` | how client requests on replicated data reach their replication mode, and their results become replies |
 //! | `paused` | requests that wait while the cluster switches to the replicated log |
 //! | `control` | input and output of the control plane |
+//! | `backup_calls` | what nodes say to each other during a backup |
 //! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `holdings` | which shards a data directory has |
@@ -35,6 +36,7 @@
 //! function calls and never pass through this module.
 
 mod backlog;
+pub(crate) mod backup_calls;
 pub(crate) mod control;
 pub(crate) mod directory;
 pub(crate) mod door;

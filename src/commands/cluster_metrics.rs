@@ -15,7 +15,7 @@ use gridkv_net::peer::{LinkCounters, Priority};
 use crate::cluster::NodeView;
 use crate::cluster::control::Gossiped;
 use crate::cluster::view::shard_counts;
-use crate::commands::lag;
+use crate::commands::{lag, saving};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page};
@@ -39,6 +39,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         "1 if the I/O driver is io_uring, 0 if it is poll.",
         u8::from(has_uring),
     );
+    saving::write_metrics(core, &mut page).await;
     if core.cluster_part.borrow().is_some() {
         let (cores, logs): (Vec<_>, Vec<_>) = each_core(core, numbers).await.into_iter().flatten().unzip();
         let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));
@@ -59,7 +60,7 @@ fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 60] = [
+static NUMBERS: [Number<CoreNumbers>; 63] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -137,6 +138,12 @@ static NUMBERS: [Number<CoreNumbers>; 60] = [
     number!(Gauge "cluster_log_backlog_bytes" "Bytes of records kept for replicas that catch up.", log.backlog_bytes),
     number!(Counter "cluster_log_mismatches_total" "Times that a replica differed from its primary at the same position.",
         log.mismatches),
+    number!(Gauge "cluster_log_returning_shards" "Copies that are back from this node's disk, and have not caught up.",
+        log.returning),
+    number!(Counter "cluster_log_lost_commits_total" "Times that a replica had a committed record that its primary lacks.",
+        log.lost_commits),
+    number!(Counter "cluster_log_damaged_values_total" "Values on disk that could not be read, and were fetched again.",
+        log.damaged_values),
     number!(Counter "cluster_unsent_total" "Messages about shards that could not be sent: no link took them.", unsent),
     number!(Counter "cluster_links_dialled_total" "Connections to other nodes started.", links.dialled),
     number!(Counter "cluster_links_accepted_total" "Connections of other nodes accepted.", links.accepted),

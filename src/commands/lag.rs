@@ -1,5 +1,5 @@
 //! The replicas of this node's primaries, for `admin status`, the metrics page and the log: how far they are behind,
-//! and whether one is full or has differed.
+//! and whether one is full or has differed. Also the repairs of this node's disk.
 //!
 //! Only a shard's primary knows what its replicas lack. So each node reports on the shards whose primary it is, and
 //! never on itself. Primaries are spread over all nodes, so a slow node shows in the reports of the others.
@@ -13,6 +13,7 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{ReplicaLag, ReplicationStats};
 use gridkv_cluster::map::Member;
 use gridkv_engine::Millis;
+use gridkv_engine::disk::DataDirectory;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
@@ -43,17 +44,34 @@ pub(crate) fn of_core(core: &CoreRc) -> CoreLogReport {
     report.unwrap_or_default()
 }
 
-/// Logs that copies of this core have differed from their primaries. `before` are those already logged.
-pub(crate) fn report_mismatches(core: &CoreRc, before: &mut u64) {
+/// Logs what the copies of this core have found wrong. `before` has the counts that are already logged.
+pub(crate) fn report_faults(core: &CoreRc, before: &mut [u64; 3]) {
     let part = core.cluster_part.borrow();
-    let Some(all) = part.as_ref().and_then(|part| Some(part.log()?.stats().mismatches)) else { return };
-    let shards = all.saturating_sub(std::mem::replace(before, all));
+    let Some(stats) = part.as_ref().and_then(|part| Some(part.log()?.stats())) else { return };
+    let all = [stats.mismatches, stats.lost_commits, stats.damaged_values];
+    let [shards, times, values] = std::array::from_fn(|at| all[at].saturating_sub(before[at]));
+    *before = all;
     if shards > 0 {
         tracing::error!(
             core = core.id.0,
             shards,
             "replicas on this node differed from their primaries, and are replaced by a full sync; the cause is faulty \
              memory or a bug: please report it"
+        );
+    }
+    if times > 0 {
+        tracing::error!(
+            core = core.id.0,
+            times,
+            "data may be lost: a replica had committed writes that the log of its primary on this node lacks; check \
+             whether disks have lost synced data, or old directories were put back"
+        );
+    }
+    if values > 0 {
+        tracing::error!(
+            core = core.id.0,
+            values,
+            "values on disk cannot be read: their shards are fetched from other replicas; check this node's disk"
         );
     }
 }
@@ -82,6 +100,11 @@ fn seconds(lag: &ReplicaLag) -> f64 {
 /// Adds the replicated log to the JSON of `admin status`.
 pub(crate) async fn add_to_status(core: &CoreRc, view: &NodeView, status: &mut Value) {
     add(view, &each_core(core, of_core).await, status);
+    let dir = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().dir().to_owned());
+    if let Some(dir) = dir.filter(|_| view.map.has_log()) {
+        status["here"]["damaged_files"] =
+            json!(DataDirectory::damaged_files(&dir).map(|path| path.display().to_string()));
+    }
 }
 
 fn add(view: &NodeView, cores: &[CoreLogReport], status: &mut Value) {
@@ -101,7 +124,11 @@ fn add(view: &NodeView, cores: &[CoreLogReport], status: &mut Value) {
     };
     let primaries = view.map.placements.iter().filter(|placement| placement.primary == view.me).count();
     status["lag"] = json!({ "primary_of": primaries, "replicas": lags.iter().map(of).collect::<Vec<_>>() });
-    status["here"]["mismatches"] = cores.iter().map(|core| core.stats.mismatches).sum::<u64>().into();
+    let sum = |count: fn(&ReplicationStats) -> u64| json!(cores.iter().map(|core| count(&core.stats)).sum::<u64>());
+    status["here"]["mismatches"] = sum(|stats| stats.mismatches);
+    status["here"]["returning"] = sum(|stats| stats.returning);
+    status["here"]["lost_commits"] = sum(|stats| stats.lost_commits);
+    status["here"]["damaged_values"] = sum(|stats| stats.damaged_values);
     if let Some(peer) = cores.iter().find_map(|core| core.fullest).filter(|_| status["state"] == "full") {
         let cure = "raise maxmemory there, delete keys, or add nodes";
         status["to_do"] =

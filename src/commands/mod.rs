@@ -29,6 +29,7 @@
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
 //! | `admin` | `CLUSTER GRIDKV`: commands for the operator of a cluster |
+//! | `saving`, `cluster_backup`, `backup_part` | snapshots; backups of a node, and of a cluster |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
 //! | `hot_keys` | `CLUSTER GRIDKV HOTKEYS` |
@@ -38,8 +39,10 @@ pub(crate) mod acl;
 pub(crate) mod admin;
 mod advice;
 mod audit;
+pub(crate) mod backup_part;
 pub(crate) mod clients;
 pub(crate) mod cluster;
+mod cluster_backup;
 pub(crate) mod cluster_metrics;
 pub(crate) mod config;
 mod cost;
@@ -172,7 +175,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "wait" => wait(core, caller, args, out).await,
         "shutdown" => shutdown(core, args),
         // It concerns the disk of this node, in a cluster or not.
-        "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, args.get(3), out).await,
+        "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, &args[3..], out).await,
         "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {

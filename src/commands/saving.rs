@@ -4,34 +4,41 @@
 //!
 //! A backup needs the length of each core's log at one moment. A thread makes it, because files are linked and synced.
 //! It first makes sure that no snapshot ends meanwhile.
+//!
+//! Not here: one moment for several nodes (`cluster_backup`).
 
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
-use gridkv_engine::disk::{BackupSummary, LogCut, is_backup_name};
+use gridkv_engine::disk::{BackupSummary, DataDirectory, DiskError, LogCut, is_backup_name};
 use gridkv_engine::reply::Reply;
 use serde_json::json;
 
 use crate::clock::unix_ms;
-use crate::commands::{Answered, Refused};
+use crate::commands::{Answered, Refused, cluster_backup, view, word};
 use crate::config::BackupSchedule;
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
+use crate::cores::gather::{each_core, on_core};
 use crate::data::keep::{CoreLog, SCHEDULED};
+use crate::metrics::{MetricKind, MetricsPage};
 
 const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is neither 'file' nor 'tiered'";
 const FULL: &str = "ERR the disk is nearly full, and a snapshot needs space: free some and repeat the command";
 const BAD_NAME: &str = "ERR a backup is named by letters, digits and any of -_.: with no dot in front";
-const GIVEN_UP: &str = "ERR the cores are too busy to agree on a moment, or the node is stopping: try again";
+const GIVEN_UP: &str = "the node is stopping";
 /// How far ahead the moment of a backup is, and how often another one is tried.
 const AHEAD: Duration = Duration::from_millis(200);
 const MOMENTS: usize = 10;
 /// The files are held still no longer than this.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(8);
 /// Longest pause after a scheduled backup that failed.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
-const INCOMPLETE: &str = "ERR no backup was made: this node has an incomplete copy of its primary's data";
+/// How often a node of a cluster looks whether it must make the scheduled backup in place of another.
+const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
+const INCOMPLETE: &str = "this node has an incomplete copy of its primary's data";
 const UNDER_WAY: &str = "ERR Background save already in progress";
 
 /// `BGSAVE [SCHEDULE]` and `BGREWRITEAOF`: every core starts a snapshot in the background.
@@ -71,68 +78,180 @@ pub(crate) async fn last(core: &CoreRc, out: &mut dyn Reply) -> Answered {
     Ok(())
 }
 
-/// `CLUSTER GRIDKV BACKUP name`: links the files of this moment to a folder of that name. Replies with JSON.
-pub(crate) async fn back_up(core: &CoreRc, name: Option<&&[u8]>, out: &mut dyn Reply) -> Answered {
-    let name = name.and_then(|name| std::str::from_utf8(name).ok()).filter(|name| is_backup_name(name));
-    let made = make_backup(core, name.ok_or(BAD_NAME)?.to_owned(), None).await?;
-    let answer = json!({ "path": made.path, "files": made.files, "bytes": made.bytes });
+/// `CLUSTER GRIDKV BACKUP name [LOCAL]`: links the files of this moment to a folder of that name; under the replicated
+/// log on all primaries, unless it is local. Replies with JSON.
+pub(crate) async fn back_up(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let name = args.first().and_then(|name| std::str::from_utf8(name).ok()).filter(|name| is_backup_name(name));
+    let name = name.ok_or(BAD_NAME)?.to_owned();
+    let is_local = match &args[1..] {
+        [] => false,
+        [local] if word(local, "local") => true,
+        _ => return Err("ERR syntax error".into()),
+    };
+    if core.state.borrow().kept.is_none() {
+        return Err(NOT_KEPT.into());
+    }
+    let view = on_core(core, 0, view::seen).await.flatten();
+    let answer = if !is_local && view.is_some_and(|view| cluster_backup::is_shared(&view.map)) {
+        let parts = cluster_backup::make(core, name, None).await.map_err(not_made)?;
+        let here = parts.iter().find(|part| part.is_here).or(parts.first());
+        let (files, bytes) = parts.iter().fold((0, 0), |(files, bytes), part| (files + part.files, bytes + part.bytes));
+        json!({ "path": here.map(|part| &part.path), "files": files, "bytes": bytes, "parts": parts })
+    } else {
+        let made = make_backup(core, name, None).await.map_err(not_made)?;
+        json!({ "path": made.path, "files": made.files, "bytes": made.bytes })
+    };
     out.bulk(answer.to_string().as_bytes());
     Ok(())
 }
 
-/// Makes the next backup of the schedule, and removes the oldest ones.
+fn not_made(why: String) -> Refused {
+    format!("ERR no backup was made: {why}").into()
+}
+
+/// Makes the next backup of the schedule, and removes the oldest ones. It runs on core 0.
 pub(crate) async fn back_up_by_schedule(core: CoreRc, schedule: BackupSchedule) {
-    let name =
-        format!("{SCHEDULED}{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms())));
-    let made = make_backup(&core, name, Some(schedule)).await;
-    let next = match made {
-        Ok(_) => schedule.every,
-        Err(Refused(why)) => {
-            tracing::error!(%why, "the scheduled backup failed; this node tries again");
-            schedule.every.min(AFTER_FAILURE)
-        }
-    };
+    let next = back_up_if_due(&core, schedule).await.map_err(not_made).unwrap_or_else(|Refused(why)| {
+        tracing::error!(%why, "the scheduled backup failed; this node tries again");
+        schedule.every.min(AFTER_FAILURE)
+    });
     if let Some(kept) = &mut core.state.borrow_mut().kept {
         kept.next_backup = Some(Instant::now() + next);
     }
 }
 
-/// Makes a backup. One by `schedule` removes the oldest of its kind, and has no history: it would hold that space for
-/// much longer than the node does.
-async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedule>) -> Result<BackupSummary, Refused> {
-    let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(NOT_KEPT)?;
-    let copy = &core.topology.lifecycle.copy;
-    let whole_since = copy.whole_since().ok_or(INCOMPLETE)?;
-    let ((hold, is_held), (tell, told), (end, ended)) = (flume::bounded(1), flume::bounded(1), flume::bounded(1));
-    let make = move || {
-        let cuts = || {
-            hold.send(()).ok()?;
-            // A core may wait for a snapshot, which waits for this thread.
-            told.recv_timeout(PATIENCE).ok()
-        };
-        let made = match schedule {
-            Some(schedule) => place
-                .back_up(&name, unix_ms(), cuts)
-                .and_then(|made| place.remove_backups(SCHEDULED, schedule.kept).map(|()| made)),
-            None => place.back_up_with_history(&name, unix_ms(), cuts),
-        };
-        // The client may have gone.
-        let _ = end.send(made);
-    };
-    let thread = thread::Builder::new().name("gridkv-backup".to_owned()).spawn(make);
-    thread.map_err(|error| format!("ERR no thread for the backup can be started: {error}"))?;
-    if is_held.recv_async().await.is_ok()
-        && let Some(cuts) = cut_all(core).await
-        && copy.whole_since() == Some(whole_since)
-    {
-        let _ = tell.send(cuts);
+/// Returns when to look again. Of a cluster under the replicated log only the leader makes backups.
+async fn back_up_if_due(core: &CoreRc, schedule: BackupSchedule) -> Result<Duration, String> {
+    let name =
+        format!("{SCHEDULED}{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(unix_ms())));
+    let view = view::seen(core).filter(|view| view.me != NodeNo(0));
+    match view {
+        None if core.clustered => return Ok(BETWEEN_LOOKS),
+        Some(view) if cluster_backup::is_shared(&view.map) => {
+            if view.leader != Some(view.me) {
+                return Ok(BETWEEN_LOOKS);
+            }
+            // Another leader may have made one.
+            let last = in_thread(core, |place| Ok(place.last_backup(SCHEDULED))).await?;
+            let age = Duration::from_millis(unix_ms().abs_diff(last));
+            if age < schedule.every {
+                return Ok(schedule.every - age);
+            }
+            cluster_backup::make(core, name, Some(schedule.kept)).await?;
+        }
+        _ => drop(make_backup(core, name, Some(schedule)).await?),
     }
-    // Without an answer it gives up.
-    drop(tell);
-    let made = ended.recv_async().await.map_err(|_| GIVEN_UP)?;
-    let made = made.map_err(|error| format!("ERR no backup was made: {error}"))?;
+    Ok(schedule.every)
+}
+
+/// Makes a backup of this node. One by `schedule` removes the oldest of its kind, and has no history: it would hold
+/// that space for much longer than the node does.
+async fn make_backup(core: &CoreRc, name: String, schedule: Option<BackupSchedule>) -> Result<BackupSummary, String> {
+    let thread = BackupThread::start(core, name, unix_ms(), schedule.is_none())?;
+    let cuts = if thread.is_ready().await { cut_all(core).await } else { None };
+    let made = thread.finish(core, cuts).await?;
     tracing::info!(path = ?made.path, files = made.files, bytes = made.bytes, "a backup was made");
+    note_backup(core, made.made).await;
+    if let Some(schedule) = schedule {
+        in_thread(core, move |place| place.remove_backups(SCHEDULED, schedule.kept)).await?;
+    }
     Ok(made)
+}
+
+/// Notes for the metrics that a backup is whole.
+pub(super) async fn note_backup(core: &CoreRc, made: Millis) {
+    on_core(core, 0, move |core| core.state.borrow_mut().kept.iter_mut().for_each(|kept| kept.last_backup = made))
+        .await;
+}
+
+/// Writes the metrics of backups, if the node keeps data on disk.
+pub(super) async fn write_metrics(core: &CoreRc, page: &mut MetricsPage) {
+    let last = on_core(core, 0, |core| core.state.borrow().kept.as_ref().map(|kept| kept.last_backup)).await;
+    let Some(last) = last.flatten() else { return };
+    let help = "When the last backup was made that this node took part in; 0 if it knows none.";
+    page.single("gridkv_last_backup_timestamp_seconds", MetricKind::Gauge, help, last / 1000);
+    let schedule = core.state.borrow().settings.config.data.as_ref().and_then(|data| data.backups);
+    let every = schedule.map_or(0.0, |schedule| schedule.every.as_secs_f64());
+    page.single(
+        "gridkv_backup_interval_seconds",
+        MetricKind::Gauge,
+        "Time between scheduled backups; 0 for none.",
+        every,
+    );
+}
+
+/// The result of a thread that works on the data directory.
+type DiskResult<T> = flume::Receiver<Result<T, DiskError>>;
+
+fn start_thread<T: Send + 'static>(
+    core: &CoreRc,
+    work: impl FnOnce(&DataDirectory) -> Result<T, DiskError> + Send + 'static,
+) -> Result<DiskResult<T>, String> {
+    let place = core.state.borrow().kept.as_ref().map(|kept| kept.log.borrow().place().clone()).ok_or(GIVEN_UP)?;
+    let (end, ended) = flume::bounded(1);
+    // The client may have gone.
+    let thread = thread::Builder::new().name("gridkv-backup".to_owned()).spawn(move || drop(end.send(work(&place))));
+    thread.map(|_| ended).map_err(|error| format!("no thread can be started: {error}"))
+}
+
+async fn result_of<T>(ended: DiskResult<T>) -> Result<T, String> {
+    ended.recv_async().await.map_err(|_| GIVEN_UP)?.map_err(|error| error.to_string())
+}
+
+/// Does work on the data directory that blocks.
+pub(super) async fn in_thread<T: Send + 'static>(
+    core: &CoreRc,
+    work: impl FnOnce(&DataDirectory) -> Result<T, DiskError> + Send + 'static,
+) -> Result<T, String> {
+    result_of(start_thread(core, work)?).await
+}
+
+/// The thread that makes a backup of this node. If this is dropped, the thread gives up and leaves nothing.
+pub(super) struct BackupThread {
+    /// Gets a message when no snapshot can end any more.
+    ready: flume::Receiver<()>,
+    cuts: flume::Sender<Vec<LogCut>>,
+    ended: DiskResult<BackupSummary>,
+    whole_since: u64,
+}
+
+impl BackupThread {
+    pub(super) fn start(core: &CoreRc, name: String, made: Millis, has_history: bool) -> Result<BackupThread, String> {
+        let whole_since = core.topology.lifecycle.copy.whole_since().ok_or(INCOMPLETE)?;
+        let ((tell_ready, ready), (cuts, told)) = (flume::bounded(1), flume::bounded(1));
+        let ended = start_thread(core, move |place| {
+            let cuts = || {
+                tell_ready.send(()).ok()?;
+                // A core may wait for a snapshot, which waits for this thread.
+                told.recv_timeout(PATIENCE).ok()
+            };
+            match has_history {
+                true => place.back_up_with_history(&name, made, cuts),
+                false => place.back_up(&name, made, cuts),
+            }
+        })?;
+        Ok(BackupThread { ready, cuts, ended, whole_since })
+    }
+
+    /// Whether [`BackupThread::is_ready`] would answer at once.
+    pub(super) fn has_begun(&self) -> bool {
+        !self.ready.is_empty() || self.ready.is_disconnected()
+    }
+
+    /// Waits until the thread wants the cuts. `false`: it has failed before.
+    pub(super) async fn is_ready(&self) -> bool {
+        self.ready.recv_async().await.is_ok()
+    }
+
+    /// Has the thread link the files up to the cuts of all cores. Without them it gives up.
+    pub(super) async fn finish(self, core: &CoreRc, cuts: Option<Vec<LogCut>>) -> Result<BackupSummary, String> {
+        let is_whole = core.topology.lifecycle.copy.whole_since() == Some(self.whole_since);
+        if let Some(cuts) = cuts.filter(|_| is_whole) {
+            let _ = self.cuts.send(cuts);
+        }
+        drop(self.cuts);
+        result_of(self.ended).await
+    }
 }
 
 /// The length of each core's log at one moment.

@@ -84,6 +84,8 @@ pub(crate) struct CoreLog {
     cut: Option<WantedCut>,
     /// When this core must begin the next backup of the node, if it is the one that does.
     pub(crate) next_backup: Option<Instant>,
+    /// When the node's last backup was made, or 0. Only the first core is told of new ones.
+    pub(crate) last_backup: Millis,
 }
 
 /// Names of backups that a node makes by itself begin so.
@@ -174,6 +176,7 @@ impl CoreLog {
             is_hanging: false,
             cut: None,
             next_backup,
+            last_backup: place.newest_backup(),
         };
         kept.look(store);
         Ok((kept, restored))

@@ -694,6 +694,10 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     page.sample("gridkv_cores", &[], node.cores.len());
 
     page.numbers(&NUMBERS, cores, &total);
+    if let Some(oldest) = cores.iter().filter(|core| core.disk.kept).map(|core| core.disk.last_snapshot).min() {
+        let help = "The last time at which every core had a snapshot; without one, the node's start.";
+        page.single("gridkv_last_snapshot_timestamp_seconds", MetricKind::Gauge, help, oldest / 1000);
+    }
     let help = "Deprecated, always 0: there are no change logs.";
     page.both("change_log_entries", "gauge", help, cores, &total, |page, name, labels, _| page.sample(name, labels, 0));
     let help = "The longest turn of the event loop since the start or CONFIG RESETSTAT.";

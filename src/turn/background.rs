@@ -29,14 +29,14 @@ pub(crate) fn start(core: &CoreRc) {
     let queue = BackgroundQueue::new();
     let core = std::rc::Rc::downgrade(core);
     queue.spawn_later(async move {
-        let (mut asked, mut refused, mut mismatches, mut most_held) = (Instant::now(), 0, 0, 0);
+        let (mut asked, mut refused, mut faults, mut most_held) = (Instant::now(), 0, [0; 3], 0);
         loop {
             executor::sleep(REST).await;
             let Some(awake) = core.upgrade() else { return };
             close_clients(&awake);
             awake.count_cached_reads();
             report_refused(&awake, &mut refused);
-            lag::report_mismatches(&awake, &mut mismatches);
+            lag::report_faults(&awake, &mut faults);
             let held = awake.state.borrow().store.held_bytes();
             most_held = held.max(most_held);
             // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.

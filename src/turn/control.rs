@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::control::ControlInput;
+use crate::commands::backup_part;
 use crate::cores::gather::each_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
@@ -37,6 +38,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     }
     if orders.stop_if_empty {
         if_empty(core, Lifecycle::stop);
+    }
+    if let Some((conductor, id)) = orders.backup {
+        executor::spawn_later(backup_part::take_part(core.clone(), conductor, id));
     }
     for news in orders.news {
         (0..topology.cores()).for_each(|to| topology.post(to, CoreMessage::News(news.clone())));

@@ -3,6 +3,7 @@
 //! ```text
 //!   <dir>/backups/<name>/backup     when it was made, and each file with the bytes that belong to the backup
 //!                       /layout     a copy
+//!                       /manifest   if it is a part of a cluster's backup: see `manifest.rs`
 //!                       /*          links to logs, snapshots and cold files
 //!                       /history/   links to the history, if it was asked for
 //! ```
@@ -118,12 +119,23 @@ impl DataDirectory {
     /// [`DiskError`]; the rest is removed next time.
     pub fn remove_backups(&self, prefix: &str, kept: usize) -> Result<(), DiskError> {
         let backups = self.backups(prefix)?;
-        for path in &backups[..backups.len().saturating_sub(kept)] {
-            // What is left of it after an error is no backup any more.
-            let removed = fs::remove_file(path.join(LIST)).and_then(|()| fs::remove_dir_all(path));
-            removed.map_err(DiskError::io("removing", path))?;
-        }
-        Ok(())
+        backups[..backups.len().saturating_sub(kept)].iter().try_for_each(|path| remove(path))
+    }
+
+    /// Removes one backup.
+    ///
+    /// # Errors
+    /// [`DiskError`] if there is none of that name, or it cannot be removed.
+    #[doc(hidden)]
+    pub fn remove_backup(&self, name: &str) -> Result<(), DiskError> {
+        remove(&self.dir.join(FOLDER).join(name))
+    }
+
+    /// When the newest backup of any name was made; 0 if there is none.
+    #[doc(hidden)]
+    pub fn newest_backup(&self) -> Millis {
+        let made = |path: &PathBuf| number_in(&fs::read_to_string(path.join(LIST)).ok()?, "made");
+        self.backups("").unwrap_or_default().iter().filter_map(made).max().unwrap_or(0)
     }
 
     /// When the last backup whose name begins with `prefix` was made; 0 if there is none.
@@ -195,6 +207,12 @@ impl DataDirectory {
         write_whole(&to.join(LIST), &list)?;
         Ok(summary)
     }
+}
+
+fn remove(backup: &Path) -> Result<(), DiskError> {
+    // What is left of it after an error is no backup any more.
+    let removed = fs::remove_file(backup.join(LIST)).and_then(|()| fs::remove_dir_all(backup));
+    removed.map_err(DiskError::io("removing", backup))
 }
 
 /// Copies [`SHARDS_FILE`], if there is one.

@@ -18,11 +18,29 @@ use crate::store::{Store, StoreConfig};
 /// # Errors
 /// [`DiskError`]: the directory is in use, or a file in it is missing or damaged.
 pub fn read_entries(dir: &Path) -> Result<Store, DiskError> {
+    require_whole(dir)?;
+    read_shards(dir, |_| true)
+}
+
+/// Reads all files in `dir`.
+///
+/// # Errors
+/// As [`read_entries`].
+pub fn require_whole(dir: &Path) -> Result<(), DiskError> {
     for report in check(dir)? {
         if let FileState::Faulty(error) = report.state {
             return Err(error);
         }
     }
+    Ok(())
+}
+
+/// As [`read_entries`] after [`require_whole`], but takes memory only for the shards that are wanted. The other shards
+/// of the store mean nothing.
+///
+/// # Errors
+/// As [`read_entries`].
+pub fn read_shards(dir: &Path, is_wanted: impl Fn(u16) -> bool) -> Result<Store, DiskError> {
     let place = Arc::new(reopen(dir)?);
     let keyspace = place.keyspace();
     let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
@@ -30,9 +48,12 @@ pub fn read_entries(dir: &Path) -> Result<Store, DiskError> {
     let mut store = Store::new(config, backend);
     store.keep_cold_in(Box::new(cold_values(&place)?));
 
-    replay(&place, |source, change| match source.shards.has(shard_of(keyspace, &change)) {
-        true => source.restore(&mut store, change),
-        false => Ok(()),
+    replay(&place, |source, change| {
+        let shard = shard_of(keyspace, &change);
+        match source.shards.has(shard) && is_wanted(shard) {
+            true => source.restore(&mut store, change),
+            false => Ok(()),
+        }
     })?;
     old_keys::migrate_in(&place, &mut store)?;
     store.restored(Hlc::ZERO);

@@ -45,6 +45,7 @@ mod entries;
 mod history;
 mod list;
 mod log;
+mod manifest;
 mod names;
 mod old_keys;
 mod read;
@@ -71,7 +72,11 @@ pub use self::direct::{BlockFile, FileRead};
 #[doc(hidden)]
 pub use self::durable::{FileRole, create_file, make_directory, replace_file, sync_directory};
 pub use self::entries::read_entries;
+#[doc(hidden)]
+pub use self::entries::{read_shards, require_whole};
 pub use self::log::{Log, LogStats};
+#[doc(hidden)]
+pub use self::manifest::BackupManifest;
 #[doc(hidden)]
 pub use self::old_keys::{KeyReport, OldKey, convert_keys};
 #[doc(hidden)]

@@ -1,0 +1,85 @@
+//! Finds the parts of a cluster's backup in a folder, and decides whether they are all there and belong together.
+//!
+//! The names of the subfolders mean nothing: each part's manifest says which one it is.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use gridkv::engine::disk::{BackupManifest, DiskError};
+
+use super::{refused, written};
+use crate::refusal::Refusal;
+
+/// The parts that were found, in the order of the manifest. They are of one backup, and there is at least one.
+pub(crate) struct BackupParts(pub(crate) Vec<(PathBuf, BackupManifest)>);
+
+impl BackupParts {
+    /// The parts in the subfolders of `dir`, or `dir` itself if it is one. `None` if there is no part.
+    pub(crate) fn find(dir: &Path) -> Result<Option<BackupParts>, Refusal> {
+        let mut parts: Vec<(PathBuf, BackupManifest)> = Vec::new();
+        for folder in folders(dir) {
+            let Some(manifest) = BackupManifest::read(&folder).map_err(faulty)? else { continue };
+            if let Some((other, first)) = parts.iter().find(|(_, first)| !first.is_of_same_backup(&manifest)) {
+                let of = |path: &Path, of: &BackupManifest| format!("{} (made {})", path.display(), written(of.made));
+                let (first, second) = (of(other, first), of(&folder, &manifest));
+                return Err(Refusal::new(format!("{first} and {second} are parts of different backups"))
+                    .with_hint("give each backup a folder of its own, with a subfolder for each of its parts"));
+            }
+            if let Some((other, _)) = parts.iter().find(|(_, known)| known.this == manifest.this) {
+                let (first, second, node) = (other.display(), folder.display(), &manifest.parts[manifest.this]);
+                return Err(Refusal::new(format!("{first} and {second} are both the part of {node}"))
+                    .with_hint("remove one of them, and copy each node's part once"));
+            }
+            parts.push((folder, manifest));
+        }
+        parts.sort_by_key(|(_, manifest)| manifest.this);
+        Ok((!parts.is_empty()).then_some(BackupParts(parts)))
+    }
+
+    /// Refuses a backup that lacks a part.
+    pub(crate) fn require_all(&self) -> Result<(), Refusal> {
+        let nodes = &self.0[0].1.parts;
+        let is_missing = |part: &usize| self.0.iter().all(|(_, manifest)| manifest.this != *part);
+        let missing: Vec<&str> = (0..nodes.len()).filter(is_missing).map(|part| &*nodes[part]).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let (all, missing) = (nodes.len(), missing.join(", "));
+        Err(Refusal::new(format!("this backup of a cluster has {all} parts; missing are those of: {missing}")).with_hint(
+            "copy the backup's folder of each node into a subfolder of one folder, and name that folder. If a part is \
+             lost, `gridkv-node restore PART NEW` makes a directory of one node's own copies, which `import` takes",
+        ))
+    }
+
+    /// When the backup was made.
+    pub(crate) fn made(&self) -> String {
+        written(self.0[0].1.made)
+    }
+}
+
+/// Whether `dir` has parts as subfolders.
+pub(super) fn are_gathered_in(dir: &Path) -> bool {
+    !BackupManifest::is_in(dir) && !folders(dir).is_empty()
+}
+
+fn folders(dir: &Path) -> Vec<PathBuf> {
+    if BackupManifest::is_in(dir) {
+        return vec![dir.to_owned()];
+    }
+    // The caller reports a directory that cannot be read.
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut folders: Vec<PathBuf> =
+        entries.map(|entry| entry.path()).filter(|path| BackupManifest::is_in(path)).collect();
+    folders.sort();
+    folders
+}
+
+/// The refusal for a part that cannot be read.
+pub(crate) fn faulty(error: DiskError) -> Refusal {
+    match error {
+        DiskError::Missing(_) | DiskError::Damaged { .. } => Refusal::new(error.to_string()).with_hint(COPY_AGAIN),
+        error => refused(error),
+    }
+}
+
+pub(super) const COPY_AGAIN: &str = "copy that part again, or use another backup";

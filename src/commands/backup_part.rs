@@ -1,0 +1,235 @@
+//! A node's part in a backup of the cluster: a task on core 0 that does the steps of the conductor.
+//!
+//! A repeated step gets the same answer again. If the conductor falls silent, the node gives up and removes its part,
+//! unless that has its manifest: the backup may be whole then.
+//!
+//! Not here: why the steps give one moment (`cluster_backup`).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::Millis;
+use gridkv_engine::disk::{BackupManifest, BackupSummary, DataDirectory, DiskError, LogCut, is_backup_name};
+use gridkv_engine::hash::ShardId;
+
+use crate::cluster::backup_calls::{BackupCall, BackupMail, BackupStep, StepAnswer, StepDone, StepFailure};
+use crate::commands::saving::{self, BackupThread};
+use crate::cores::gather::each_core;
+use crate::cores::{CoreRc, Counted};
+use crate::data::keep::{CoreLog, SCHEDULED};
+use crate::executor;
+
+/// Longest time for which a core holds its output.
+pub(super) const HOLD: Duration = Duration::from_millis(250);
+/// How long a node waits for a snapshot to end, or for its logs to be written.
+pub(super) const FOR_THE_DISK: Duration = Duration::from_secs(2);
+/// After this time without a step the node gives up.
+const SILENCE: Duration = Duration::from_secs(5);
+/// Time between two looks at the mail.
+pub(super) const LOOK: Duration = Duration::from_millis(1);
+
+const STOPS: &str = "it is stopping";
+const NEW_MAP: &str = "shards have moved meanwhile";
+const SLOW_DISK: &str = "its disk is too slow";
+
+/// Looks at the mail of core 0.
+pub(super) fn with_mail<T>(core: &CoreRc, look: impl FnOnce(&mut BackupMail) -> T) -> Option<T> {
+    core.control.borrow_mut().as_mut().map(|control| look(&mut control.backups))
+}
+
+/// Sends a call from core 0.
+pub(super) fn send(core: &CoreRc, to: NodeNo, call: &BackupCall) {
+    core.control.borrow_mut().iter_mut().for_each(|control| control.call(to, call));
+    core.kick();
+}
+
+/// Does the steps of the backup `id`, until it has ended.
+pub(crate) async fn take_part(core: CoreRc, conductor: NodeNo, id: u64) {
+    let _working = Counted::new(&core);
+    let (mut part, mut heard, mut last) = (BackupPart::default(), Instant::now(), None::<(u8, StepAnswer)>);
+    while heard.elapsed() < SILENCE && !core.stopping() {
+        let Some(step) = with_mail(&core, BackupMail::take_step).flatten() else {
+            executor::sleep(LOOK).await;
+            continue;
+        };
+        let (rank, is_last) = (step.rank(), matches!(step, BackupStep::Finish { .. } | BackupStep::Abort));
+        let (rank, answer) = match last.take().filter(|(done, _)| *done >= rank) {
+            Some(done) => done,
+            None => (rank, part.on_step(&core, step).await),
+        };
+        send(&core, conductor, &BackupCall::Answer { id, rank, answer: answer.clone() });
+        if is_last {
+            with_mail(&core, BackupMail::end_part);
+            return;
+        }
+        (heard, last) = (Instant::now(), Some((rank, answer)));
+    }
+    if !part.is_sealed {
+        let _ = part.abort(&core).await;
+    }
+    with_mail(&core, BackupMail::end_part);
+}
+
+/// How far this node's part is.
+#[derive(Default)]
+struct BackupPart {
+    name: String,
+    /// From `Prepare` to `Link`.
+    thread: Option<BackupThread>,
+    /// Where the log of each core was when it began to hold.
+    cuts: Vec<LogCut>,
+    is_holding: bool,
+    /// The folder, once this part has filled it. One of that name that was there before is never touched.
+    linked: Option<BackupSummary>,
+    is_sealed: bool,
+}
+
+impl BackupPart {
+    async fn on_step(&mut self, core: &CoreRc, step: BackupStep) -> StepAnswer {
+        match step {
+            BackupStep::Prepare { name, made, has_history } => self.prepare(core, name, made, has_history).await,
+            BackupStep::Hold { epoch } => self.hold(core, epoch).await,
+            BackupStep::Release { epoch } => self.release(core, epoch).await,
+            BackupStep::Link => self.link(core).await,
+            BackupStep::Seal { manifest } => self.seal(core, &manifest).await,
+            BackupStep::Finish { kept } => self.finish(core, kept).await,
+            BackupStep::Abort => self.abort(core).await,
+        }
+    }
+
+    async fn prepare(&mut self, core: &CoreRc, name: String, made: Millis, has_history: bool) -> StepAnswer {
+        if !is_backup_name(&name) {
+            return Err(StepFailure::lasting("no backup can have this name"));
+        }
+        let thread = BackupThread::start(core, name.clone(), made, has_history).map_err(StepFailure::lasting)?;
+        let until = Instant::now() + FOR_THE_DISK;
+        while !thread.has_begun() {
+            if Instant::now() > until {
+                return Err(StepFailure::passing(SLOW_DISK));
+            }
+            executor::sleep(LOOK).await;
+        }
+        if !thread.is_ready().await {
+            return Err(StepFailure::lasting(thread.finish(core, None).await.err().unwrap_or_default()));
+        }
+        (self.name, self.thread) = (name, Some(thread));
+        Ok(StepDone::Done)
+    }
+
+    async fn hold(&mut self, core: &CoreRc, epoch: u64) -> StepAnswer {
+        self.is_holding = true;
+        let until = Instant::now() + HOLD;
+        let cores: Option<Vec<_>> =
+            each_core(core, move |core| hold_core(core, epoch, until)).await.into_iter().collect();
+        let (cuts, shards): (Vec<_>, Vec<_>) = cores.ok_or_else(|| StepFailure::passing(NEW_MAP))?.into_iter().unzip();
+        if cuts.len() < core.topology.cores() {
+            return Err(StepFailure::passing(STOPS));
+        }
+        self.cuts = cuts;
+        Ok(StepDone::Held(shards.concat()))
+    }
+
+    async fn release(&mut self, core: &CoreRc, epoch: u64) -> StepAnswer {
+        self.is_holding = false;
+        let cores = each_core(core, |core| (release_core(core), epoch_of(core))).await;
+        match () {
+            () if cores.len() < core.topology.cores() => Err(StepFailure::passing(STOPS)),
+            () if cores.iter().any(|(_, now)| *now != Some(epoch)) => Err(StepFailure::passing(NEW_MAP)),
+            () if cores.iter().any(|(has_held, _)| !has_held) => {
+                Err(StepFailure::passing("the nodes are too busy to agree on a moment"))
+            }
+            () => Ok(StepDone::Done),
+        }
+    }
+
+    async fn link(&mut self, core: &CoreRc) -> StepAnswer {
+        let (cuts, until) = (Arc::new(self.cuts.clone()), Instant::now() + FOR_THE_DISK);
+        let has_reached = move |core: &CoreRc| {
+            let state = core.state.borrow();
+            state
+                .kept
+                .as_ref()
+                .zip(cuts.get(core.id.index()))
+                .is_some_and(|(kept, cut)| kept.log.borrow().has_reached(cut))
+        };
+        while each_core(core, has_reached.clone()).await.into_iter().filter(|has| *has).count() < core.topology.cores()
+        {
+            if Instant::now() > until {
+                return Err(StepFailure::passing(SLOW_DISK));
+            }
+            executor::sleep(LOOK).await;
+        }
+        let thread = self.thread.take().ok_or_else(|| StepFailure::passing("it was not prepared"))?;
+        let made = thread.finish(core, Some(self.cuts.clone())).await.map_err(StepFailure::lasting)?;
+        let BackupSummary { path, files, bytes, .. } = self.linked.insert(made);
+        Ok(StepDone::Linked { path: path.to_string_lossy().into_owned(), files: *files, bytes: *bytes })
+    }
+
+    async fn seal(&mut self, core: &CoreRc, manifest: &str) -> StepAnswer {
+        let manifest =
+            BackupManifest::parse(manifest).ok_or_else(|| StepFailure::lasting("it cannot read the manifest"))?;
+        let path = self.linked.as_ref().ok_or_else(|| StepFailure::passing("it has linked no files"))?.path.clone();
+        let done = on_disk(core, move |_| manifest.write(&path)).await;
+        self.is_sealed = done.is_ok();
+        done
+    }
+
+    async fn finish(&mut self, core: &CoreRc, kept: Option<usize>) -> StepAnswer {
+        if let Some(BackupSummary { path, files, bytes, made }) = &self.linked {
+            tracing::info!(?path, files, bytes, "a backup of the cluster was made; this is this node's part");
+            saving::note_backup(core, *made).await;
+        }
+        let Some(kept) = kept else { return Ok(StepDone::Done) };
+        let removed = on_disk(core, move |place| place.remove_backups(SCHEDULED, kept)).await;
+        removed.inspect_err(|failure| tracing::error!(why = failure.why, "old backups cannot be removed"))
+    }
+
+    async fn abort(&mut self, core: &CoreRc) -> StepAnswer {
+        if std::mem::take(&mut self.is_holding) {
+            each_core(core, release_core).await;
+        }
+        if let Some(thread) = self.thread.take() {
+            // It removes its folder.
+            let _ = thread.finish(core, None).await;
+        }
+        let Some(name) = self.linked.take().map(|_| self.name.clone()) else { return Ok(StepDone::Done) };
+        let removed = on_disk(core, move |place| place.remove_backup(&name)).await;
+        removed.inspect_err(|failure| tracing::warn!(why = failure.why, "a part of a failed backup is left: remove it"))
+    }
+}
+
+/// A core's log at the start of its hold, and the shards that it serves as primary: see [`StepDone::Held`].
+type HeldCore = (LogCut, Vec<(u16, u64, u64)>);
+
+/// Holds the output of a core, if it has the map of that epoch.
+fn hold_core(core: &CoreRc, epoch: u64, until: Instant) -> Option<HeldCore> {
+    core.keep();
+    let (part, state) = (core.cluster_part.borrow(), &mut *core.state.borrow_mut());
+    let log = part.as_ref()?.log().filter(|log| log.view().map.epoch == epoch)?;
+    let served = |shard: u16| {
+        let (view, copy) = (log.view(), log.copy(ShardId(shard)));
+        let serves = view.map.placement(ShardId(shard)).primary == view.me && (state.solo || copy.is_serving);
+        serves.then_some((shard, copy.last.term, copy.last.index))
+    };
+    let shards = state.store.owned().filter_map(served).collect();
+    Some((state.kept.as_mut()?.hold(until), shards))
+}
+
+/// Returns whether the core has held its output until now.
+fn release_core(core: &CoreRc) -> bool {
+    let has_held = core.state.borrow_mut().kept.as_mut().is_some_and(CoreLog::release);
+    core.kick();
+    has_held
+}
+
+fn epoch_of(core: &CoreRc) -> Option<u64> {
+    Some(core.cluster_part.borrow().as_ref()?.log()?.view().map.epoch)
+}
+
+async fn on_disk(
+    core: &CoreRc,
+    work: impl FnOnce(&DataDirectory) -> Result<(), DiskError> + Send + 'static,
+) -> StepAnswer {
+    saving::in_thread(core, work).await.map(|()| StepDone::Done).map_err(StepFailure::lasting)
+}
