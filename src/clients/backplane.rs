@@ -362,7 +362,7 @@ impl Backplane for CoreBackplane<'_> {
 
     #[inline]
     fn access(&self) -> ClientAccess {
-        self.state.following.primary.as_ref().map_or(ClientAccess::Full, |link| link.access())
+        self.state.following.access()
     }
 
     fn refused_sentinel(&mut self, why: &'static str) {

@@ -12,6 +12,7 @@
 //! | `COST order …` | JSON: what that order would cost in copies and data, or why it is refused; changes nothing |
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
 //! | `REPLICATION LOG`, `REPLICATION-STATUS` | JSON: this node begins the switch to the log; how far that is |
+//! | `REPLICAS n` | `OK` when the map has that number of copies; the moves follow |
 //! | `UPGRADE` | the cluster version, once it is this program's highest; older programs are then refused |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
@@ -28,27 +29,34 @@ use gridkv_cluster::control::watch::at_risk;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::map::{HIGHEST_VERSION, Map, MapChange, Member, Placement, ShardStep, Stage, Standing, Transition};
+use gridkv_cluster::map::{
+    HIGHEST_VERSION, MAX_COPIES, Map, MapChange, MapProposal, Member, Placement, ShardStep, Stage, Standing, Transition,
+};
 use gridkv_engine::reply::Reply;
 use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
-use crate::commands::advice::{DISK_FULL, advice, takeover_elsewhere, with_full_members};
+use crate::commands::advice::{
+    advice, disk_full, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
+};
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, cost, lag, switch, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
+use crate::follow::LinkState;
 
 /// Most steps in one proposal.
 const STEPS: usize = 1024;
 
+const NEEDS_LOG: &str = "ERR only the replicated log can change the number of copies: run `gridkv-node admin upgrade`, \
+                         then `gridkv-node admin replication log`";
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
-                     TAKEOVER | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | COST order | \
-                     HOTKEYS [count]";
+                     TAKEOVER | REPLICAS n | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | \
+                     COST order | HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -64,6 +72,7 @@ fn cost_of(view: &NodeView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
     Ok(match args {
         [what] if word(what, "takeover") => cost::of_takeover(view),
         [what, shards] if word(what, "accept-loss") => Some(cost::of_loss(view, &accept_loss(view, shards)?)),
+        [what, count] if word(what, "replicas") => cost::of_replicas(view, replicas(&view.map, count)?),
         [what, id] if word(what, "remove") && is_given_up(&view.map, id) => None,
         [what, id] => match order(view, what, id)? {
             MapChange::Drain(no, true) => cost::of_drain(view, no),
@@ -85,10 +94,11 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             lag::add_to_status(core, view, &mut status).await;
             let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
             if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
-                (status["state"], status["to_do"]) = ("full".into(), DISK_FULL.into());
+                (status["state"], status["to_do"]) = ("full".into(), disk_full(&view.map).into());
             }
             let full = view::full_members(core).await;
             status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
+            add_own_steps(core, view, &mut status);
             if view.secret.is_some() {
                 status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
                 let peers = core.state.borrow().settings.config.peers;
@@ -137,6 +147,10 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             view::upgrade(core).await.map_err(|why| format!("ERR {why}"))?;
             out.integer(HIGHEST_VERSION.into());
         }
+        [what, count] if word(what, "replicas") => {
+            propose(core, MapProposal::Replicas(replicas(&view.map, count)?)).await?;
+            out.ok();
+        }
         // A node that starts at the address of a member has ended that member.
         [what, id] if word(what, "remove") && is_given_up(&view.map, id) => out.ok(),
         [what, id] => {
@@ -146,6 +160,28 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
         _ => return Err(USAGE.into()),
     }
     Ok(())
+}
+
+/// Adds the steps that the view does not tell: about this node's damaged files, and its link to a primary.
+fn add_own_steps(core: &CoreRc, view: &NodeView, status: &mut Value) {
+    if let Some(folder) = status["here"]["damaged_files"].as_str() {
+        status["to_do"] = with_damaged_files(status["to_do"].as_str(), view, folder).into();
+    }
+    let has_link = core.state.borrow().following.link().is_some_and(|link| link.state() != LinkState::Ended);
+    if let Some(step) = of_following(view, has_link) {
+        status["to_do"] =
+            status["to_do"].as_str().map_or(step.clone(), |first| format!("{first}; besides, {step}")).into();
+    }
+}
+
+/// Parses the number of copies that a cluster is to have.
+fn replicas(map: &Map, text: &[u8]) -> Result<u8, Refused> {
+    let count = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u8>().ok());
+    match count.filter(|count| (1..=MAX_COPIES).contains(&usize::from(*count))) {
+        None => Err(format!("ERR the number of copies must be from 1 to {MAX_COPIES}").into()),
+        Some(_) if !map.has_log() => Err(NEEDS_LOG.into()),
+        Some(count) => Ok(count),
+    }
 }
 
 /// Starts to compare this node's copies, of one shard or of all, with the others. A repeated request returns the
@@ -195,7 +231,7 @@ fn shard_here(view: &NodeView, text: &[u8]) -> Result<u16, Refused> {
     Err(format!("ERR this node has no copy of shard {shard}: ask member {}", holders.join(" or ")).into())
 }
 
-async fn propose(core: &CoreRc, change: MapChange) -> Result<(), Refused> {
+async fn propose(core: &CoreRc, change: impl Into<MapProposal>) -> Result<(), Refused> {
     view::propose(core, change).await.map_err(|why| format!("ERR {why}").into())
 }
 
@@ -344,6 +380,11 @@ fn status(view: &NodeView) -> Value {
         "quarantined": view.quarantined,
         "clock_offset_ms": view.clock_offset_ms,
         "disk_failed": view.disk_failed,
+        "possible_loss": possible_loss(view),
+        "following": map.following.map(|following| json!({
+            "by": following.by.to_string(),
+            "is_whole": following.is_whole,
+        })),
         "secret": view.secret.as_ref().map(|secret| json!({
             "stage": match secret.stage {
                 SecretStage::Only => "one",

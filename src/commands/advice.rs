@@ -11,14 +11,12 @@ use gridkv_cluster::map::{Map, Member, Placement, Standing};
 use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 use crate::commands::cost::fewer_copies;
+use crate::commands::following::live_follower;
 
 /// Most addresses that one line names.
 const NAMED: usize = 5;
 
 const FULL: &str = "this node's memory is full, and it refuses writes: raise maxmemory (in a container: its memory limit), delete keys, or add nodes";
-
-pub(super) const DISK_FULL: &str =
-    "this node's disk is nearly full, and it refuses writes: free space on it, or add nodes";
 
 /// The next step; none if there is nothing to do but to wait.
 pub(crate) fn advice(view: &NodeView) -> Option<String> {
@@ -67,6 +65,16 @@ pub(crate) fn advice(view: &NodeView) -> Option<String> {
                 ),
             }
         }
+        () if !away.is_empty() && map.repairs_disks() && away.iter().all(|member| map.can_refill(member.no)) => {
+            let start = format!("{} (if its data is lost, the others fill it)", start());
+            match map.present().filter(|member| !is_away(member)).count() >= usize::from(map.quorums.n) {
+                true => format!(
+                    "{start}, or wait until it is replaced; `gridkv-node admin remove {}` does that at once",
+                    away[0].no
+                ),
+                false => format!("{start}, or start another node and `gridkv-node admin remove {}`", away[0].no),
+            }
+        }
         () if !away.is_empty() && map.is_on_disk() => {
             format!("{}, or `gridkv-node admin remove {}`", start(), away[0].no)
         }
@@ -97,6 +105,54 @@ pub(crate) fn advice(view: &NodeView) -> Option<String> {
             format!("for {} copies start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)
         }
         () => return None,
+    })
+}
+
+/// What to do about this node's full disk.
+pub(super) fn disk_full(map: &Map) -> &'static str {
+    match map.repairs_disks() {
+        true => "this node's disk is nearly full, so the others take its writes if they can: free space on it",
+        false => "this node's disk is nearly full, and it refuses writes: free space on it, or add nodes",
+    }
+}
+
+/// Adds to the next step what to do about the files that this node has set aside.
+pub(super) fn with_damaged_files(first: Option<&str>, view: &NodeView, folder: &str) -> String {
+    let then = match view.map.placements.iter().any(|placement| placement.is_filling(view.me)) {
+        true => "they are removed when the other nodes have filled this one",
+        false => "remove them, unless data was lost: then `gridkv-node salvage` may find it there",
+    };
+    let step = format!("check this node's disk, whose damaged files are in {folder}; {then}");
+    first.map_or(step.clone(), |first| format!("{first}; besides, {step}"))
+}
+
+/// What the map's count of losses means. It never falls, so it is no step to take.
+pub(super) fn possible_loss(view: &NodeView) -> Option<String> {
+    let shards = view.map.placements.iter().filter(|placement| placement.losses > 0).count();
+    let cause = match view.map.is_on_disk() {
+        true => "too many of their copies were lost, or ended without a sync",
+        false => "too many of their copies were lost",
+    };
+    let all = view.map.placements.len();
+    (shards > 0).then(|| format!("{shards} of {all} shards may have lost writes since the bootstrap: {cause}"))
+}
+
+/// What to do while the cluster follows a server. `has_link`: this node has a link that has not ended.
+pub(super) fn of_following(view: &NodeView, has_link: bool) -> Option<String> {
+    let (state, end) = match view.map.following?.is_whole {
+        true => ("the cluster is a read-only copy of another server", "lets it take writes"),
+        false => ("the cluster has only a part of another server's data, and answers LOADING", "empties it"),
+    };
+    Some(match live_follower(view) {
+        Some(follower) if follower.no != view.me || has_link => format!(
+            "{state}: `INFO replication` at {} shows the link, and `REPLICAOF NO ONE` there {end}",
+            follower.about.client
+        ),
+        follower => format!(
+            "{state}, and its link has ended: at {} node `REPLICAOF host port` copies again, and `REPLICAOF NO ONE` \
+             {end}",
+            if follower.is_some() { "this" } else { "any" }
+        ),
     })
 }
 

@@ -1,7 +1,7 @@
 //! What an order of an operator costs in copies and in data, in words. Pure.
 //!
 //! `gridkv-node admin` prints it, and the node logs it with the order. An order that leaves as many copies as the
-//! cluster was founded with costs nothing. Not here: whether an order is allowed (`admin`).
+//! cluster is set to have costs nothing. Not here: whether an order is allowed (`admin`).
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{Placement, ShardStep, Standing};
@@ -13,6 +13,20 @@ use crate::cluster::view::serving;
 pub(super) fn of_drain(view: &NodeView, no: NodeNo) -> Option<String> {
     let undo = format!("start another node, or undo it with `gridkv-node admin undrain {no}`");
     Some(format!("{}; {undo}", fewer_copies(view, &[no])?))
+}
+
+/// The cost of a new number of copies. Its quorums are majorities.
+pub(super) fn of_replicas(view: &NodeView, copies: u8) -> Option<String> {
+    let before = view.map.quorums.n;
+    let risk = match (copies, copies - (copies / 2 + 1)) {
+        (1, _) if view.map.is_on_disk() => "it stops while its node is away, and is lost with that disk".to_owned(),
+        (1, _) => "it is lost with its node".to_owned(),
+        (_, 0) => "it stops if one of its nodes fails".to_owned(),
+        (_, spare) => format!("{spare} of its nodes may fail"),
+    };
+    // Two copies need both, so they stop more often than one.
+    (copies < before || copies == 2 && before == 1)
+        .then(|| format!("each shard gets {copies} instead of {before} copies: {risk}"))
 }
 
 /// The cost of removing a drained member that still runs.
@@ -88,6 +102,7 @@ pub(super) fn fewer_copies(view: &NodeView, without: &[NodeNo]) -> Option<String
     let copies = left.min(wanted);
     let risk = match (in_reach, in_reach.saturating_sub(map.to_serve(copies.max(1)))) {
         (0, _) => "no node in reach can hold a copy".to_owned(),
+        (1, _) if left == 1 && map.is_on_disk() => "if the disk of that node fails, all data is lost".to_owned(),
         (1, _) if left == 1 => "if that node fails, all data is lost".to_owned(),
         (_, 0) => "reads or writes stop if one more node fails".to_owned(),
         (_, spare) => format!("{spare} more nodes may fail"),

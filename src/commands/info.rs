@@ -104,6 +104,9 @@ pub(crate) struct Host {
     pub(crate) now_us: u64,
     /// The server that the node follows.
     pub(crate) primary: Option<Arc<PrimaryLink>>,
+    /// Whether the cluster has only a part of a server's data, and whether only such a server may write.
+    pub(crate) is_loading: bool,
+    pub(crate) is_read_only: bool,
     /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
     pub(crate) at_core: Option<usize>,
 }
@@ -147,7 +150,9 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
         process: Process::read(),
         machine: Machine::read(),
         now_us: crate::commands::unix_us(),
-        primary: core.state.borrow().following.primary.clone(),
+        primary: core.state.borrow().following.link().cloned(),
+        is_loading: core.state.borrow().following.is_cluster_incomplete(),
+        is_read_only: core.state.borrow().following.is_on(),
         at_core: is_at_core.then(|| core.id.index()),
     };
     out.verbatim(&render(&host, &node, &wanted));
@@ -299,7 +304,7 @@ fn persistence(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &Co
     let saves = disks().map(|disk| disk.snapshots).sum::<u64>();
     // As in Redis, -1 means "never".
     let took = disks().filter_map(|disk| disk.snapshot_took).max().map_or(-1, |took| took.as_secs() as i64);
-    to.line("loading", u8::from(host.primary.as_ref().is_some_and(|link| link.is_incomplete())));
+    to.line("loading", u8::from(host.is_loading || host.primary.as_ref().is_some_and(|link| link.is_incomplete())));
     to.none(&["async_loading", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
     to.line("current_fork_perc", "0.00");
     to.none(&["current_save_keys_processed", "current_save_keys_total"]);
@@ -364,6 +369,9 @@ fn stats(to: &mut Section<'_>, _: &Host, node: &NodeMetrics, total: &CoreMetrics
 fn replication(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {
     to.line("role", if host.primary.is_some() { "slave" } else { "master" });
     let position = host.primary.as_ref().map_or(0, |link| primary(to, link, host.now_us / 1000));
+    if host.is_read_only && host.primary.is_none() {
+        to.line("cluster_following", 1);
+    }
     to.line("connected_slaves", 0);
     to.line("master_failover_state", "no-failover");
     to.line("master_replid", &host.settings.facts.run_id);
@@ -524,7 +532,16 @@ mod tests {
     fn text(names: &[&str]) -> String {
         let process = Process { id: 77, rss_bytes: 9 << 20, ..Process::default() };
         let machine = Machine { os: "Linux 6.1.0 x86_64".into(), memory: 8 << 30 };
-        let host = Host { settings: settings(), process, machine, now_us: 1, primary: None, at_core: None };
+        let host = Host {
+            settings: settings(),
+            process,
+            machine,
+            now_us: 1,
+            primary: None,
+            is_loading: false,
+            is_read_only: false,
+            at_core: None,
+        };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
         render(&host, &node, &wanted(&names))

@@ -25,6 +25,8 @@
 //! | `emptying` | both under the replicated log |
 //! | `debug` | `DEBUG` |
 //! | `replication` | `REPLICAOF`, `ROLE` |
+//! | `following` | `REPLICAOF` for a cluster of several nodes |
+//! | `waiting` | `WAIT`, `WAITAOF` |
 //! | `view` | the view of the cluster from all cores, and requests to them about it |
 //! | `readiness` | whether clients should use this node |
 //! | `cluster` | `CLUSTER`, for clients of Redis Cluster |
@@ -49,6 +51,7 @@ mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
 mod emptying;
+mod following;
 mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod keys;
@@ -62,6 +65,7 @@ pub(crate) mod saving;
 pub(crate) mod slow;
 mod switch;
 pub(crate) mod view;
+mod waiting;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -79,7 +83,6 @@ pub(crate) use slow::note_later;
 use crate::cluster::control::ControlInput;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
-use crate::executor;
 
 /// The longest wait of `WAIT` and `DEBUG SLEEP`, whatever the client asks for; limits forgotten tasks.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -172,7 +175,8 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, out),
         "time" => time(out),
-        "wait" => wait(core, caller, args, out).await,
+        "wait" => waiting::wait(core, caller, args, out).await,
+        "waitaof" => waiting::wait_for_disks(core, args, out).await,
         "shutdown" => shutdown(core, args),
         // It concerns the disk of this node, in a cluster or not.
         "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, &args[3..], out).await,
@@ -191,23 +195,6 @@ fn time(out: &mut dyn Reply) -> Answered {
     out.array(2);
     out.bulk((now / 1_000_000).to_string().as_bytes());
     out.bulk((now % 1_000_000).to_string().as_bytes());
-    Ok(())
-}
-
-/// `WAIT numreplicas timeout`. An acknowledged write is on as many replicas as its level demands; all but one of
-/// these are other nodes. A client that asks for more waits for its timeout and gets that number.
-async fn wait(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let replicas = integer(args[1])?;
-    let timeout = integer(args[2]).map_err(|_| "ERR timeout is not an integer or out of range")?;
-    let timeout = u64::try_from(timeout).map_err(|_| "ERR timeout is negative")?;
-    let level = level_of(caller.level);
-    let others = core.cluster_part.borrow().as_ref().map_or(0, |part| part.written_to(level) as i64 - 1);
-    if replicas > others {
-        // A timeout of 0 means no limit.
-        let asked = if timeout == 0 { LONGEST_WAIT } else { Duration::from_millis(timeout) };
-        executor::sleep(asked.min(LONGEST_WAIT)).await;
-    }
-    out.integer(others);
     Ok(())
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Orders are carried out one at a time. All cores refuse writes of clients before the first byte of the primary
 //! arrives, and accept them again when its last change is applied.
+//!
+//! Not here: a cluster of several nodes (`following`).
 
 use std::sync::Arc;
 use std::thread;
@@ -9,15 +11,17 @@ use std::thread;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::sentinel;
 
+use crate::Error;
 use crate::clients::Caller;
-use crate::commands::{Answered, Refused, clients, word};
+use crate::commands::{Answered, Refused, clients, following, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core, on_core};
 use crate::follow::{LinkSettings, LinkStart, LinkState, PrimaryLink};
 
-const STOPPING: &str = "ERR the node is stopping";
+pub(super) const STOPPING: &str = "ERR the node is stopping";
 const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
-                      node that is alone, and let others join after REPLICAOF NO ONE";
+                      node that is alone, or first run `gridkv-node admin upgrade` and `gridkv-node admin replication \
+                      log`";
 const NO_PORT: &str = "ERR this node has no port for clients, which REPLICAOF needs: set `listen`";
 const NO_HOST: &str = "ERR this is not the name or the address of a host";
 /// No name in the DNS is longer.
@@ -27,12 +31,14 @@ const LONGEST_HOST: usize = 255;
 pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let is_sentinel = sentinel::is_name(&clients::names(core, caller.client).1);
     let _turn = core.topology.following_orders.turn().await;
-    let old = core.state.borrow().following.primary.clone();
+    let old = core.state.borrow().following.link().cloned();
+    let is_for_cluster = following::is_for_cluster(core);
     if is_sentinel && let Some(why) = sentinel::refusal(args, old.is_some()) {
         return Err(why.into());
     }
     if word(args[1], "no") && word(args[2], "one") {
-        match stop(core, old).await? {
+        let warning = if is_for_cluster { following::stop(core).await? } else { stop(core, old).await? };
+        match warning {
             None => out.ok(),
             Some(warning) => out.simple(warning),
         }
@@ -42,21 +48,24 @@ pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: 
     let host = std::str::from_utf8(args[1]).ok().filter(is_host).ok_or(NO_HOST)?;
     let port = std::str::from_utf8(args[2]).ok().and_then(|port| port.parse::<u16>().ok());
     let port = port.filter(|port| *port != 0).ok_or("ERR Invalid master port")?;
-    if core.topology.flushes.is_shared() {
+    if core.topology.flushes.is_shared() && !is_for_cluster {
         return Err(SHARED.into());
     }
     if core.connections.borrow().is_none() {
         return Err(NO_PORT.into());
     }
     if let Some(old) = old {
-        if old.state() != LinkState::Ended && (&*old.host, old.port) == (host, port) {
+        if old.state() != LinkState::Ended && !old.is_stopping() && (&*old.host, old.port) == (host, port) {
             out.simple("OK Already connected to specified master");
             return Ok(());
         }
         old.stop();
         old.ended().await;
     }
-    begin(core, host.to_owned(), port).await?;
+    match is_for_cluster {
+        true => following::begin(core, host.to_owned(), port).await?,
+        false => begin(core, host.to_owned(), port).await?,
+    }
     out.ok();
     Ok(())
 }
@@ -66,8 +75,19 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
     let settings = LinkSettings::of(&core.state.borrow().settings.config);
     let (link, alive) = PrimaryLink::new(host, port, core.topology.lifecycle.copy.clone(), settings);
     tell_cores(core, Some(link.clone())).await;
+    if let Err(refused) = start(core, &link, alive).await {
+        if !core.topology.lifecycle.copy.is_incomplete() {
+            tell_cores(core, None).await;
+        }
+        return Err(refused);
+    }
+    Ok(())
+}
+
+/// Starts the thread of a link, and its connection to core 0. After an error the link has ended.
+pub(super) async fn start(core: &CoreRc, link: &Arc<PrimaryLink>, alive: flume::Sender<()>) -> Answered {
     let started = link.clone();
-    let begun = on_core(core, 0, move |core| {
+    let begun = on_core(core, 0, move |core| -> Result<(), Error> {
         let start = {
             let settings = &core.state.borrow().settings;
             let listens = settings.facts.listen.map_or(0, |addr| addr.port());
@@ -84,9 +104,6 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
         link.stop();
         link.ended().await;
         link.give_up(&error.to_string());
-        if !core.topology.lifecycle.copy.is_incomplete() {
-            tell_cores(core, None).await;
-        }
         return Err(format!("ERR this node cannot follow a server: {error}").into());
     }
     Ok(())
@@ -148,7 +165,7 @@ async fn tell_cores(core: &CoreRc, primary: Option<Arc<PrimaryLink>>) {
 
 /// `ROLE`: a master without replicas, or a replica with its master.
 pub(crate) fn role(core: &CoreRc, out: &mut dyn Reply) -> Answered {
-    let Some(link) = core.state.borrow().following.primary.clone() else {
+    let Some(link) = core.state.borrow().following.link().cloned() else {
         out.array(3);
         out.bulk(b"master");
         out.integer(0);

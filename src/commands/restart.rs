@@ -2,7 +2,8 @@
 //!
 //! This node's view decides. The answer is yes if every copy is complete and reachable and each shard
 //! has at least two: whichever node stops next, another one holds all of its data. A script that restarts nodes in
-//! turn asks any running node before each restart. On disk one copy is enough.
+//! turn asks any running node before each restart. On disk one copy is enough, but copies that are back
+//! from disk must have caught up: until then they may not count in a failover.
 //!
 //! Under the replicated log a complete replica may be far behind. Writes would wait for it once another one stops. A
 //! node knows that of its own replicas, and of those that follow its primaries.
@@ -22,6 +23,8 @@ const BEHIND_MS: Millis = 1000;
 pub(crate) struct ReplicaBacklog {
     /// Replicas in a full sync.
     syncing: u64,
+    /// Copies of this node that are back from disk, and have not caught up.
+    returning: u64,
     longest_lag_ms: Millis,
 }
 
@@ -34,6 +37,7 @@ pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
     let lags = log.lags(now);
     ReplicaBacklog {
         syncing: log.stats().syncing + lags.values().map(|lag| lag.syncing).sum::<u64>(),
+        returning: log.stats().returning,
         longest_lag_ms: lags.values().map(|lag| lag.ms).max().unwrap_or(0),
     }
 }
@@ -44,7 +48,9 @@ pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
 /// The reason against it, in one line.
 pub(crate) fn replicas_keep_up(cores: &[ReplicaBacklog]) -> Result<(), String> {
     let syncing: u64 = cores.iter().map(|core| core.syncing).sum();
+    let returning: u64 = cores.iter().map(|core| core.returning).sum();
     match cores.iter().map(|core| core.longest_lag_ms).max().unwrap_or(0) {
+        _ if returning > 0 => Err(format!("{returning} copies are back from disk, and have not caught up")),
         _ if syncing > 0 => Err(format!("{syncing} replicas are in a full sync, or do not answer a new primary")),
         lag_ms if lag_ms >= BEHIND_MS => Err(format!("a replica is {} s behind its primary", lag_ms / 1000)),
         _ => Ok(()),
@@ -97,7 +103,7 @@ mod tests {
     #[test]
     fn no_node_may_be_restarted_while_a_replica_is_far_behind() {
         let with = |syncing, longest_lag_ms| {
-            replicas_keep_up(&[ReplicaBacklog::default(), ReplicaBacklog { syncing, longest_lag_ms }])
+            replicas_keep_up(&[ReplicaBacklog::default(), ReplicaBacklog { syncing, returning: 0, longest_lag_ms }])
         };
         assert_eq!(with(0, 999), Ok(()));
         assert_eq!(with(0, 2500).unwrap_err(), "a replica is 2 s behind its primary");

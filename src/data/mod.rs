@@ -28,6 +28,7 @@ use exchange::ReplyTo;
 use flush::Flushes;
 use futures_channel::oneshot;
 use gate::{Gate, GatedQueue};
+use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hot::HotKey;
@@ -44,7 +45,7 @@ use serve::Serving;
 use waiters::Waiters;
 
 use crate::config::settings::Settings;
-use crate::follow::{Following, PrimaryLink};
+use crate::follow::{CopyMark, Following, PrimaryLink};
 use crate::metrics::CoreMetrics;
 use crate::metrics::latency::Monitor;
 use crate::metrics::notes::Notes;
@@ -107,6 +108,8 @@ pub(crate) struct CoreState {
     pub(crate) flushes: Arc<Flushes>,
     /// The server whose changes this node applies, if any.
     pub(crate) following: Following,
+    /// Shared by the node: whether the data is only a part of that server's.
+    pub(crate) copy_mark: Arc<CopyMark>,
 }
 
 impl CoreState {
@@ -186,16 +189,37 @@ impl CoreState {
     pub(crate) fn follow_settings(&mut self) {
         self.settings.limit(&mut self.store);
         self.tell_eviction();
-        if let Some(link) = self.following.primary.as_ref().filter(|_| self.mesh.here() == CoreId(0)) {
+        if let Some(link) = self.following.link().filter(|_| self.mesh.here() == CoreId(0)) {
             link.configure(&self.settings.config);
         }
     }
 
     /// Takes over whom the node follows.
     pub(crate) fn follow(&mut self, primary: Option<Arc<PrimaryLink>>) {
-        self.settings.follows = primary.is_some();
-        self.store.keep_expired(primary.is_some());
         self.following.primary = primary;
+        self.apply_following();
+    }
+
+    /// Takes over what a map says about a server that the cluster follows.
+    pub(crate) fn on_following(&mut self, following: Option<ClusterFollowing>) {
+        if std::mem::replace(&mut self.following.cluster, following) == following {
+            return;
+        }
+        if self.mesh.here() == CoreId(0) {
+            self.copy_mark.set_whole(!self.following.is_cluster_incomplete());
+        }
+        self.apply_following();
+    }
+
+    /// Takes over the link that this node has for its cluster.
+    pub(crate) fn follow_for_cluster(&mut self, link: Option<Arc<PrimaryLink>>) {
+        self.following.for_cluster = link;
+        self.apply_following();
+    }
+
+    fn apply_following(&mut self) {
+        self.settings.follows = self.following.is_on();
+        self.store.keep_expired(self.following.is_on());
         self.follow_settings();
     }
 

@@ -249,7 +249,7 @@ impl Applier {
     /// Fails if this node could not take a change.
     fn check(&self) -> Result<(), LinkError> {
         match self.refusals.reason.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            Some(text) => Err(LinkError::NoRoom(text)),
+            Some(text) => Err(LinkError::of_refusal(text)),
             None => Ok(()),
         }
     }

@@ -6,6 +6,9 @@
 //!
 //! So wherever a process or the power fails, a directory without that file has a whole state. The file is no part of
 //! the stored format: releases that do not know it open the directory as any other.
+//!
+//! In a cluster of several nodes the map has the place of the file. The link changes a mark of its own, and waits until
+//! a task has published that. The mark of each node repeats the map.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -24,9 +27,36 @@ pub(crate) struct CopyMark {
     dir: OnceLock<PathBuf>,
     /// The primary of a copy that an earlier process has not completed.
     found: OnceLock<(String, u16)>,
+    /// Of a link for a cluster: the last value of `changes` that is in the map.
+    published: Option<AtomicU64>,
 }
 
 impl CopyMark {
+    /// The mark of a link for a cluster, which says what the map does.
+    pub(crate) fn for_cluster(is_whole: bool) -> CopyMark {
+        let changes = u64::from(!is_whole);
+        CopyMark { changes: changes.into(), published: Some(changes.into()), ..CopyMark::default() }
+    }
+
+    /// The count of changes, if the last one is not in the map yet.
+    pub(crate) fn unpublished(&self) -> Option<u64> {
+        let published = self.published.as_ref()?.load(Ordering::Acquire);
+        Some(self.changes.load(Ordering::Acquire)).filter(|changes| *changes != published)
+    }
+
+    /// Notes that the map has the state after so many changes.
+    pub(crate) fn on_published(&self, changes: u64) {
+        self.published.iter().for_each(|published| published.store(changes, Ordering::Release));
+    }
+
+    /// Changes the mark in memory alone.
+    pub(crate) fn set_whole(&self, is_whole: bool) {
+        match is_whole {
+            true => _ = self.changes.fetch_add(u64::from(self.is_incomplete()), Ordering::AcqRel),
+            false => self.raise(),
+        }
+    }
+
     /// Looks for the mark of an earlier process. Each core calls it at its start; the first one looks.
     pub(crate) fn open(&self, dir: &Path) {
         self.dir.get_or_init(|| {
@@ -75,6 +105,13 @@ impl CopyMark {
         self.changes.fetch_or(1, Ordering::AcqRel);
     }
 
+    /// Raises the mark for a new copy. That is a change even if it was raised: a link for a cluster must ask the map
+    /// whether it may still remove all data.
+    pub(super) fn raise_anew(&self) {
+        self.raise();
+        self.changes.fetch_add(2, Ordering::AcqRel);
+    }
+
     /// Writes the file, with the host and the port of the primary. Blocks.
     pub(super) fn write(&self, host: &str, port: u16) -> io::Result<()> {
         let Some(dir) = self.dir.get() else { return Ok(()) };
@@ -102,7 +139,7 @@ impl CopyMark {
             unless_gone(fs::remove_file(dir.join(INCOMPLETE_FILE)))?;
             sync_directory(dir)?;
         }
-        self.changes.fetch_add(u64::from(self.is_incomplete()), Ordering::AcqRel);
+        self.set_whole(true);
         Ok(())
     }
 }

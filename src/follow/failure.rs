@@ -34,6 +34,12 @@ pub(super) enum LinkError {
     /// A change is missing here, and later ones may have been applied.
     #[error("this node cannot take the data: {0}")]
     NoRoom(String),
+    /// As `NoRoom`, but the cause passes by itself, as a failover does.
+    #[error("the cluster has not confirmed a change: {0}")]
+    Unconfirmed(String),
+    /// The link was told to end while it waited for the cluster's map.
+    #[error("the link was stopped")]
+    Stopped,
     #[error("the primary has exchanged databases or dropped slots")]
     Exchanged,
     /// The thread cannot go on.
@@ -42,9 +48,17 @@ pub(super) enum LinkError {
 }
 
 impl LinkError {
+    /// For the error with which this node has answered a change.
+    pub(super) fn of_refusal(text: String) -> LinkError {
+        match text.split(' ').next() {
+            Some("UNKNOWN" | "TRYAGAIN" | "CLUSTERDOWN") => LinkError::Unconfirmed(text),
+            _ => LinkError::NoRoom(text),
+        }
+    }
+
     /// Whether only a new snapshot can make the copy level again.
     pub(super) fn ends_history(&self) -> bool {
-        matches!(self, LinkError::Garbled(_) | LinkError::NoRoom(_) | LinkError::Exchanged)
+        matches!(self, LinkError::Garbled(_) | LinkError::NoRoom(_) | LinkError::Unconfirmed(_) | LinkError::Exchanged)
     }
 
     /// The first pause in seconds, and how many attempts in a row may be in vain.
@@ -52,6 +66,7 @@ impl LinkError {
         match self {
             // The operator needs time to make room.
             LinkError::NoRoom(_) => (10, 5),
+            LinkError::Unconfirmed(_) => (1, 10),
             LinkError::NoPrimary => (0, 1),
             LinkError::Snapshot(RdbError::Read { .. } | RdbError::Short { .. }) => (2, 8),
             LinkError::Snapshot(_) | LinkError::Garbled(_) => (2, 3),

@@ -121,7 +121,7 @@ impl Follower {
         if error.ends_history() {
             self.set_history(None);
         }
-        if let LinkError::NoRoom(_) = error {
+        if let LinkError::NoRoom(_) | LinkError::Unconfirmed(_) = error {
             self.link.copy.raise();
             if let Err(error) = self.link.copy.write(&self.link.host, self.link.port) {
                 tracing::error!(%error, "the data on disk is an incomplete copy, and a restart will not know that");
@@ -155,7 +155,10 @@ impl Follower {
         link.copy.write(&link.host, link.port).map_err(|error| LinkError::Io("marking the copy on disk", error))?;
         self.set_history(None);
         link.set_state(LinkState::Copying);
-        link.copy.raise();
+        link.copy.raise_anew();
+        if !link.wait_for_map() {
+            return Err(LinkError::Stopped);
+        }
         self.applier.empty()?;
 
         let began = Instant::now();
@@ -172,6 +175,9 @@ impl Follower {
         }
         self.applier.settle()?;
         link.copy.clear().map_err(|error| LinkError::Io("syncing the copy to disk", error))?;
+        if !link.wait_for_map() {
+            return Err(LinkError::Stopped);
+        }
         link.left_out.fetch_add(counts.left_out.values().sum(), Ordering::Relaxed);
         tracing::info!(
             strings = counts.strings,

@@ -12,6 +12,9 @@
 //! The primary also decides when keys end. Nothing expires here by itself meanwhile, because its changes come late: one
 //! may prolong a key whose time is over when it arrives. Nothing is evicted either: a change may build on any value.
 //!
+//! In a cluster of several nodes one of them has the link, and writes to all shards as any client does. The map tells
+//! the others to refuse writes, and whether the copy is whole.
+//!
 //! | file | decides |
 //! |---|---|
 //! | `link` | when the node copies, and when it continues |
@@ -36,6 +39,7 @@ use std::thread;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
 use gridkv_net::session::ClientAccess;
 
@@ -110,8 +114,8 @@ pub(crate) struct PrimaryLink {
     settings: ArcSwap<LinkSettings>,
     /// Why the link is not up, in one line; empty if nothing has failed since it was.
     failure: ArcSwap<String>,
-    /// Belongs to the node, and outlives this link.
-    copy: Arc<CopyMark>,
+    /// Belongs to the node, and outlives this link. A link for a cluster has its own.
+    pub(crate) copy: Arc<CopyMark>,
     /// Whether `read` and `applied` describe the data of this node.
     has_position: AtomicBool,
     /// The position in the primary's history up to which changes were read, and applied.
@@ -247,8 +251,16 @@ impl PrimaryLink {
         self.stop.store(true, Ordering::Release);
     }
 
-    fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stop.load(Ordering::Acquire)
+    }
+
+    /// Blocks until the map says what the mark does, if this link is for a cluster. False if it must stop first.
+    fn wait_for_map(&self) -> bool {
+        while self.copy.unpublished().is_some() && !self.is_stopping() {
+            thread::sleep(Duration::from_millis(5));
+        }
+        self.copy.unpublished().is_none()
     }
 
     /// Waits for the end of the thread.
@@ -298,11 +310,42 @@ impl LinkNumbers {
 /// Whom the node follows. Every core has a copy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Following {
-    /// Never `None` while the copy is incomplete.
+    /// The link of a node that is alone. Never `None` while its copy is incomplete.
     pub(crate) primary: Option<Arc<PrimaryLink>>,
+    /// The link that this node has for its cluster.
+    pub(crate) for_cluster: Option<Arc<PrimaryLink>>,
+    /// From the map: some node follows for the whole cluster.
+    pub(crate) cluster: Option<ClusterFollowing>,
 }
 
 impl Following {
+    /// Whether only a primary changes the data.
+    pub(crate) fn is_on(&self) -> bool {
+        self.link().is_some() || self.cluster.is_some()
+    }
+
+    /// This node's link, of either kind.
+    #[inline]
+    pub(crate) fn link(&self) -> Option<&Arc<PrimaryLink>> {
+        self.primary.as_ref().or(self.for_cluster.as_ref())
+    }
+
+    /// Whether the map says that the cluster has only a part of the primary's data.
+    #[inline]
+    pub(crate) fn is_cluster_incomplete(&self) -> bool {
+        self.cluster.is_some_and(|cluster| !cluster.is_whole)
+    }
+
+    /// What clients other than the primary may do.
+    #[inline]
+    pub(crate) fn access(&self) -> ClientAccess {
+        match self.link().map(|link| link.access()) {
+            None if self.cluster.is_none() => ClientAccess::Full,
+            None | Some(ClientAccess::ReadOnly) if self.is_cluster_incomplete() => ClientAccess::Loading,
+            access => access.unwrap_or(ClientAccess::ReadOnly),
+        }
+    }
+
     /// The link of a node that has found an incomplete copy on disk. It does not begin by itself: if the copy has
     /// killed the process, each restart would make the primary fork.
     pub(crate) fn left_over(copy: &Arc<CopyMark>) -> Option<Arc<PrimaryLink>> {

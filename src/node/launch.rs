@@ -219,6 +219,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             refusals: Refusals::new(start.id.index(), start.topology.cores()),
             strangers: Seldom::default(),
             following: Following::default(),
+            copy_mark: start.topology.lifecycle.copy.clone(),
             flush_lines: Seldom::default(),
             sentinel_lines: Seldom::default(),
             solo: !clustered,

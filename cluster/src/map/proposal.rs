@@ -46,6 +46,8 @@ pub enum MapProposal {
     Replicas(u8),
     /// Sets [`Map::following`]. Only under the log.
     Following(Option<ClusterFollowing>),
+    /// The same, but only if that node still follows: it may have been replaced while it was cut off.
+    StillFollowing(ClusterFollowing),
 }
 
 impl From<MapChange> for MapProposal {
@@ -76,6 +78,10 @@ impl Map {
                 let most = majority(n.into()) as u8;
                 Ok(Map { epoch: self.epoch + 1, quorums: Quorums { n, w: most, r: most }, ..self.clone() })
             }
+            &MapProposal::StillFollowing(now) => match self.following.filter(|before| before.by == now.by) {
+                Some(_) => Ok(Map { epoch: self.epoch + 1, following: Some(now), ..self.clone() }),
+                None => Err(invalid("this node no longer follows a server for the cluster")),
+            },
             &MapProposal::Following(following) => Ok(Map { epoch: self.epoch + 1, following, ..self.clone() }),
         }?;
         next.cancel_switch();

@@ -84,7 +84,6 @@ pub(super) static ABSENT: &[Absence] = &[
         "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "trimslots",
     ] },
     Absence { why: "the backend `file` keeps data on disk by itself; BGSAVE takes a snapshot", names: &["save"] },
-    Absence { why: "with the setting fsync=always every answer waits for the disk of its node", names: &["waitaof"] },
     Absence { why: "the node does not remember which keys a client has read; give cached values a time to live", names: &[
         "client|caching", "client|getredir", "client|tracking", "client|trackinginfo",
     ] },

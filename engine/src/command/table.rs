@@ -82,7 +82,7 @@ pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
 
 #[rustfmt::skip]
 #[expect(clippy::large_const_arrays, reason = "it is used while compiling, and is no part of the program")]
-const ROWS: [Spec; 165] = commands! {
+const ROWS: [Spec; 166] = commands! {
     // Connection.
     "ping" -1 "fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers PONG, or what it was sent."
     "echo" 2 "loading stale fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers what it was sent."
@@ -97,7 +97,7 @@ const ROWS: [Spec; 165] = commands! {
     "cluster" -2 "" (0 0 0) "" Node, None; "cluster" "3.0.0" "Depends on the subcommand." "Container of the commands about the cluster."
     "cluster|countkeysinslot" 3 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with N keys of the node" "How many keys of a slot have a copy on this node."
     "cluster|getkeysinslot" 4 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with N keys of the node" "Keys of a slot that have a copy on this node."
-    "cluster|gridkv" -3 "admin noscript stale" (0 0 0) "" Node, None; "cluster" "7.2.0" "O(N) with N members and shards" "STATUS, MEMBERS, SHARDS as JSON; DRAIN, UNDRAIN, REMOVE a member; REPAIR of copies and REPAIR-STATUS; ACCEPT-LOSS of shards; TAKEOVER without the voters; UPGRADE of the cluster version; REPLICATION LOG and REPLICATION-STATUS for the switch to the log; LINKS RESET; BACKUP of the data on disk; HOTKEYS of this node."
+    "cluster|gridkv" -3 "admin noscript loading stale" (0 0 0) "" Node, None; "cluster" "7.2.0" "O(N) with N members and shards" "STATUS, MEMBERS, SHARDS as JSON; DRAIN, UNDRAIN, REMOVE a member; REPAIR of copies and REPAIR-STATUS; ACCEPT-LOSS of shards; TAKEOVER without the voters; REPLICAS for the number of copies; UPGRADE of the cluster version; REPLICATION LOG and REPLICATION-STATUS for the switch to the log; LINKS RESET; BACKUP of the data on disk; HOTKEYS of this node."
     "cluster|info" 2 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(1)" "The state of the cluster as this node sees it."
     "cluster|keyslot" 3 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with the length of the key" "The slot of a key."
     "cluster|links" 2 "stale" (0 0 0) "" Node, None; "cluster" "7.0.0" "O(1)" "No links: nodes are not joined as those of Redis Cluster."
@@ -257,6 +257,9 @@ const ROWS: [Spec; 165] = commands! {
     "object|idletime" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the last write of the value; reads are not tracked."
     "object|freq" 3 "readonly" (2 2 1) "keyspace" Key, Some(keys::object_freq); "generic" "4.0.0" "O(1)" "Uses of the key on this node, up to 7; needs an LFU policy."
     "object|help" 2 "loading stale" (0 0 0) "keyspace" Session, None; "generic" "6.2.0" "O(1)" "Prints this help."
+
+    // Later commands. Nodes send each other the index of a row, so a new one comes last.
+    "waitaof" 4 "noscript" (0 0 0) "connection" Node, None; "generic" "7.2.0" "O(1)" "Waits until the primary and replicas have this connection's writes on disk."
 };
 
 #[cfg(test)]

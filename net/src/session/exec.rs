@@ -383,6 +383,10 @@ impl Session {
         if step.spec.name == "wait" && parse_i64(args[1]).is_some() {
             // Nothing blocks in a transaction: it gets the number of replicas at once.
             args[1] = b"0";
+        } else if step.spec.name == "waitaof"
+            && matches!((parse_i64(args[1]), parse_i64(args[2])), (Some(0 | 1), Some(0..)))
+        {
+            args[1..3].fill(b"0");
         }
         let loudness = if self.is_silent() { Loudness::Quiet } else { Loudness::Heard };
         self.blame = Blame::Refused(step.spec.id);

@@ -1,0 +1,166 @@
+//! `WAIT` and `WAITAOF`: how many copies have a client's writes, in memory or on disk.
+//!
+//! A session begins them when its earlier writes are answered. Nobody knows which shards those went to, so under the
+//! replicated log each core sends a barrier to every shard that it has written to since the last one. The number of
+//! copies rises step by step: at the timeout the last step that has ended is the answer.
+//!
+//! An answer may be lower than the truth, and never higher. Not here: what a barrier is ([`gridkv_cluster::log`]).
+
+use std::time::{Duration, Instant};
+
+use futures_channel::oneshot;
+use futures_lite::future;
+use gridkv_cluster::map::Placement;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::reply::Reply;
+
+use crate::clients::Caller;
+use crate::cluster::requests::{ShardOrder, level_of};
+use crate::cluster::{ClusterPart, Level};
+use crate::commands::{Answered, LONGEST_WAIT, Refused, integer};
+use crate::config::{Fsync, SCRATCH_BACKEND};
+use crate::cores::gather::each_core;
+use crate::cores::{CoreRc, Counted};
+use crate::data::keep::CoreLog;
+use crate::executor;
+
+/// Pause after barriers have failed, or could not be sent.
+const RETRY: Duration = Duration::from_millis(100);
+const NO_DISK: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
+const ON_REPLICA: &str = "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas \
+                          are just local and are not propagated.";
+const NO_SYNC: &str = "ERR WAITAOF cannot sync the disks of other nodes in a leaderless cluster: start all nodes with \
+                       --fsync always, or switch to the replicated log";
+
+/// `WAIT numreplicas timeout`. An acknowledged write is on as many copies as its level demands.
+pub(super) async fn wait(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let (wanted, until) = (with_primary(integer(args[1])?), deadline(args[2])?);
+    let mut held = core.cluster_part.borrow().as_ref().map_or(1, |part| part.written_to(level_of(caller.level)));
+    if held < wanted && is_logged(core) {
+        held = reach(core, false, held, wanted, until).await;
+    } else if held < wanted {
+        sleep_until(until).await;
+    }
+    out.integer(held as i64 - 1);
+    Ok(())
+}
+
+/// `WAITAOF numlocal numreplicas timeout`. The local copy is that of a key's primary.
+pub(super) async fn wait_for_disks(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let local = match integer(args[1])? {
+        local @ (0 | 1) => local as usize,
+        _ => return Err("ERR value is out of range, value must between 0 and 1".into()),
+    };
+    let replicas = integer(args[2]).ok().filter(|replicas| *replicas >= 0);
+    let replicas = replicas.ok_or("ERR value is out of range, must be positive")?;
+    let (wanted, until) = (if replicas == 0 { local } else { with_primary(replicas) }, deadline(args[3])?);
+    let (follows, fsync) = {
+        let state = core.state.borrow();
+        let config = &state.settings.config;
+        let data = config.data.as_ref().filter(|_| config.backend != SCRATCH_BACKEND);
+        (state.following.is_on(), data.map(|data| data.fsync))
+    };
+    if follows {
+        return Err(ON_REPLICA.into());
+    }
+    let is_shared = core.topology.flushes.is_shared();
+    let can_sync = fsync.is_some() && (!is_shared || is_logged(core));
+    // Under the log this node's setting says nothing about the others.
+    let mut synced = usize::from(fsync == Some(Fsync::Always) && !(is_shared && is_logged(core)));
+    if synced < wanted && can_sync {
+        synced = reach(core, true, synced, wanted, until).await;
+    } else if synced < local {
+        return Err(if fsync.is_some() { NO_SYNC } else { NO_DISK }.into());
+    } else if synced < wanted {
+        sleep_until(until).await;
+    }
+    out.array(2);
+    out.integer(synced.min(1) as i64);
+    out.integer(synced.saturating_sub(1) as i64);
+    Ok(())
+}
+
+/// The copies that so many replicas and their primary are.
+fn with_primary(replicas: i64) -> usize {
+    usize::try_from(replicas).unwrap_or(0).saturating_add(1)
+}
+
+fn deadline(timeout: &[u8]) -> Result<Instant, Refused> {
+    let timeout = integer(timeout).map_err(|_| "ERR timeout is not an integer or out of range")?;
+    let timeout = u64::try_from(timeout).map_err(|_| "ERR timeout is negative")?;
+    // A timeout of 0 means no limit.
+    Ok(Instant::now() + if timeout == 0 { LONGEST_WAIT } else { Duration::from_millis(timeout).min(LONGEST_WAIT) })
+}
+
+async fn sleep_until(until: Instant) {
+    executor::sleep(until.saturating_duration_since(Instant::now())).await;
+}
+
+fn is_logged(core: &CoreRc) -> bool {
+    core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged)
+}
+
+/// The complete copies of the shard that has the fewest.
+fn fewest_copies(core: &CoreRc) -> usize {
+    let complete = |placement: &Placement| placement.replicas.iter().filter(|replica| !replica.filling).count();
+    let part = core.cluster_part.borrow();
+    let log = part.as_ref().and_then(ClusterPart::log);
+    log.and_then(|log| log.view().map.placements.iter().map(complete).min()).unwrap_or(1)
+}
+
+/// Raises the number of copies that hold this node's writes so far, or with `syncs` have them on disk. Returns it when
+/// it is `wanted` or more, or at that time.
+pub(super) async fn reach(core: &CoreRc, syncs: bool, mut known: usize, wanted: usize, until: Instant) -> usize {
+    let rise = async {
+        while known < wanted && !core.stopping() {
+            let most = fewest_copies(core);
+            // Every barrier waits for a majority.
+            let next = (known + 1).max(most / 2 + 1);
+            if next <= most && pass_barriers(core, syncs, next as u8).await {
+                known = next;
+            } else {
+                executor::sleep(RETRY).await;
+            }
+        }
+    };
+    future::or(rise, sleep_until(until)).await;
+    known
+}
+
+/// Whether so many copies have confirmed the writes of all cores.
+async fn pass_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
+    let begin = move |core: &CoreRc| {
+        let (core, counted, (done, end)) = (core.clone(), Counted::new(core), oneshot::channel());
+        executor::spawn_later(async move {
+            let _counted = counted;
+            // The client's time may be over.
+            let _ = done.send(pass_own_barriers(&core, syncs, copies).await);
+        });
+        end
+    };
+    let mut passed = 0;
+    for end in each_core(core, begin).await {
+        passed += usize::from(end.await == Ok(true));
+    }
+    passed == core.topology.cores()
+}
+
+async fn pass_own_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
+    if core.state.borrow().solo {
+        if syncs {
+            core.state.borrow_mut().kept.iter_mut().for_each(CoreLog::sync_first);
+        }
+        return copies == 1 && core.logged().await;
+    }
+    let shards = core.state.borrow().store.owned().map(ShardId);
+    let written: Vec<ShardId> = match core.cluster_part.borrow().as_ref().and_then(ClusterPart::log) {
+        Some(log) => shards.filter(|shard| log.needs_barrier(*shard, syncs, copies)).collect(),
+        None => return false,
+    };
+    let send = |shard| core.order_shard(shard, ShardOrder::Barrier { syncs }, Level::Exactly(copies));
+    let (barriers, mut have_passed) = (written.into_iter().map(send).collect::<Vec<_>>(), true);
+    for barrier in barriers {
+        have_passed &= barrier.await.is_ok();
+    }
+    have_passed
+}
