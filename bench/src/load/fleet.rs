@@ -59,6 +59,8 @@ pub(crate) struct LoadTarget {
     /// Above 0, each batch ends with a `WAIT` for so many replicas, and its requests count when that is answered. Only
     /// for closed loops with one kind of write.
     pub(crate) replicas: u8,
+    /// It is a `WAITAOF`, for the server's own disk and those of the replicas.
+    pub(crate) waits_for_disks: bool,
     pub(crate) seed: u64,
 }
 
@@ -80,6 +82,7 @@ impl LoadTarget {
             check: false,
             sleeps: false,
             replicas: 0,
+            waits_for_disks: false,
             seed: 1,
         }
     }
@@ -140,6 +143,7 @@ impl LoadFleet {
             check: target.check,
             sleeps: target.sleeps,
             replicas: target.replicas,
+            waits_for_disks: target.waits_for_disks,
             keys: target.keys,
             newest: AtomicU64::new(target.keys),
         });

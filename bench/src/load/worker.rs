@@ -70,6 +70,7 @@ pub(crate) struct SharedByWorkers {
     pub(crate) sleeps: bool,
     /// See [`LoadTarget::replicas`](super::fleet::LoadTarget::replicas).
     pub(crate) replicas: u8,
+    pub(crate) waits_for_disks: bool,
     /// Number of keys before the first insert.
     pub(crate) keys: u64,
     /// The highest key written so far, plus one.
@@ -611,7 +612,12 @@ impl WorkerState {
         let conn = &mut self.conns[index];
         let Some(RequestPurpose::Op(kind)) = conn.in_flight.front().map(|asked| asked.what) else { return };
         conn.in_flight.iter_mut().for_each(|asked| asked.what = RequestPurpose::Unconfirmed);
-        command(&[b"WAIT", itoa::Buffer::new().format(self.shared.replicas).as_bytes(), b"0"], &mut conn.buf);
+        let mut digits = itoa::Buffer::new();
+        let replicas = digits.format(self.shared.replicas).as_bytes();
+        match self.shared.waits_for_disks {
+            true => command(&[b"WAITAOF", b"1", replicas, b"0"], &mut conn.buf),
+            false => command(&[b"WAIT", replicas, b"0"], &mut conn.buf),
+        }
         let writes = conn.in_flight.len() as u64;
         self.asked(index, RequestPurpose::Wait(kind), writes, since);
     }

@@ -181,6 +181,7 @@ impl RespArgs {
             check: self.check,
             sleeps: false,
             replicas: 0,
+            waits_for_disks: false,
             seed: self.seed,
         })?;
         let loads = self.load || (mix.reads() && !self.no_load);

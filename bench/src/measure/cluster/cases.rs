@@ -32,6 +32,8 @@ impl ClientPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClusterKind {
     Gridkv(ClientPath, ClusterMode),
+    /// Beside a log on disk: the same cluster in memory.
+    InMemory,
     Valkey,
     Etcd,
 }
@@ -40,6 +42,7 @@ impl ClusterKind {
     pub(super) fn name(self) -> &'static str {
         match self {
             ClusterKind::Gridkv(_, mode) => mode.name(),
+            ClusterKind::InMemory => "memory",
             ClusterKind::Valkey => "valkey",
             ClusterKind::Etcd => "etcd",
         }
@@ -49,6 +52,7 @@ impl ClusterKind {
     pub(super) fn runs(self, case: &ClusterCase) -> bool {
         match self {
             ClusterKind::Gridkv(way, _) => way == case.way,
+            ClusterKind::InMemory => case.way == ClientPath::Resp,
             ClusterKind::Valkey => case.way == ClientPath::Resp && case.kind != OperationKind::Get,
             ClusterKind::Etcd => case.way == ClientPath::Resp && case.kind != OperationKind::Incr,
         }

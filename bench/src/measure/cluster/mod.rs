@@ -81,6 +81,9 @@ pub(crate) struct ClusterArgs {
     /// Other replicated servers beside the RESP cases; one that is not installed is skipped
     #[arg(long, value_enum, value_delimiter = ',', default_value = "valkey", value_name = "LIST")]
     against: Vec<ClusterRival>,
+    /// Keep the log's data on disk with this `fsync`, beside the same cluster in memory; Valkey gets an append-only file
+    #[arg(long, value_name = "always|TIME", conflicts_with_all = ["ways", "replication"])]
+    fsync: Option<String>,
     /// Keys per get_many or set_many of the facade
     #[arg(long, default_value = "64", value_parser = count, value_name = "COUNT")]
     group: usize,
@@ -158,7 +161,7 @@ impl ClusterArgs {
     /// The cases, in order.
     fn cases(&self) -> Vec<ClusterCase> {
         let mut cases: Vec<ClusterCase> = Vec::new();
-        for &way in &self.ways {
+        for &way in self.ways.iter().filter(|&&way| self.fsync.is_none() || way == ClientPath::Resp) {
             let together = match way {
                 #[cfg(feature = "embedded")]
                 ClientPath::Facade => vec![1, self.group],
@@ -210,15 +213,21 @@ type Clusters = Vec<(ClusterKind, Box<dyn MeasuredCluster>)>;
 fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<Clusters, RunFailure> {
     let is_wanted = |mode: &&ClusterMode| args.replication.is_empty() || args.replication.contains(mode);
     let modes = ClusterMode::value_variants().iter().filter(is_wanted).copied();
+    let kinds: Vec<(ClusterKind, ClusterMode)> = match args.fsync {
+        None => modes.clone().map(|mode| (ClusterKind::Gridkv(ClientPath::Resp, mode), mode)).collect(),
+        Some(_) => [ClusterKind::Gridkv(ClientPath::Resp, ClusterMode::Log), ClusterKind::InMemory]
+            .map(|kind| (kind, ClusterMode::Log))
+            .to_vec(),
+    };
     let mut clusters: Clusters = Vec::new();
     // Start with the processes: a missing program is then noticed first.
     if args.ways.contains(&ClientPath::Resp) {
         let alike = loopback(args.nodes, args.cores)?;
-        for (nth, mode) in modes.clone().enumerate() {
+        for (nth, (kind, mode)) in kinds.into_iter().enumerate() {
             let mut places = loopback((nth + 1) * args.nodes, args.cores)?.split_off(nth * args.nodes);
             places.iter_mut().zip(&alike).for_each(|(place, alike)| place.cores.clone_from(&alike.cores));
-            if let Some(cluster) = NodeCluster::start(args, quorums, mode, places)? {
-                clusters.push((ClusterKind::Gridkv(ClientPath::Resp, mode), Box::new(cluster)));
+            if let Some(cluster) = NodeCluster::start(args, quorums, (kind, mode), places)? {
+                clusters.push((kind, Box::new(cluster)));
             }
         }
         let is_there = |rival, program| {
@@ -234,7 +243,7 @@ fn start(args: &ClusterArgs, quorums: QuorumSizes) -> Result<Clusters, RunFailur
         }
     }
     #[cfg(feature = "embedded")]
-    for mode in modes.filter(|_| args.ways.contains(&ClientPath::Facade)) {
+    for mode in modes.filter(|_| args.ways.contains(&ClientPath::Facade) && args.fsync.is_none()) {
         let cluster = facade::EmbeddedCluster::start(args, quorums, mode)?;
         clusters.push((ClusterKind::Gridkv(ClientPath::Facade, mode), Box::new(cluster)));
     }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::cases::ClusterCase;
+use super::cases::{ClusterCase, ClusterKind};
 use super::{ClusterArgs, MeasuredCluster, QuorumSizes, WHOLE};
 use crate::figures::failure::RunFailure;
 use crate::figures::progress::ProgressDisplay;
@@ -28,6 +28,7 @@ fn loaded(args: &ClusterArgs, addrs: Vec<SocketAddr>, replicas: u8) -> Result<Lo
         check: true,
         sleeps: true,
         replicas,
+        waits_for_disks: args.fsync.as_deref() == Some("always"),
         ..LoadTarget::new(addrs, requests, args.data.keys)
     })?;
     for kind in [OperationKind::Set, OperationKind::Incr] {
@@ -52,10 +53,14 @@ impl NodeCluster {
     pub(super) fn start(
         args: &ClusterArgs,
         quorums: QuorumSizes,
-        mode: ClusterMode,
+        (kind, mode): (ClusterKind, ClusterMode),
         places: Vec<NodePlace>,
     ) -> Result<Option<NodeCluster>, RunFailure> {
-        let mut nodes = NodeProcesses::new(&args.each.part(mode.name()), places)?;
+        let mut nodes = NodeProcesses::new(&args.each.part(kind.name()), places)?;
+        if let Some(fsync) = args.fsync.as_ref().filter(|_| kind != ClusterKind::InMemory) {
+            nodes.set("--backend", "file");
+            nodes.set("--fsync", fsync);
+        }
         nodes.set("--replicas", quorums.replicas);
         nodes.set("--write-quorum", quorums.write_quorum);
         nodes.set("--read-quorum", quorums.read_quorum);
@@ -113,6 +118,10 @@ impl ValkeyCluster {
         for at in 0..quorums.replicas {
             let dir = files.folder(&at.to_string())?.display().to_string();
             let mut flags = vec!["--dir".into(), dir, "--repl-diskless-sync-delay".into(), "0".into()];
+            if let Some(fsync) = &args.fsync {
+                let fsync = if fsync == "always" { "always" } else { "everysec" };
+                flags.extend(["--appendonly", "yes", "--appendfsync", fsync].map(String::from));
+            }
             if let Some(primary) = servers.first().map(|primary| primary.addr) {
                 flags.extend(["--replicaof".into(), primary.ip().to_string(), primary.port().to_string()]);
             }
