@@ -16,6 +16,9 @@ const KEYS: usize = 6000;
 const TIERED: &[&str] = &["--backend", "tiered", "--maxmemory", "2mb"];
 const FILE: &[&str] = &["--backend", "file", "--fsync", "always"];
 
+/// `cluster_on_disk_leaderless.rs` runs the same tests in the other mode.
+const MODE: &str = if env!("CARGO_CRATE_NAME").len() == "cluster_on_disk".len() { "log" } else { "leaderless" };
+
 /// The address and the directory of a node.
 struct Machine {
     peer: String,
@@ -39,7 +42,7 @@ impl Machine {
 
     fn flags<'a>(&'a self, seeds: &[&'a Machine]) -> Vec<&'a str> {
         let mut flags = vec!["--cores", &self.cores, "--shards", "32", "--replicas", "1", "--dir", self.path()];
-        flags.extend(["--peer-listen", &self.peer].iter().chain(self.backend));
+        flags.extend(["--replication", MODE, "--peer-listen", &self.peer].iter().chain(self.backend));
         flags.extend(seeds.iter().flat_map(|seed| ["--seed", &seed.peer]));
         flags
     }

@@ -78,15 +78,13 @@ fn an_application_sees_the_mode_the_version_and_the_primaries() {
 }
 
 #[test]
-fn the_log_is_refused_with_a_backend_on_disk() {
+fn the_log_is_refused_with_scratch_files() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("log-on-disk-{}", std::process::id()));
-    for backend in ["file", "tiered", "lsm-memory"] {
-        let flags = ["--backend", backend, "--maxmemory", "64mb", "--replicas", "1", "--dir", dir.to_str().unwrap()];
-        let refusal = refused(&[&flags[..], &["--replication", "log", "--peer-listen", "127.0.0.1:0"]].concat());
-        let said = refusal.output;
-        assert!(!refusal.status.success() && !dir.exists(), "{said}");
-        assert!(said.contains("`log` needs a backend in memory") && said.contains("leave `replication` out"), "{said}");
-    }
+    let flags = ["--backend", "lsm-memory", "--maxmemory", "64mb", "--replicas", "1", "--dir", dir.to_str().unwrap()];
+    let refusal = refused(&[&flags[..], &["--replication", "log", "--peer-listen", "127.0.0.1:0"]].concat());
+    let said = refusal.output;
+    assert!(!refusal.status.success() && !dir.exists(), "{said}");
+    assert!(said.contains("`log` does not support") && said.contains("leave `replication` out"), "{said}");
 }
 
 #[test]
@@ -99,7 +97,7 @@ fn values_on_disk_are_refused_in_a_cluster_with_the_log() {
         let flags =
             ["--backend", "lsm-memory", "--maxmemory", "64mb", "--replicas", "1", "--dir", dir.to_str().unwrap()];
         let mut node = begin(peer, &[&flags[..], more].concat());
-        assert!(!node.wait().success() && node.output().contains("--replication log, which keeps no values on disk"));
+        assert!(!node.wait().success() && node.output().contains("--replication log, which `lsm-memory`"));
     };
     assert_refused(&free_peer_address().to_string(), &own[1], &["--seed", &peer]);
     drop(founder);
@@ -113,7 +111,9 @@ fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
     let (first, second) = (free_peer_address().to_string(), free_peer_address().to_string());
     let own = [0, 1].map(|n| dir.join(n.to_string()));
     let has_version = |n: usize| fs::read_to_string(own[n].join("identity")).unwrap().contains("version = 7");
-    let on_disk = |n: usize| ["--backend", "file", "--replicas", "1", "--dir", own[n].to_str().unwrap()];
+    let on_disk = |n: usize| {
+        ["--backend", "file", "--replication", "leaderless", "--replicas", "1", "--dir", own[n].to_str().unwrap()]
+    };
     let mut node = begin(&first, &on_disk(0));
     node.until_ready();
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());

@@ -656,7 +656,11 @@ mod tests {
                 "dir: the backend `file` needs",
                 "set `dir`",
             ),
-            (&["--backend", "file", "--dir", "d"], "backend: `file` does not work with several copies", "`none`"),
+            (
+                &["--backend", "file", "--dir", "d", "--replication", "leaderless"],
+                "backend: `file` does not work with several leaderless copies",
+                "`none`",
+            ),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "1ms"], "fsync: 1ms", "`always`"),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "2h"], "fsync: 7200s", "`never`"),
             (&["--backend", "file", "--dir", "d", "--peer-listen", "none", "--fsync", "4000s"], "fsync: 4000s", "`1s`"),

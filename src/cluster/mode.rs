@@ -90,7 +90,7 @@ mod tests {
     use ReplicationMode::{Leaderless, Log};
 
     #[test]
-    fn a_cluster_in_memory_whose_write_quorum_is_a_majority_is_suited_to_the_log() {
+    fn a_cluster_on_disk_or_one_whose_write_quorum_is_a_majority_is_suited_to_the_log() {
         for (replicas, write_quorum, storage, mode) in [
             (3, 2, NodeStorage::Memory, Log),
             (3, 3, NodeStorage::Memory, Log),
@@ -98,8 +98,8 @@ mod tests {
             (3, 1, NodeStorage::Memory, Leaderless),
             (4, 2, NodeStorage::Memory, Leaderless),
             (1, 1, NodeStorage::Scratch, Leaderless),
-            (1, 1, NodeStorage::EmptyDisk, Leaderless),
-            (1, 1, NodeStorage::UsedDisk, Leaderless),
+            (1, 1, NodeStorage::EmptyDisk, Log),
+            (3, 1, NodeStorage::UsedDisk, Log),
         ] {
             let config = ClusterConfig { replicas, write_quorum, ..ClusterConfig::default() };
             assert_eq!(suited_mode(&config, storage).0, mode, "{write_quorum} of {replicas}, {storage:?}");

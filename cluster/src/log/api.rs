@@ -181,6 +181,10 @@ pub struct ReplicationStats {
     pub lost_commits: u64,
     /// Values on disk that could not be read, and were fetched from another replica.
     pub damaged_values: u64,
+    /// Copies from disk that another life than the last one had left.
+    pub old_copies: u64,
+    /// Copies from disk that may have lost their end, old ones too.
+    pub short_copies: u64,
     /// Copies that are back from disk, and have not caught up.
     pub returning: u64,
     /// Shards whose primary is this node.

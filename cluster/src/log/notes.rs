@@ -5,6 +5,7 @@
 //!   Tail    2 0     | the index before them | records that the store does not show yet
 //!   Record  3 0     | index - commit:u32 | a record that the store now shows; its changes follow as the journal's own
 //!   Closed  4 0     the node has stopped cleanly
+//!   Torn    5 0     a start has cut a torn end off here
 //! ```
 //!
 //! The journal follows the store: it has a primary's changes when they are made, and their undo if that comes. So a
@@ -30,6 +31,7 @@ pub(super) const STATE: u8 = 1;
 pub(super) const TAIL: u8 = 2;
 pub(super) const RECORD: u8 = 3;
 pub(super) const CLOSED: u8 = 4;
+pub(super) const TORN: u8 = 5;
 
 /// Flags of a `State`. Its [`CopyWorth`] is above them.
 pub(super) const HAS_CLAIM: u8 = 1;

@@ -13,7 +13,9 @@ use gridkv_engine::store::{ShardRole, Store};
 
 use super::backlog::RecordLog;
 use super::copy::ShardCopy;
-use super::notes::{CLOSED, HAS_CLAIM, NoteWriter, RECORD, STATE, STATE_WORDS, SYNCS_ALWAYS, TAIL, WORTH_SHIFT};
+use super::notes::{
+    CLOSED, HAS_CLAIM, NoteWriter, RECORD, STATE, STATE_WORDS, SYNCS_ALWAYS, TAIL, TORN, WORTH_SHIFT, note,
+};
 use super::record::LogRecord;
 use super::returning::{CopyWorth, ReturnedCopy};
 use super::sync::FullSync;
@@ -155,6 +157,10 @@ impl LogRecovery {
             TAIL => copy.on_tail(own),
             RECORD => copy.on_record(&note.bytes[2..], self.shard_bytes),
             CLOSED => Ok(()),
+            TORN => {
+                copy.worth = copy.worth.max(CopyWorth::Torn);
+                Ok(())
+            }
             _ => Err("its kind is unknown"),
         }
     }
@@ -171,7 +177,13 @@ impl LogRecovery {
             match place.take_if(|copy| copy.writer.cluster != self.cluster || self.cluster == 0) {
                 Some(copy) if copy.writer.cluster == 0 => {}
                 Some(_) => NoteWriter::default().note_state(store, shard, &ShardCopy::default(), true),
-                None if place.is_some() => store.set_role(shard, ShardRole::Closed),
+                None if place.is_some() => {
+                    store.set_role(shard, ShardRole::Closed);
+                    // The file no longer shows it, and this life may end before its first `State`.
+                    if self.is_torn {
+                        note(store, shard, &[&[TORN, 0]], &[]);
+                    }
+                }
                 None => {}
             }
         }
@@ -187,5 +199,114 @@ impl LogRecovery {
         let (first, is_torn) = (self.first, self.is_torn);
         let noted = self.shards.into_iter().enumerate().filter_map(|(at, copy)| Some((at, copy?)));
         noted.map(move |(at, copy)| (at, copy.into_copy(store, ShardId(first + at as u16), is_torn)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::backend::Registry;
+    use gridkv_engine::journal::{FrameChanges, JournalChange};
+    use gridkv_engine::store::StoreConfig;
+
+    use super::super::record::RecordKind;
+    use super::*;
+
+    const SHARD: ShardId = ShardId(0);
+
+    fn journaled_store() -> Store {
+        let config = StoreConfig { owned: 0..1, ..StoreConfig::default() };
+        let backend = Registry::default().make("file", &config.backend()).unwrap();
+        let mut store = Store::new(config, backend);
+        store.journal().unwrap().keep_with(|_| unreachable!("the notes are short"));
+        store
+    }
+
+    /// A copy at (3, 10) that shows the next record, and holds one more.
+    fn copy_with_tail() -> ShardCopy {
+        let mut log = RecordLog::after(LogPosition { term: 3, index: 10 }, Default::default(), 3);
+        for id in [1, 2] {
+            log.push(&LogRecord { kind: RecordKind::Request, origin: NodeNo(2), id, note: b"OK", changes: &[] });
+        }
+        ShardCopy { log, applied: 11, ..ShardCopy::default() }
+    }
+
+    fn read(store: &mut Store, cluster: u64) -> LogRecovery {
+        let mut recovery = LogRecovery::new(0..1, cluster, false, 1 << 20);
+        store.journal().unwrap().take(|frame| {
+            let mut changes = FrameChanges::new(frame);
+            loop {
+                while let Some(note) = changes.next_note() {
+                    recovery.on_note(note).unwrap();
+                }
+                if changes.next().is_none() {
+                    break;
+                }
+            }
+        });
+        recovery.finish(store);
+        recovery
+    }
+
+    fn writer(syncs_always: bool) -> NoteWriter {
+        NoteWriter { cluster: 7, life: NodeNo(4), syncs_always }
+    }
+
+    #[test]
+    fn a_copy_returns_with_its_position_its_tail_and_what_it_knew_to_be_committed() {
+        let store = &mut journaled_store();
+        writer(true).note_state(store, SHARD, &copy_with_tail(), true);
+        let (_, copy) = read(store, 7).into_copies(store).next().unwrap();
+        assert_eq!((copy.applied, copy.log.last().index, copy.sure_commit().index), (11, 12, 10));
+        assert_eq!(copy.log.record(12), copy_with_tail().log.record(12));
+        assert_eq!((copy.log.origins.get(NodeNo(2)), store.role(SHARD)), (Some(1), ShardRole::Closed));
+    }
+
+    #[test]
+    fn a_record_that_differs_from_the_tail_replaces_it() {
+        let (store, mut changes, mut bytes) = (&mut journaled_store(), Vec::new(), Vec::new());
+        writer(true).note_state(store, SHARD, &copy_with_tail(), true);
+        JournalChange::Remove { key: b"k" }.write(&mut changes);
+        let record = LogRecord::own(RecordKind::Upkeep, 0, &[], &changes);
+        record.write(&mut bytes);
+        note(store, SHARD, &[&[RECORD, 0, 0, 0, 0, 0], &bytes[..bytes.len() - changes.len()]], &changes);
+        let (_, copy) = read(store, 7).into_copies(store).next().unwrap();
+        assert_eq!((copy.applied, copy.log.record(12), copy.sure_commit().index), (12, record, 12));
+    }
+
+    #[test]
+    fn a_copy_is_worth_what_its_last_life_can_prove() {
+        use CopyWorth::{Intact, Short, Torn};
+        for (syncs_always, is_closed, is_torn, worth) in [
+            (true, false, false, Intact),
+            (true, false, true, Torn),
+            (false, true, false, Intact),
+            (false, false, false, Short),
+            (false, true, true, Short),
+        ] {
+            let store = &mut journaled_store();
+            writer(syncs_always).note_state(store, SHARD, &copy_with_tail(), true);
+            if is_closed {
+                note(store, SHARD, &[&[CLOSED, 0]], &[]);
+            }
+            let recovery = LogRecovery { is_torn, ..read(store, 7) };
+            let (_, copy) = recovery.into_copies(store).next().unwrap();
+            assert_eq!(copy.worth(), worth, "always {syncs_always}, closed {is_closed}, torn {is_torn}");
+
+            // A clean stop does not mend what it may have lost before.
+            writer(true).note_state(store, SHARD, &copy, true);
+            note(store, SHARD, &[&[CLOSED, 0]], &[]);
+            assert_eq!(read(store, 7).into_copies(store).next().unwrap().1.worth(), worth);
+        }
+    }
+
+    #[test]
+    fn a_start_outside_its_cluster_takes_the_positions_away_for_good() {
+        let (store, mut all) = (&mut journaled_store(), Vec::new());
+        writer(true).note_state(store, SHARD, &copy_with_tail(), true);
+        assert!(!read(store, 0).has_positions());
+        store.journal().unwrap().take(|frame| all = frame.clone());
+        let mut recovery = LogRecovery::new(0..1, 7, false, 1 << 20);
+        recovery.on_note(FrameChanges::new(&all).next_note().unwrap()).unwrap();
+        assert!(recovery.shards[0].as_ref().unwrap().log.is_void());
     }
 }

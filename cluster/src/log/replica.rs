@@ -60,7 +60,7 @@ impl LogReplica {
                     copy.begin_sync(cx, false);
                     (copy.log, copy.applied) = (RecordLog::after(base, unpack_origins(origins), epoch), base.index);
                     self.verified = base.index;
-                    copy.returned.iter_mut().for_each(|returned| returned.shown = 0);
+                    copy.on_new_base(cx);
                 }
                 self.owes_standing = true;
             }

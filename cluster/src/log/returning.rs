@@ -61,7 +61,7 @@ impl ShardCopy {
     }
 
     /// A new life adopts its first map.
-    pub(super) fn on_new_life(&mut self, cx: &ShardContext<'_>) {
+    pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
         if self.log.last().term > cx.view.map.epoch {
             // The voters have lost their newest maps, and will give these terms again.
             *self = ShardCopy::default();
@@ -75,8 +75,26 @@ impl ShardCopy {
             ReturnedCopy { worth: CopyWorth::Short, life: NodeNo(0), epoch: 0, sure: LogPosition::default(), shown: 0 };
         let returned = self.returned.get_or_insert_with(|| Box::new(nothing));
         returned.epoch = cx.placement().epoch;
-        if former != Some(returned.life) && !cx.core.planted.has(Bug::OldDirectoryCounts) {
+        let is_old = former != Some(returned.life) && !cx.core.planted.has(Bug::OldDirectoryCounts);
+        if is_old {
             returned.worth = CopyWorth::Short;
+        }
+        if former.is_some() && cx.placement().is_readable(cx.view.me) && cx.placement().replicas.len() > 1 {
+            cx.core.stats.old_copies += u64::from(is_old);
+            cx.core.stats.short_copies += u64::from(returned.worth == CopyWorth::Short);
+        }
+    }
+
+    /// A full sync begins at the primary's commit. One of an earlier term may only be what a returned primary shows, so
+    /// this copy treats it in the same way.
+    pub(super) fn on_new_base(&mut self, cx: &ShardContext<'_>) {
+        let base = self.log.committed();
+        if cx.core.disk.is_some() && base.term < cx.term {
+            let (worth, life, sure) = (self.worth().max(CopyWorth::Intact), cx.view.me, LogPosition::default());
+            let epoch = self.returned.as_ref().map_or(0, |returned| returned.epoch);
+            self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch, sure, shown: base.index }));
+        } else if let Some(returned) = &mut self.returned {
+            returned.shown = 0;
         }
     }
 

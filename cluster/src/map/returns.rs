@@ -67,3 +67,55 @@ impl Map {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::testing::three;
+    use crate::map::{MapChange, MapProposal, Replica};
+
+    fn on_disk() -> Map {
+        let mut map = three().with_log();
+        map.members.iter_mut().for_each(|member| member.about.storage = NodeStorage::UsedDisk);
+        map
+    }
+
+    fn restarted(map: &Map, no: u16, storage: NodeStorage) -> MapChange {
+        let about = map.member(NodeNo(no)).unwrap().about.clone();
+        MapChange::Admit(Candidate { boot: about.boot + 1, storage, ..about })
+    }
+
+    fn has_everywhere(map: &Map, replica: Replica) -> bool {
+        map.placements.iter().all(|placement| placement.replicas.contains(&replica))
+    }
+
+    #[test]
+    fn a_node_returns_to_its_copies_and_an_empty_disk_is_filled() {
+        let (map, node) = (on_disk(), NodeNo(4));
+        let used = map.apply(&restarted(&map, 2, NodeStorage::UsedDisk)).unwrap();
+        assert!(has_everywhere(&used, Replica { node, filling: false }));
+        assert_eq!(used.returns.former_life(node), Some(NodeNo(2)));
+        assert_eq!(Map::decode(&used.encode()), Ok(used));
+
+        let empty = map.apply(&restarted(&map, 2, NodeStorage::EmptyDisk)).unwrap();
+        assert!(has_everywhere(&empty, Replica { node, filling: true }));
+    }
+
+    #[test]
+    fn a_node_that_was_given_up_returns_with_its_disk_only_if_no_shard_has_needed_it() {
+        let map = on_disk();
+        let without_one = map.apply(&MapChange::Lose(NodeNo(2))).unwrap();
+        let without_two = without_one.apply(&MapChange::Lose(NodeNo(3))).unwrap();
+        assert!(without_two.apply(&restarted(&map, 2, NodeStorage::UsedDisk)).is_ok());
+        assert!(without_two.apply(&restarted(&map, 3, NodeStorage::UsedDisk)).is_err());
+    }
+
+    #[test]
+    fn the_number_of_copies_changes_only_under_the_log() {
+        let quorums = on_disk().after(&MapProposal::Replicas(5)).unwrap().quorums;
+        assert_eq!((quorums.n, quorums.w, quorums.r), (5, 3, 3));
+        assert_eq!(on_disk().after(&MapProposal::Replicas(1)).unwrap().check(), Ok(()));
+        assert!(on_disk().after(&MapProposal::Replicas(8)).is_err());
+        assert!(three().after(&MapProposal::Replicas(3)).is_err());
+    }
+}

@@ -112,10 +112,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_with_the_log_admits_no_node_with_values_on_disk() {
+    fn a_cluster_with_the_log_admits_no_node_with_scratch_files() {
         let map = Map::create(7, 0, 32, Quorums { n: 1, w: 1, r: 1 }, candidate(1, 1));
         let admit = MapChange::Admit(Candidate { storage: NodeStorage::Scratch, ..candidate(2, 1) });
         assert!(map.apply(&admit).is_ok());
-        assert!(map.with_log().apply(&admit).unwrap_err().to_string().contains("a backend in memory"));
+        assert!(map.with_log().apply(&admit).unwrap_err().to_string().contains("`lsm-memory`"));
     }
 }

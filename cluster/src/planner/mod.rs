@@ -646,7 +646,7 @@ fn leave_stage(map: &Map, view: &PlannerView, shard: u16, placement: &Placement)
             {
                 return Some(Transition::Filled { node });
             }
-            let nobody_serves = filling().count() == copies && (!map.is_on_disk() || map.repairs_disks());
+            let nobody_serves = filling().count() == copies && !map.is_on_disk();
             (nobody_serves && filling().any(|node| view.alive.contains(&node) && !is_lost(map, node)))
                 .then_some(Transition::AcceptLoss)
         }

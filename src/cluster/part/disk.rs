@@ -4,7 +4,7 @@
 //! ([`crate::data::gate`]).
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::LogRecovery;
+use gridkv_cluster::log::{LogRecovery, LogShards};
 use gridkv_cluster::map::Map;
 use gridkv_engine::disk::DataDirectory;
 use gridkv_engine::store::Store;
@@ -38,6 +38,17 @@ impl ClusterPart {
     /// The core stops, and has had its last turn.
     pub(crate) fn close(&mut self, store: &mut Store) {
         self.shards.log_mut().into_iter().for_each(|log| log.close(store));
+    }
+
+    /// Logs what the copies from disk are worth. Call it when this core has adopted its first map.
+    pub(super) fn tell_return(&self) {
+        let Some(stats) = self.log().map(LogShards::stats) else { return };
+        let (shards, until) = (stats.short_copies, "its copies count again when they have caught up with the others");
+        if stats.old_copies > 0 {
+            tracing::warn!(shards, "the data directory is old, for this node has run since without it: {until}");
+        } else if shards > 0 {
+            tracing::info!(shards, "this node did not stop cleanly, and may have lost its last writes: {until}");
+        }
     }
 
     /// Prepares the directory for a map with the log, before this core adopts it.

@@ -120,7 +120,11 @@ impl ClusterPart {
         state.settings.has_log = map.has_log();
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
+        let is_first = !self.is_logged();
         self.shards.on_map(now, &mut state.store, map.clone(), me, &mut self.out);
+        if is_first {
+            self.tell_return();
+        }
         self.tell_alive(state);
     }
 
