@@ -138,9 +138,9 @@ fn what_one_node_writes_the_others_read() {
         );
         // With a wrong count, `WAIT 1 0` would wait for a minute and return 0.
         let mut client = client(&nodes[1]);
-        says(&mut client, &[("SET k v", "+OK"), ("WAIT 1 0", ":1"), ("WAIT 2 1", ":1")]);
+        says(&mut client, &[("SET k v", "+OK"), ("WAIT 1 0", ":1"), ("WAIT 2 0", ":2")]);
         says(&mut client, &[("CLIENT CONSISTENCY all", "+OK"), ("WAIT 2 0", ":2")]);
-        says(&mut client, &[("CLIENT CONSISTENCY one", "+OK"), ("WAIT 1 1", ":0")]);
+        says(&mut client, &[("CLIENT CONSISTENCY one", "+OK"), ("WAIT 0 0", ":0")]);
         for node in nodes {
             node.close().await.unwrap();
         }

@@ -319,7 +319,6 @@ fn a_cluster_follows_through_one_node_and_is_read_only_on_all() {
 }
 
 #[test]
-#[ignore = "the replicated log still removes expired keys that a change of the primary names"]
 fn a_late_change_of_the_primary_prolongs_a_key_in_a_cluster() {
     let (members, primary) = (Members::start(6, 3, &[]), PlayedPrimary::new());
     says(&mut members.nodes[0].connect(), &primary.order(), "OK");

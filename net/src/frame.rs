@@ -71,7 +71,7 @@ pub struct FrameHead {
     pub level: u32,
 }
 
-/// The `level` of requests with the changes of the node's primary. Other nodes hold no copies then.
+/// The `level` of requests with the changes of the node's primary. They have the cluster's default.
 pub const OF_PRIMARY: u32 = u32::MAX;
 
 /// The `flag` of a group whose keys each have their own slot: the index of a key is then the number of its slot.

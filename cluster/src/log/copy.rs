@@ -192,7 +192,8 @@ impl ShardHistory for Unrecorded {
 #[inline]
 pub(super) fn meets_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut meets = false;
-    if cx.store.has_expiring(cx.shard) {
+    // While the cluster follows a server, only that server removes keys.
+    if cx.store.has_expiring(cx.shard) && cx.view.map.following.is_none() {
         runner.keys(request, &mut |key| {
             let hash = cx.store.locate(key);
             meets |= cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall);

@@ -1,7 +1,7 @@
 //! Requests and replies as the bytes of the replicated log. Pure.
 //!
 //! ```text
-//!   request   u8 tag: form (4 bits), protocol (2), whether it is a client's (1) │ the rest, by its form
+//!   request   u8 tag: form (4 bits), protocol (2), a client's (1), a followed server's (1) │ the rest, by form
 //!               get, delete, version   key
 //!               set                    u16 length of the key, key, value
 //!               expiring set           u64 expiry, then the same
@@ -15,8 +15,8 @@
 //! Integers are little endian. The reply of a write is stored in its record, so `OK` is the tag alone. That comes last,
 //! because it is known last. Whatever is read may come from another node.
 
-use gridkv_engine::command;
-use gridkv_net::frame::{Frame, FrameKind, ReplyStatus};
+use gridkv_engine::{Millis, command};
+use gridkv_net::frame::{Frame, FrameKind, OF_PRIMARY, ReplyStatus};
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 use gridkv_net::session::RemoteAnswer;
@@ -30,6 +30,7 @@ const COMMAND: u8 = 6;
 const TRANSACTION: u8 = 7;
 pub(super) const ORDER: u8 = 8;
 const OF_CLIENT: u8 = 1 << 6;
+const OF_FOLLOWED: u8 = 1 << 7;
 
 /// The status of the reply `+OK`, without its bytes.
 const ENCODED_OK: u8 = 7;
@@ -66,6 +67,7 @@ impl RequestPrefix {
             FrameKind::Group | FrameKind::Reply => return None,
         };
         bytes[0] = form | (head.flag & 3) << 4 | if is_client { OF_CLIENT } else { 0 };
+        bytes[0] |= if head.level == OF_PRIMARY { OF_FOLLOWED } else { 0 };
         Some(RequestPrefix { bytes, len })
     }
 
@@ -73,6 +75,12 @@ impl RequestPrefix {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes[..self.len]
     }
+}
+
+/// The time at which a request runs: see [`crate::data::run::time_of`].
+#[inline]
+pub(super) fn time_of(request: &[u8], now: Millis) -> Millis {
+    if request.first().is_some_and(|tag| tag & OF_FOLLOWED != 0) { 0 } else { now }
 }
 
 /// Appends an argument of a command.

@@ -55,6 +55,7 @@ impl RequestRunner for LogRunner<'_> {
 
     #[inline]
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        run.wall = encoding::time_of(run.request, run.wall);
         encoding::with_request(run.request, |request| {
             let ran = match request {
                 Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
