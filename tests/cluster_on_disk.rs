@@ -201,7 +201,7 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     spread(&first, 2);
     fill(&first);
     assert!(Machine::new(&[]).refusal(&[&a]).contains("the cluster keeps its data on disk"));
-    assert!(!admin(&second, &["BACKUP", "monday"]).is_error());
+    assert!(!admin(&second, &["BACKUP", "monday", "LOCAL"]).is_error());
     let later = |command: &str| {
         for_keys(&mut first.connect(), &Vec::from_iter(0..100), |key| command.replace('#', &key.to_string()))
     };
@@ -212,7 +212,7 @@ fn mistakes_at_a_start_delete_nothing_and_a_backup_replaces_a_lost_disk() {
     let (data, aside) = (b.dir.join("data"), b.dir.join("aside"));
     fs::rename(&data, &aside).unwrap();
     assert!(b.refusal(&[&a]).contains("holds the only copy"));
-    assert!(!admin(&first, &["BACKUP", "other"]).is_error());
+    assert!(!admin(&first, &["BACKUP", "other", "LOCAL"]).is_error());
     assert!(refused(&["restore", &format!("{}/data/backups/other", a.path()), b.path()]).status.success());
     assert!(b.refusal(&[&a]).contains("lacks 16 of this node's shards"));
     fs::remove_dir_all(&data).unwrap();

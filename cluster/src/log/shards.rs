@@ -122,7 +122,7 @@ impl LogShards {
         log
     }
 
-    /// Has the store's journal follow the log, and takes over the copies that it has kept. Call it before the first map.
+    /// Has the store's journal follow the log, and takes over the copies that it has kept. Only before the first map.
     pub(crate) fn keep_on_disk(&mut self, store: &mut Store, recovery: LogRecovery) {
         self.core.disk = Some(NoteWriter { syncs_always: recovery.syncs_always, ..NoteWriter::default() });
         recovery.into_copies(store).for_each(|(at, copy)| self.shards[at].copy = copy);

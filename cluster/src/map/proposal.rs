@@ -69,7 +69,7 @@ impl Map {
             MapProposal::Admit { candidate, highest } => self.admitting(candidate, *highest),
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
             MapProposal::Replicas(_) | MapProposal::Following(_) if !self.has_log() => Err(invalid(
-                "this needs the replicated log: run `gridkv-node admin upgrade`, then `gridkv-node admin replication log`",
+                "this needs the replicated log: run `gridkv-node admin upgrade`, then `admin replication log`",
             )),
             MapProposal::Replicas(n) if !(1..=MAX_COPIES).contains(&usize::from(*n)) => {
                 Err(invalid(format!("a shard has 1 to {MAX_COPIES} copies")))

@@ -132,7 +132,7 @@ impl Store {
         known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
     }
 
-    /// Runs `change`, and has the journal keep what it does, also if that [follows a log](crate::journal::Journal::follow_log).
+    /// Runs `change`, and has the journal keep what it does, also if that follows a replicated log.
     pub fn journaled<T>(&mut self, change: impl FnOnce(&mut Store) -> T) -> T {
         self.journal().into_iter().for_each(|journal| journal.take_own_changes(true));
         let result = change(self);

@@ -81,7 +81,7 @@ pub(crate) struct ClusterArgs {
     /// Other replicated servers beside the RESP cases; one that is not installed is skipped
     #[arg(long, value_enum, value_delimiter = ',', default_value = "valkey", value_name = "LIST")]
     against: Vec<ClusterRival>,
-    /// Keep the log's data on disk with this `fsync`, beside the same cluster in memory; Valkey gets an append-only file
+    /// Measure the log on disk with this `fsync`, beside the log in memory; Valkey gets an append-only file
     #[arg(long, value_name = "always|TIME", conflicts_with_all = ["ways", "replication"])]
     fsync: Option<String>,
     /// Keys per get_many or set_many of the facade
