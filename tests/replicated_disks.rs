@@ -389,10 +389,12 @@ fn an_old_directory_is_brought_up_to_date() {
 #[test]
 fn damaged_cold_values_are_repaired() {
     let mut cluster = DiskCluster::of_three(TIERED, MANY_KEYS);
+    // Until a snapshot, cold values may wait in a buffer.
+    cluster.snapshot(2);
     cluster.under_load(|cluster| {
         let mut client = cluster.nodes[2].connect();
         assert_eq!(client.call(&["CLIENT", "CONSISTENCY", "one"]), Reply::ok());
-        let path = until("values are on disk", || files(&cluster.dir(2), "cold").pop());
+        let path = files(&cluster.dir(2), "cold").pop().expect("values are on disk");
         let file = fs::File::options().write(true).open(path).unwrap();
         for at in (5000..file.metadata().unwrap().len()).step_by(20_000) {
             file.write_all_at(b"damage", at).unwrap();
@@ -416,7 +418,7 @@ fn three_copies_hold_more_data_than_memory() {
     assert_eq!(lengths.iter().find(|length| **length != Reply::Integer(1000)), None);
     cluster.rounds.fill(9);
     cluster.assert_no_loss();
+    (0..3).for_each(|at| cluster.snapshot(at));
     assert!((0..3).all(|at| !files(&cluster.dir(at), "cold").is_empty()));
-    cluster.snapshot(1);
     cluster.assert_repaired("the data directory is empty", |dir| fs::remove_dir_all(dir.join("data")).unwrap());
 }
