@@ -441,6 +441,10 @@ fn planted(args: &Args) -> ExitCode {
                             Bug::HastyMove if args.control.is_none() => draw(seed, args).with_planes().with_new_keys(),
                             _ => draw(seed, args),
                         };
+                        // With fewer copies a replica commits what it gets, and has no tail.
+                        if matches!(bug, Bug::TailNotNoted | Bug::TailLostWithOldLog) && options.quorums.n < 4 {
+                            continue;
+                        }
                         let run = sim::run(&options, Planted::with(bug));
                         if let Some(violation) = run.violation.filter(|v| Rule::broken_by(bug).contains(&v.rule)) {
                             let mut found = found.lock().expect("no panic");

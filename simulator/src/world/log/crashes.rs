@@ -59,6 +59,7 @@ impl World {
             driver.disk.flawed = store.owned().collect();
         }
         for core in 0..self.nodes[node].cores.len() {
+            self.keep_journal(node, core);
             let after = self.random.exponential(disks.snapshot_ms * MS);
             self.push_disk(after, node, core, DiskEvent::Snapshot);
         }
