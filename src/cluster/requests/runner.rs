@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use gridkv_cluster::log::{RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
+use gridkv_cluster::outbox::Failure;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
@@ -99,6 +100,10 @@ impl LogRunner<'_> {
             Some(token) => self.requests.hash_of(token),
             None => check(&request, run.kind, run.shard, run.store.keyspace())?,
         };
+        if run.store.is_tiered() && run.kind != RequestKind::Blind && !bring_values(run, &request) {
+            let why = Failure::Unreadable { shard: run.shard.0 }.to_string();
+            return Err(if matches!(request, Request::Exec(..)) { discarded(&why) } else { why });
+        }
         let (protocol, is_long, need) = match request {
             Request::Command(spec, args, protocol) => {
                 (protocol, may_take_long(spec, args), self.admit(run, &request, is_client)?)
@@ -145,6 +150,13 @@ impl LogRunner<'_> {
         }
         Ok(need)
     }
+}
+
+/// Whether all values of a request are in memory. The log has waited for them, so only a damaged one is not.
+fn bring_values(run: &mut RequestRun<'_>, request: &Request<'_>) -> bool {
+    let mut are_readable = true;
+    each_key(request, &mut |key| are_readable &= run.store.bring(run.store.locate(key), key).is_ok());
+    are_readable
 }
 
 /// Checks a request of another node. Returns the hash of one of its keys.
