@@ -373,6 +373,20 @@ fn a_node_whose_whole_directory_is_gone_is_filled() {
 }
 
 #[test]
+fn a_member_does_not_run_alone_in_its_directory() {
+    let mut cluster = DiskCluster::of_three(FILE, 10);
+    cluster.end(2, libc::SIGTERM);
+    let dir = cluster.dir(2);
+    let alone =
+        ["--peer-listen", "none", "--listen", "127.0.0.1:0", "--http", "none", "--shards", "32", "--backend", "file"];
+    let ended = support::refused(&[&alone[..], &["--dir", dir.to_str().unwrap()]].concat());
+    assert!(!ended.status.success() && ended.output.contains("a cluster with several copies"), "{}", ended.output);
+    cluster.start(&[2]);
+    cluster.until_whole();
+    cluster.assert_all();
+}
+
+#[test]
 fn an_old_directory_is_brought_up_to_date() {
     let mut cluster = DiskCluster::of_three(FILE, KEYS);
     let old = cluster.folder.join("old");

@@ -5,6 +5,7 @@
 //!   node = a9ff8a4c94caffc20e322f89ff93a2ba
 //!   epoch = 17
 //!   shards = 0110…          a digit for each shard: 1 if it is complete here
+//!   copies = 1              only if other nodes have copies of them, under the replicated log
 //! ```
 //!
 //! A shard without entries looks like one that was never here. With this file a start notices the data of another
@@ -22,6 +23,8 @@ pub(crate) struct Holdings {
     node: NodeId,
     epoch: u64,
     shards: Vec<bool>,
+    /// Whether they have copies on other nodes.
+    pub(crate) has_copies: bool,
 }
 
 impl Holdings {
@@ -29,7 +32,8 @@ impl Holdings {
     pub(crate) fn of(map: &Map, node: NodeId) -> Holdings {
         let life = map.last_life_of(node);
         let shards = map.placements.iter().map(|placement| life.is_some_and(|life| placement.is_readable(life.no)));
-        Holdings { cluster: map.cluster, node, epoch: map.epoch, shards: shards.collect() }
+        let has_copies = map.has_log() && map.placements.iter().any(|placement| placement.replicas.len() > 1);
+        Holdings { cluster: map.cluster, node, epoch: map.epoch, shards: shards.collect(), has_copies }
     }
 
     pub(crate) fn parse(text: &str) -> Option<Holdings> {
@@ -39,6 +43,7 @@ impl Holdings {
             node: value("node")?.parse().ok()?,
             epoch: value("epoch")?.parse().ok()?,
             shards: value("shards")?.chars().map(|digit| digit == '1').collect(),
+            has_copies: value("copies").is_some(),
         })
     }
 
@@ -65,7 +70,8 @@ impl Holdings {
 impl fmt::Display for Holdings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shards: String = self.shards.iter().map(|is_here| if *is_here { '1' } else { '0' }).collect();
-        writeln!(f, "cluster = {}\nnode = {}\nepoch = {}\nshards = {shards}", self.cluster, self.node, self.epoch)
+        writeln!(f, "cluster = {}\nnode = {}\nepoch = {}\nshards = {shards}", self.cluster, self.node, self.epoch)?;
+        if self.has_copies { writeln!(f, "copies = 1") } else { Ok(()) }
     }
 }
 
@@ -80,6 +86,7 @@ mod tests {
             node: NodeId(node),
             epoch,
             shards: shards.map(|n| n == 1).into(),
+            has_copies: node == 1,
         };
         let expected = of(1, 1, 5, [1, 1, 0]);
         assert_eq!(Holdings::parse(&expected.to_string()).as_ref(), Some(&expected));

@@ -81,9 +81,16 @@ pub(super) fn of_takeover(view: &NodeView) -> Option<String> {
 pub(super) fn of_loss(view: &NodeView, steps: &[ShardStep]) -> String {
     let map = &view.map;
     let bare = steps.iter().filter(|step| serving(&map.placements[usize::from(step.shard)], view) == 0).count();
+    let of_disks = match map.repairs_disks() {
+        true => {
+            ", or more: a last copy counts as complete even if its disk was empty or damaged. `gridkv-node salvage` \
+             reads the folder data/damaged of each node"
+        }
+        false => "",
+    };
     format!(
         "{} of {} shards give up the writes that only the lost copies had, and deleted keys may return; {bare} of them \
-         have no complete copy left",
+         have no complete copy left{of_disks}",
         steps.len(),
         map.placements.len()
     )

@@ -55,6 +55,13 @@ impl NodeFiles {
                 "start with an empty --dir; `gridkv-node import OLD_DIR` sends the data there",
             ));
         }
+        if own.as_ref().is_some_and(can_be_refilled) && !place.has_notes() && place.has_changes()? {
+            return Err(refusal(
+                &data.dir,
+                "has data that no member of this cluster has written, and the other copies would replace it",
+                "move it away: the other nodes then send this one its copies; `gridkv-node import` sends it to them",
+            ));
+        }
         let place = old_keys::migrate(place)?;
         let storage = match () {
             () if is_scratch => NodeStorage::Scratch,
@@ -158,6 +165,12 @@ fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), E
             ),
             "put the node's own data there, or its newest backup; to serve these shards as empty, remove the file \
              `shards` in it",
+        ),
+        // Its copies would lose their positions in the log, and then count for nothing.
+        (Some(found), None) if found.has_copies && own.is_none() && data.with_file_name("identity").exists() => (
+            "belongs to a member of a cluster with several copies".to_owned(),
+            "start its node as before, with --peer-listen; to use the data alone, copy the folder `data` into a new \
+             --dir, and remove the file `shards` of the copy",
         ),
         (Some(found), None) if (1..total).contains(&found.count()) => (
             format!("is a part of a cluster, with {} of {total} shards", found.count()),

@@ -19,13 +19,15 @@ const UNFINISHED: &str = "damaged.moving";
 
 #[doc(hidden)]
 impl DataDirectory {
-    /// Moves all data files of a directory that no node uses into a folder, and returns that. Files that an earlier
-    /// call has set aside stay instead: the present ones have only a part of what was to replace them.
+    /// Moves all data files of a directory that no node uses into a folder, and returns that. If files of an
+    /// earlier call are still there, it is a numbered folder among them.
     ///
     /// # Errors
     /// [`DiskError`]. A further call goes on with the rest.
     pub fn set_aside(dir: &Path) -> Result<PathBuf, DiskError> {
-        let (_lock, moving, folder) = (lock(dir)?, dir.join(UNFINISHED), dir.join(FOLDER));
+        let (_lock, moving, first) = (lock(dir)?, dir.join(UNFINISHED), dir.join(FOLDER));
+        let later = (2..).map(|number: u32| first.join(number.to_string()));
+        let folder = std::iter::once(first.clone()).chain(later).find(|path| !path.exists()).expect("a free number");
         make_directory(&moving, FileRole::Data).map_err(DiskError::io("making", &moving))?;
         for entry in fs::read_dir(dir).map_err(DiskError::io("reading", dir))? {
             let name = entry.map_err(DiskError::io("reading", dir))?.file_name();
@@ -40,8 +42,8 @@ impl DataDirectory {
             }
         }
         sync_directory(&moving).and_then(|()| sync_directory(dir)).map_err(DiskError::io("syncing", dir))?;
-        let ended = if folder.exists() { fs::remove_dir_all(&moving) } else { fs::rename(&moving, &folder) };
-        ended.and_then(|()| sync_directory(dir)).map_err(DiskError::io("moving", &moving))?;
+        let moved = fs::rename(&moving, &folder).and_then(|()| sync_directory(&first));
+        moved.and_then(|()| sync_directory(dir)).map_err(DiskError::io("moving", &moving))?;
         Ok(folder)
     }
 

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backup::make_empty;
+use super::backup::{self, listed_files, make_empty};
 use super::cold::{ColdFiles, has_cold_files};
 use super::log::Log;
 use super::names::{FileKind, Newest};
@@ -74,7 +74,8 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
     let mut cold = ColdCheck { files: cold_values(&place)?, reports: BTreeMap::new() };
     let names = place.names()?;
     let newest = Newest::new(&names);
-    let mut reports = Vec::new();
+    let (mut reports, list) = (Vec::new(), fs::read_to_string(dir.join(backup::LIST)).unwrap_or_default());
+    let of_backup = listed_files(dir, &list).unwrap_or_default();
     for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
         let mut report = FileReport { path: place.path(name), bytes: 0, records: 0, state: FileState::Whole };
         let counts: Vec<bool> = (0..place.keyspace.shards.get()).map(|shard| newest.counts(name, shard)).collect();
@@ -86,7 +87,8 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
             }
             _ => {}
         };
-        if let Err(error) = examine(name.kind, LogFrames::open(&place, name), look, &mut report) {
+        let least = of_backup.iter().find(|(file, _)| *file == name.to_string()).map_or(0, |(_, length)| *length);
+        if let Err(error) = examine((name.kind, least), LogFrames::open(&place, name), look, &mut report) {
             report.state = FileState::Faulty(error);
         }
         reports.push(report);
@@ -133,8 +135,9 @@ pub(super) fn cold_values(place: &Arc<DataDirectory>) -> Result<Rc<RefCell<ColdF
     Ok(Rc::new(RefCell::new(files)))
 }
 
+/// Reads a file, of which `least` bytes must be whole.
 fn examine(
-    kind: FileKind,
+    (kind, least): (FileKind, u64),
     frames: Result<LogFrames, DiskError>,
     mut look: impl FnMut(JournalChange<'_>),
     report: &mut FileReport,
@@ -157,6 +160,9 @@ fn examine(
     report.bytes = to;
     if kind == FileKind::Snapshot && (to < len || end != Some(entries)) {
         return Err(DiskError::damaged(&report.path, to, "the snapshot is incomplete"));
+    }
+    if to < least {
+        return Err(DiskError::damaged(&report.path, to, "the data there belongs to the backup, and cannot be read"));
     }
     if to < len && !frames.is_closed(to, len)? {
         frames.require_torn(to, len)?;

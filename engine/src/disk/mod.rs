@@ -338,6 +338,13 @@ impl DataDirectory {
         write_whole(&path, &format!("format = {FORMAT_WITH_NOTES}\n{}", others.collect::<String>()))
     }
 
+    /// Whether a node of a cluster with the replicated log has used the directory.
+    #[doc(hidden)]
+    pub fn has_notes(&self) -> bool {
+        let text = fs::read_to_string(self.dir.join("layout")).unwrap_or_default();
+        number_in(&text, "format") == Some(FORMAT_WITH_NOTES.into())
+    }
+
     /// Where the threads of the calling core run.
     fn writer_cpus(&self) -> WriterCpus {
         WriterCpus::of_this_core(self.cpus)
@@ -579,7 +586,12 @@ fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Res
         return Err(wrong(format!("it was made with the hash seed {found}, not {seed}")));
     }
     // Directories of older versions do not have this line.
-    Ok(Keyspace { seed: found, shards, by_slots: number("by_slots").is_ok_and(|by_slots| by_slots == 1) })
+    let by_slots = number("by_slots").is_ok_and(|by_slots| by_slots == 1);
+    // No header of a file would show this fault.
+    if !by_slots && format == u64::from(FORMAT_WITH_NOTES) {
+        return Err(wrong("it is damaged: its format needs the line `by_slots = 1`".to_owned()));
+    }
+    Ok(Keyspace { seed: found, shards, by_slots })
 }
 
 /// The header of a file.

@@ -407,6 +407,12 @@ impl LogFrames {
         Err(DiskError::damaged(&self.path, position, why))
     }
 
+    /// Reads on to the first incomplete frame, and returns its offset.
+    pub(super) fn readable_length(&mut self) -> Result<u64, DiskError> {
+        while self.next()?.is_some() {}
+        Ok(self.position)
+    }
+
     /// Goes on with the next complete frame behind an unreadable part. Returns whether there is one.
     pub(super) fn find_next(&mut self) -> Result<bool, DiskError> {
         let Some(found) = self.search(self.position + 1, self.len, |_| true)? else { return Ok(false) };

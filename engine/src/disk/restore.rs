@@ -51,8 +51,17 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
     // A node starts only where there is a layout, so not in half of a copy.
     write_whole(&to.join("layout"), &text)?;
-    let Some(until) = until else { return Ok(summary) };
     let place = reopen(to)?;
+    for (name, (from, length)) in &files {
+        // A start would take damage near the end of a log for a tear, and cut the rest off.
+        if let (Some(name @ Name { kind: FileKind::Log, .. }), Some(length)) = (Name::parse(name), length) {
+            let readable = LogFrames::open(&place, &name)?.readable_length()?;
+            if readable < *length && from.parent() == Some(backup) {
+                return Err(DiskError::damaged(from, readable, "the data there cannot be read"));
+            }
+        }
+    }
+    let Some(until) = until else { return Ok(summary) };
     summary.bytes -= cut_back(&place, until)?;
     super::old_keys::cut_back(&place, until)?;
     if has_older_snapshots {

@@ -424,6 +424,24 @@ fn a_directory_belongs_to_one_process_and_keeps_its_layout() {
     fs::write(dir.0.join("layout"), "format = 3\nseed = 5\nshards = 64\n").unwrap();
     let error = DataDirectory::open(&dir.0, shards(64), None, 6).unwrap_err();
     assert!(error.to_string().contains("format is 3"), "{error}");
+    fs::write(dir.0.join("layout"), "format = 2\nby_slots = 0\nseed = 5\nshards = 64\n").unwrap();
+    assert!(DataDirectory::open(&dir.0, shards(64), None, 6).unwrap_err().to_string().contains("by_slots"));
+}
+
+#[test]
+fn files_that_are_set_aside_replace_no_earlier_ones() {
+    let dir = Scratch::new();
+    for (key, folder) in [(b"first", "damaged"), (b"later", "damaged/2")] {
+        let mut node = Node::open(&dir, 1).unwrap();
+        assert!(node.held().is_empty());
+        node.set(key, b"v");
+        node.keep();
+        drop(node);
+        assert_eq!(DataDirectory::set_aside(&dir.0).unwrap(), dir.0.join(folder));
+    }
+    for folder in ["damaged", "damaged/2"] {
+        assert_eq!(salvage(&dir.0.join(folder), &Scratch::new().0, false).unwrap().entries, 1);
+    }
 }
 
 #[test]
@@ -623,7 +641,13 @@ fn a_backup_has_one_moment_and_survives_its_node() {
     assert!(matches!(restore(&dir.0, &Scratch::new().0, None), Err(DiskError::NoBackup(_))), "it is no backup");
     let log = fs::read_dir(&backup.path).unwrap().map(|entry| entry.unwrap().path());
     let log = log.filter(|path| path.extension().is_some_and(|end| end == "log")).max().unwrap();
-    fs::write(&log, &fs::read(&log).unwrap()[..100]).unwrap();
+    // No later frame vouches for this one, but the backup's list does.
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[HEAD + FRAME_HEAD] ^= 1;
+    fs::write(&log, &bytes).unwrap();
+    assert!(check(&backup.path).unwrap().iter().any(|report| matches!(report.state, FileState::Faulty(_))));
+    assert!(matches!(restore(&backup.path, &Scratch::new().0, None), Err(DiskError::Damaged { .. })));
+    fs::write(&log, &bytes[..100]).unwrap();
     assert!(matches!(restore(&backup.path, &Scratch::new().0, None), Err(DiskError::Damaged { .. })));
 }
 
