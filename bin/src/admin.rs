@@ -500,7 +500,12 @@ fn status(value: &Value) -> String {
         ("copies here", copies_here(&value["here"])),
         ("replica lag", replica_lag(&value["lag"])),
         ("between nodes", secret(&value["secret"])),
-        ("losses accepted", at("/shards/losses")),
+        (
+            "losses accepted",
+            value["possible_loss"]
+                .as_str()
+                .map_or_else(|| at("/shards/losses"), |why| format!("{}: {why}", at("/shards/losses"))),
+        ),
         (
             "operations here",
             format!(

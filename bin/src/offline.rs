@@ -163,10 +163,14 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             })?;
             let backend = backend_for(&restored.path);
             let backend = if backend == TIERED_BACKEND { "tiered --maxmemory SIZE" } else { backend };
+            let holdings = std::fs::read_to_string(restored.path.join(disk::SHARDS_FILE)).unwrap_or_default();
+            let shards = holdings.lines().find_map(|line| line.strip_prefix("shards = ")).unwrap_or_default();
+            let (here, all) = (shards.matches('1').count(), shards.len());
             let next = match dir.join("identity").exists() {
                 true => "start the node as before".to_owned(),
-                false if restored.path.join(disk::SHARDS_FILE).exists() => format!(
-                    "it is the part of one node of a cluster: `gridkv-node import {}` sends it to any",
+                false if here < all => format!(
+                    "it is the part of one node of a cluster, with only {here} of {all} shards: `gridkv-node import \
+                     {}` sends them to any",
                     dir.display()
                 ),
                 false => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),

@@ -66,7 +66,7 @@ pub(crate) fn advice(view: &NodeView) -> Option<String> {
             }
         }
         () if !away.is_empty() && map.repairs_disks() && away.iter().all(|member| map.can_refill(member.no)) => {
-            let start = format!("{} (if its data is lost, the others fill it)", start());
+            let start = format!("{} (if that is lost, give it a --seed: the others fill it)", start());
             match map.present().filter(|member| !is_away(member)).count() >= usize::from(map.quorums.n) {
                 true => format!(
                     "{start}, or wait until it is replaced; `gridkv-node admin remove {}` does that at once",

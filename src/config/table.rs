@@ -298,7 +298,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "replicas",
         group: CLUSTER,
         at: Process(|p| Count(&mut p.cluster.replicas)),
-        help: "Copies of each shard, 1 to 7; fixed, like the quorums, when the cluster is bootstrapped",
+        help: "Copies of each shard, 1 to 7; counts at the bootstrap, like the quorums; `admin replicas` changes it",
         more: "With fewer nodes than this, there is one copy per node.",
     },
     Setting {
