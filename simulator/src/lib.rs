@@ -26,6 +26,7 @@ pub mod authority;
 pub mod files;
 pub mod forged;
 pub mod founding;
+pub mod held;
 pub mod history;
 pub mod linearizable;
 pub mod log;
@@ -36,6 +37,7 @@ pub mod plane;
 pub mod random;
 pub mod small;
 pub mod trace;
+pub mod values;
 pub mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

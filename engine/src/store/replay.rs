@@ -253,7 +253,8 @@ mod tests {
             let (mut synced, mut from) = (logged(ShardRole::Closed).0, Some(KeyHash(0)));
             while let Some(at) = from {
                 let mut page = Vec::new();
-                from = primary.committed_page(shard, (at, None), (page_bytes, 3, 0), &mut |_, _| false, &mut page).unwrap();
+                let size = (page_bytes, 3, 0);
+                from = primary.committed_page(shard, (at, None), size, &mut |_, _| false, &mut page).unwrap();
                 synced.replay(shard, &page, None).unwrap();
             }
             prop_assert_eq!(&contents(&mut synced), &states[committed]);

@@ -12,8 +12,8 @@ use gridkv_engine::store::{Store, StoreError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
-use crate::node::{bytes_of, value_of};
 use crate::options::LogOptions;
+use crate::values::{bytes_of, value_of};
 
 /// The length at which a value stops growing.
 const LONGEST: usize = 2000;

@@ -31,7 +31,6 @@ use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::log::CoreOutput;
-pub use self::log::DiskDriver;
 use crate::authority::{Authority, MapSource, first_map, is_whole};
 use crate::history::{Asked, Came, EPOCH_MS, History, Op, Rule, Seen, Violation};
 use crate::network::Network;

@@ -11,6 +11,7 @@ use gridkv_cluster::map::Map;
 use gridkv_engine::hash::ShardId;
 
 use super::CoreOutput;
+use crate::held::CommitReport;
 use crate::history::{Rule, Violation};
 use crate::log::history::ShardContents;
 use crate::node::Core;
@@ -27,20 +28,6 @@ pub(super) struct Commits {
     terms: BTreeMap<u64, (u64, usize)>,
     /// For each position, the contents and the node that had them.
     contents: BTreeMap<LogPosition, (ShardContents, usize)>,
-}
-
-/// What a replica calls committed after a turn.
-#[derive(Debug)]
-pub(in crate::world) struct CommitReport {
-    shard: u16,
-    node: usize,
-    /// How many losses its map has counted.
-    losses: u32,
-    commit: LogPosition,
-    /// The records that it has not reported before.
-    records: Vec<LogPosition>,
-    /// What its store has, and how many keys, if that shows the commit.
-    contents: Option<(ShardContents, u64)>,
 }
 
 impl Commits {

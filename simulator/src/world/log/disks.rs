@@ -7,19 +7,14 @@
 //!
 //! A disk goes on while its process is paused. Not here: the bytes (`files.rs`), and crashes (`crashes.rs`).
 
-use std::collections::VecDeque;
-use std::rc::Rc;
-
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::{LogShards, RequestError};
+use gridkv_cluster::log::LogShards;
 use gridkv_cluster::planted::Bug;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use rkyv::util::AlignedVec;
 
 use super::LogEvent;
-use super::copies::CommitReport;
 use crate::files::FrameFile;
-use crate::log::history::Told;
+use crate::held::{CoreOutput, RunningSnapshot};
 use crate::node::Core;
 use crate::options::DiskOptions;
 use crate::world::{MS, What, World};
@@ -37,53 +32,6 @@ pub(in crate::world) enum DiskEvent {
     Release,
     /// The next step of a snapshot.
     Snapshot,
-}
-
-/// What a core tells anybody.
-#[derive(Debug)]
-pub(in crate::world) enum CoreOutput {
-    /// From a life, to a life.
-    Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
-    /// The end of a request.
-    End(usize, Told, Option<RequestError>),
-    /// For the judges: a crash may take back a commit that nobody has seen.
-    Commit(Box<CommitReport>),
-    /// For the judges: the journal has the first map of this life.
-    Admitted,
-    /// For the judges: a copy has caught up.
-    Current(u16),
-    /// What follows waits for a sync.
-    Sync,
-}
-
-#[derive(Debug)]
-struct RunningSnapshot {
-    file: FrameFile,
-    /// Where its new log begins.
-    from: u64,
-    /// The next entry. `None` after the last one.
-    next: Option<(ShardId, KeyHash)>,
-    /// It counts when the log is synced up to there.
-    needs: u64,
-}
-
-/// The state of a core's driver.
-#[derive(Debug, Default)]
-pub struct DiskDriver {
-    /// Output, each behind the end of the log at its time.
-    held: VecDeque<(u64, CoreOutput)>,
-    /// The same for reports of filled shards. They wait for a sync, and hold up nothing.
-    filled: VecDeque<(u64, (ShardId, u64))>,
-    wants_synced: u64,
-    is_appending: bool,
-    is_syncing: bool,
-    has_timer: bool,
-    snapshot: Option<RunningSnapshot>,
-    has_life: bool,
-    /// Whether its files name this life.
-    pub(super) has_noted_life: bool,
-    /// The shards whose copies have not caught up since a crash.
-    pub(super) flawed: Vec<u16>,
 }
 
 impl World {
@@ -246,7 +194,7 @@ impl World {
         self.keep_journal(node, core);
         let state = &mut self.nodes[node];
         let (Core { shards, store, driver, .. }, files) = (&mut state.cores[core], &mut state.files[core]);
-        let first = |shard: u16| store.owned().contains(&shard).then(|| (ShardId(shard), KeyHash::MIN));
+        let first = |shard: u16| store.owned().contains(&shard).then_some((ShardId(shard), KeyHash::MIN));
         let Some(log) = shards.log_mut() else { return options.snapshot_ms * MS };
         match &mut driver.disk.snapshot {
             None => {

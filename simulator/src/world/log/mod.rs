@@ -36,10 +36,9 @@ use gridkv_engine::hash::{Keyspace, ShardCount, ShardId};
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) use self::disks::CoreOutput;
-pub use self::disks::DiskDriver;
 use super::planes::Note;
 use super::{MS, What, World};
+pub(super) use crate::held::CoreOutput;
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, ShardKeys};
 use crate::log::history::{LogHistory, LogOp};

@@ -1,0 +1,76 @@
+//! The output that a simulated core holds until its journal has what came before, and the state of that wait.
+//!
+//! Not here: when output leaves (`world/log/disks.rs`).
+#![allow(missing_docs)]
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use gridkv_cluster::ids::{LogPosition, NodeNo};
+use gridkv_cluster::log::RequestError;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use rkyv::util::AlignedVec;
+
+use crate::files::FrameFile;
+use crate::log::history::{ShardContents, Told};
+
+/// What a replica calls committed after a turn.
+#[derive(Debug)]
+pub struct CommitReport {
+    pub shard: u16,
+    pub node: usize,
+    /// How many losses its map has counted.
+    pub losses: u32,
+    pub commit: LogPosition,
+    /// The records that it has not reported before.
+    pub records: Vec<LogPosition>,
+    /// What its store has, and how many keys, if that shows the commit.
+    pub contents: Option<(ShardContents, u64)>,
+}
+
+/// What a core tells anybody.
+#[derive(Debug)]
+pub enum CoreOutput {
+    /// From a life, to a life.
+    Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
+    /// The end of a request.
+    End(usize, Told, Option<RequestError>),
+    /// For the judges: a crash may take back a commit that nobody has seen.
+    Commit(Box<CommitReport>),
+    /// For the judges: the journal has the first map of this life.
+    Admitted,
+    /// For the judges: a copy has caught up.
+    Current(u16),
+    /// What follows waits for a sync.
+    Sync,
+}
+
+#[derive(Debug)]
+pub struct RunningSnapshot {
+    pub file: FrameFile,
+    /// Where its new log begins.
+    pub from: u64,
+    /// The next entry. `None` after the last one.
+    pub next: Option<(ShardId, KeyHash)>,
+    /// It counts when the log is synced up to there.
+    pub needs: u64,
+}
+
+/// The state of a core's driver.
+#[derive(Debug, Default)]
+pub struct DiskDriver {
+    /// Output, each behind the end of the log at its time.
+    pub held: VecDeque<(u64, CoreOutput)>,
+    /// The same for reports of filled shards. They wait for a sync, and hold up nothing.
+    pub filled: VecDeque<(u64, (ShardId, u64))>,
+    pub wants_synced: u64,
+    pub is_appending: bool,
+    pub is_syncing: bool,
+    pub has_timer: bool,
+    pub snapshot: Option<RunningSnapshot>,
+    pub has_life: bool,
+    /// Whether its files name this life.
+    pub has_noted_life: bool,
+    /// The shards whose copies have not caught up since a crash.
+    pub flawed: Vec<u16>,
+}
