@@ -37,7 +37,7 @@ use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::{Error, executor};
 
-const NO_LOG: &str = "TRYAGAIN this core does not write the log of the shard at present";
+const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
 
 /// A core, shared by the tasks of its executor.
 pub(crate) struct Core {
@@ -113,7 +113,7 @@ impl Core {
         }
     }
 
-    /// Begins a write to a whole shard of this core, under the replicated log. The core must not be solo.
+    /// Begins a request to a whole shard of this core, under the replicated log. The core must not be solo.
     pub(crate) fn order_shard(
         &self,
         shard: ShardId,

@@ -7,6 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
+use super::feed::CommittedRecords;
 use crate::ids::LogPosition;
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -65,6 +66,11 @@ pub trait ShardHistory {
 
     /// Whether a later record than `index` has changed the key. Also true if those records are not kept any more.
     fn has_changed(&self, key: &[u8], index: u64) -> bool;
+
+    /// The records themselves; `None` on a solo core, which writes none.
+    fn records(&self) -> Option<&dyn CommittedRecords> {
+        None
+    }
 }
 
 /// One run of a request.

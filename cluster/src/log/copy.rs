@@ -16,6 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
 use super::backlog::RecordLog;
 use super::context::ShardContext;
+use super::feed::CommittedRecords;
 use super::record::RecordKind;
 use super::returning::ReturnedCopy;
 use super::sync::FullSync;
@@ -171,6 +172,24 @@ impl ShardHistory for ShardCopy {
         // A key that is created and cleared shows in the record that creates it.
         !(self.log.base()..=self.applied).contains(&index)
             || (index + 1..=self.applied).flat_map(changes).any(|change| key_of(&change) == Some(key))
+    }
+
+    fn records(&self) -> Option<&dyn CommittedRecords> {
+        Some(self)
+    }
+}
+
+impl CommittedRecords for ShardCopy {
+    fn last_shown(&self) -> LogPosition {
+        self.log.position(self.applied.min(self.log.commit())).expect("only applied records are trimmed")
+    }
+
+    fn term_at(&self, index: u64) -> Option<u64> {
+        Some(self.log.position(index)?.term)
+    }
+
+    fn changes(&self, index: u64) -> Option<&[u8]> {
+        (self.log.base() + 1..=self.log.commit()).contains(&index).then(|| self.log.record(index).changes)
     }
 }
 

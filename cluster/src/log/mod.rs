@@ -22,7 +22,7 @@
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
-//! | `api`, `context` | nothing: what the driver sees, and what the hubs lend to the machines |
+//! | `api`, `feed`, `context` | nothing: what the driver and the change feed see, and what the hubs lend to the machines |
 //!
 //! Inputs only change state. [`LogShards::turn`] runs requests, applies records and sends. No rule of safety reads a
 //! clock. `docs/protocols/log.md` has the rules, and why they are safe.
@@ -34,6 +34,7 @@ mod backlog;
 mod cold;
 mod context;
 mod copy;
+mod feed;
 mod followers;
 mod incoming;
 mod links;
@@ -57,6 +58,7 @@ mod waiters;
 mod wire;
 
 pub use api::*;
+pub use feed::CommittedRecords;
 pub use recovery::LogRecovery;
 pub use shards::LogShards;
 pub use wire::{LogWireError, is_log_message};

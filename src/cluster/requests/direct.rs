@@ -59,13 +59,17 @@ const KEPT_PAYLOADS: usize = 4096;
 const OF_ORDER: u64 = 1 << 62;
 const UNREADABLE: &str = "UNKNOWN the reply of another node cannot be read; a write may have been done or not";
 
-/// A write to a whole shard.
+/// A request to a whole shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ShardOrder<'a> {
     /// Removes all its keys.
     Clear,
     /// Has its primary run these bytes.
     Write(&'a [u8]),
+    /// Reads a part of its keys: [`crate::data::scan`].
+    Scan(&'a [u8]),
+    /// Reads a part of its changes: [`crate::data::feed`].
+    Feed(&'a [u8]),
     /// Waits until the level's replicas hold this core's earlier writes, with `syncs` on their disks.
     Barrier { syncs: bool },
 }
@@ -312,7 +316,7 @@ impl DirectRequests {
         Ok((entrance, prefix))
     }
 
-    /// Begins a write to a whole shard of this core.
+    /// Begins a request to a whole shard of this core.
     pub(crate) fn order(
         &mut self,
         lent: &mut RequestContext<'_>,
@@ -325,6 +329,8 @@ impl DirectRequests {
             ShardOrder::Clear => (RequestKind::Clear, &[]),
             ShardOrder::Barrier { syncs } => (if syncs { RequestKind::Sync } else { RequestKind::Barrier }, &[]),
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
+            ShardOrder::Scan(bytes) => (RequestKind::Read, &[&[encoding::SCAN], bytes]),
+            ShardOrder::Feed(bytes) => (RequestKind::Read, &[&[encoding::FEED], bytes]),
         };
         let (token, hash) =
             (OF_ORDER | self.orders.insert((shard, reply)) as u64, lent.store.keyspace().first_hash(shard));

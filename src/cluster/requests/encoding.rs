@@ -7,7 +7,7 @@
 //!               expiring set           u64 expiry, then the same
 //!               command                each argument: u32 length, bytes
 //!               transaction            packed, as in a frame
-//!               order                  the bytes of `ShardOrder::Write`
+//!               order, scan, feed      the bytes of that `ShardOrder`
 //!
 //!   reply     bytes │ [number] │ [u32 hits, u32 misses] │ u8 tag: status (3 bits), forms of the two (2 each)
 //! ```
@@ -29,6 +29,8 @@ const VERSION: u8 = 5;
 const COMMAND: u8 = 6;
 const TRANSACTION: u8 = 7;
 pub(super) const ORDER: u8 = 8;
+pub(super) const SCAN: u8 = 9;
+pub(super) const FEED: u8 = 10;
 const OF_CLIENT: u8 = 1 << 6;
 const OF_FOLLOWED: u8 = 1 << 7;
 
@@ -115,6 +117,8 @@ pub(super) enum LoggedRequest<'a> {
     /// With whether it is a client's, whose memory and work are limited.
     Keyed(Request<'a>, bool),
     Order(&'a [u8]),
+    Scan(&'a [u8]),
+    Feed(&'a [u8]),
 }
 
 /// Calls `then` with a request, or with the error for its sender. A command is found by its name, and has the right
@@ -131,6 +135,8 @@ pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedReque
         EXPIRING_SET => rest.split_first_chunk().and_then(|(at, rest)| read_set(rest, u64::from_le_bytes(*at))),
         TRANSACTION => Some(Request::Exec(rest, Protocol::from_flag(flag))),
         ORDER => return then(Ok(LoggedRequest::Order(rest))),
+        SCAN => return then(Ok(LoggedRequest::Scan(rest))),
+        FEED => return then(Ok(LoggedRequest::Feed(rest))),
         COMMAND => {
             let protocol = (flag != 0).then(|| Protocol::from_flag(flag));
             return with_arguments(rest, |args| match args.map(|args| (command::resolve(args), args)) {

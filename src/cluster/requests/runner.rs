@@ -22,12 +22,12 @@ use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE};
-use crate::data::flush;
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::Runner;
 use crate::data::transaction::ShardPast;
+use crate::data::{feed, flush, scan};
 
 const TOO_LARGE: &str = "ERR the reply or the changes of this command are too large to be sent to other nodes; \
                          nothing was done: send it in parts";
@@ -62,11 +62,14 @@ impl RequestRunner for LogRunner<'_> {
                 Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
                 Ok(LoggedRequest::Order(_)) if run.kind == RequestKind::Read => Err(WRITING_READ.to_owned()),
                 Ok(LoggedRequest::Order(bytes)) => {
-                    flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| {
-                        let start = reply.len();
-                        reply.extend(next);
-                        encoding::end_reply(reply, start, ReplyStatus::Value, 0, (0, 0));
-                    })
+                    flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| push_value(reply, &next))
+                }
+                Ok(LoggedRequest::Scan(bytes)) => {
+                    scan::run_order(run.store, run.shard, bytes, run.wall).map(|found| push_value(reply, &found))
+                }
+                Ok(LoggedRequest::Feed(bytes)) => {
+                    feed::run_order(run.store, run.history.records(), run.shard, bytes, run.wall)
+                        .map(|step| push_value(reply, &step))
                 }
                 Err(text) => Err(text.to_owned()),
             };
@@ -150,6 +153,13 @@ impl LogRunner<'_> {
         }
         Ok(need)
     }
+}
+
+/// Appends the whole reply to an order.
+fn push_value(reply: &mut Vec<u8>, value: &[u8]) {
+    let start = reply.len();
+    reply.extend_from_slice(value);
+    encoding::end_reply(reply, start, ReplyStatus::Value, 0, (0, 0));
 }
 
 /// Whether all values of a request are in memory. The log has waited for them, so only a damaged one is not.
