@@ -66,6 +66,7 @@
 //! | [`Builder`] | cores, memory, disk, cluster, and [`Builder::listen`] for Redis clients |
 //! | [`GridKv::on_core`] | your code beside the data, where a read is a function call |
 //! | [`Level`] | how many copies must answer, and what that guarantees |
+//! | [`GridKv::changes`] | the change feed: follow all writes, or keep a mirror |
 //! | [`GridKv::stats`] | metrics of the node, for your log or your monitoring |
 //! | [`backend`] | a storage backend of your own |
 //!
@@ -106,12 +107,15 @@ mod fault;
 
 pub use bytes::Bytes;
 pub use cluster::Level;
+pub use commands::changes::batch::{Change, ChangeBatch, FeedState};
 pub use config::{Config, Io, ReplicationMode};
+pub use data::feed::cursor::ChangeCursor;
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};
 pub use handle::blocking::Blocking;
 pub use handle::builder::Builder;
 pub use handle::call::{CommandCall, CommandReply};
+pub use handle::changes::ChangeFeed;
 pub use handle::load::LoadOptions;
 pub use handle::map::TypedMap;
 pub use handle::on_core::CoreHandle;
@@ -120,6 +124,8 @@ pub use handle::{GridKv, SetOptions, SetOutcome};
 pub use metrics::NodeMetrics as Stats;
 
 pub use gridkv_engine::evict::EvictionPolicy;
+pub use gridkv_engine::hash::slot_of;
+pub use gridkv_engine::store::RemovalCause;
 
 // Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
 #[doc(hidden)]

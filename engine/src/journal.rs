@@ -239,6 +239,12 @@ impl<'a> Changes<'a> {
         Changes(records)
     }
 
+    /// The bytes of the records that are left.
+    #[doc(hidden)]
+    pub fn rest(&self) -> &'a [u8] {
+        self.0
+    }
+
     fn take(&mut self, n: usize) -> Result<&'a [u8], MalformedChange> {
         let (taken, rest) = self.0.split_at_checked(n).ok_or(MalformedChange("it is longer than its frame"))?;
         self.0 = rest;

@@ -23,6 +23,7 @@
 //! | `keys` | `SCAN`, `RANDOMKEY` |
 //! | `databases` | `FLUSHDB`; `FLUSHALL` in a cluster |
 //! | `emptying` | both under the replicated log |
+//! | `changes` | the change feed, and `CHANGES` |
 //! | `debug` | `DEBUG` |
 //! | `replication` | `REPLICAOF`, `ROLE` |
 //! | `following` | `REPLICAOF` for a cluster of several nodes |
@@ -42,6 +43,7 @@ pub(crate) mod admin;
 mod advice;
 mod audit;
 pub(crate) mod backup_part;
+pub(crate) mod changes;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 mod cluster_backup;
@@ -171,6 +173,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "flushdb" => databases::flush(core, Some(caller.database), level_of(caller.level), args, out).await,
         "flushall" => databases::flush(core, None, level_of(caller.level), args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,
+        "changes" => changes::command::answer(core, caller, spec, args, out).await,
         "lastsave" => saving::last(core, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, out),

@@ -97,6 +97,9 @@ pub struct Config {
     pub memory_for_peers: Option<usize>,
     /// Which entries to evict at that limit; in force only if each shard has one copy. Default: none, writes fail.
     pub eviction: EvictionPolicy,
+    /// Bytes of recent changes that each core keeps, for replicas that catch up and for the change feed. With
+    /// `max_memory`, at most a 32nd of the core's part, or 1 MiB. Default: 16 MiB.
+    pub backlog_size: usize,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
     /// the part for data. For a process that only runs a node; `gridkv-node` sets it. Default: false.
     #[doc(hidden)]
@@ -385,6 +388,7 @@ impl Default for Config {
             is_memory_automatic: false,
             memory_for_peers: None,
             eviction: EvictionPolicy::NoEviction,
+            backlog_size: 16 << 20,
             is_whole_process: false,
             give_memory_back: || {},
             requirepass: None,
@@ -475,6 +479,10 @@ impl Config {
         }
         self.validate_tls()?;
         self.validate_protection()?;
+        if !(64 << 10..=512 << 20).contains(&self.backlog_size) {
+            let problem = format!("{} is not between 64kb and 512mb", format_size(self.backlog_size as u64));
+            return Err(ConfigError::new("backlog_size", problem).into());
+        }
         Ok(self.limits.validate()?)
     }
 

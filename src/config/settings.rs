@@ -208,6 +208,7 @@ impl Settings {
         let config = &self.config;
         store.set_max_memory(self.max_memory_of_core());
         store.set_eviction(if self.follows { EvictionPolicy::NoEviction } else { config.eviction });
+        store.limit_backlog(config.backlog_size);
         store.spare_restored(config.is_memory_automatic);
         // Each is in memory twice, and once more in its reply.
         store.set_most_brought(config.limits.maxmemory_clients / 4);

@@ -235,6 +235,14 @@ pub static SETTINGS: &[Setting] = &[
         more: "[CACHE](CACHE.md) has all eight. A leaderless cluster evicts only with `replicas` = 1.",
     },
     Setting {
+        name: "backlog_size",
+        group: DATA,
+        at: Node(|c| Size(&mut c.backlog_size)),
+        help: "Recent changes that each core keeps, for replicas that catch up and for readers of the change feed",
+        more: "From `64kb` to `512mb`. With `maxmemory`, at most a 32nd of the core's part, or `1mb`. See \
+               [FEED](FEED.md#slow-readers).",
+    },
+    Setting {
         name: "hash_seed",
         group: DATA,
         at: Node(|c| Seed(&mut c.seed)),

@@ -79,6 +79,7 @@ pub(crate) struct CoreState {
     pub(crate) waiters: Waiters,
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
+    pub(crate) feed: feed::FeedReaders,
     pub(crate) metrics: CoreMetrics,
     /// The reads in the caches of application threads that `metrics` has counted.
     pub(crate) cached_reads: CachedReads,

@@ -107,6 +107,13 @@ impl Builder {
         self
     }
 
+    /// Bytes of recent changes that each core keeps; 16 MiB unless you set it. A reader of [`GridKv::changes`] or a
+    /// replica that is further behind gets a full copy.
+    pub fn backlog_size(mut self, bytes: usize) -> Builder {
+        self.config.backlog_size = bytes;
+        self
+    }
+
     /// Which entries to evict when memory is full, so that writes go on. This makes the node a cache.
     pub fn eviction(mut self, policy: EvictionPolicy) -> Builder {
         self.config.eviction = policy;

@@ -10,10 +10,12 @@
 //!   value ◀── spin, or park ──────── reply
 //! ```
 
+mod apply;
 pub(crate) mod blocking;
 pub(crate) mod builder;
 mod cache;
 pub(crate) mod call;
+pub(crate) mod changes;
 #[cfg(all(test, feature = "fault-injection"))]
 mod doors;
 mod hop;

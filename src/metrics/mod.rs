@@ -142,6 +142,10 @@ pub struct CoreMetrics {
     pub sleeps: u64,
     /// Requests that panicked.
     pub panics: u64,
+    /// Changes given to readers of the change feed.
+    pub feed_changes: u64,
+    /// Of these, resets.
+    pub feed_resets: u64,
     /// Open connections.
     pub connections: u64,
     /// Connections accepted.
@@ -203,6 +207,8 @@ impl CoreMetrics {
             long_turns: 0,
             sleeps: 0,
             panics: 0,
+            feed_changes: 0,
+            feed_resets: 0,
             connections: 0,
             connections_total: 0,
             connections_refused: 0,
@@ -624,7 +630,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 47] = [
+static NUMBERS: [Number<CoreMetrics>; 49] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -638,6 +644,8 @@ static NUMBERS: [Number<CoreMetrics>; 47] = [
     number!(Counter "expired_keys_total" "Entries that expired.", store.expired),
     number!(Counter "evicted_keys_total" "Entries evicted to make room.", store.evicted),
     number!(Counter "panics_total" "Requests that panicked and were answered with an error.", panics),
+    number!(Counter "feed_changes_total" "Changes given to readers of the change feed.", feed_changes),
+    number!(Counter "feed_resets_total" "Resets given to readers of the change feed; a copy follows each.", feed_resets),
     number!(Gauge "connections" "Client connections open.", connections),
     number!(Counter "connections_total" "Client connections accepted.", connections_total),
     number!(Counter "connections_refused_total" "Connections refused because of a limit, HTTP included.",

@@ -206,6 +206,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             logging: GatedQueue::default(),
             waiters: Waiters::new(),
             cold: ColdRequests::default(),
+            feed: Default::default(),
             metrics: CoreMetrics::new(),
             cached_reads: CachedReads::default(),
             buffer: Vec::new(),

@@ -14,7 +14,7 @@ use crate::clock::unix_ms;
 use crate::commands::lag;
 use crate::config::{DISK_QUEUE, SystemMemory, format_size};
 use crate::cores::{CoreRc, Counted};
-use crate::data::CoreState;
+use crate::data::{CoreState, feed};
 use crate::executor::{self, BackgroundQueue};
 use crate::turn::snapshots;
 
@@ -35,6 +35,7 @@ pub(crate) fn start(core: &CoreRc) {
             let Some(awake) = core.upgrade() else { return };
             close_clients(&awake);
             awake.count_cached_reads();
+            feed::tidy(&mut awake.state.borrow_mut(), unix_ms());
             report_refused(&awake, &mut refused);
             lag::report_faults(&awake, &mut faults);
             let held = awake.state.borrow().store.held_bytes();

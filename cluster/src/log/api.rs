@@ -7,7 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
-use super::feed::CommittedRecords;
+use super::feed::ShardRecords;
 use crate::ids::LogPosition;
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -68,7 +68,7 @@ pub trait ShardHistory {
     fn has_changed(&self, key: &[u8], index: u64) -> bool;
 
     /// The records themselves; `None` on a solo core, which writes none.
-    fn records(&self) -> Option<&dyn CommittedRecords> {
+    fn records(&self) -> Option<&dyn ShardRecords> {
         None
     }
 }

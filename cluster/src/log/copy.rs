@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
 use super::backlog::RecordLog;
 use super::context::ShardContext;
-use super::feed::CommittedRecords;
+use super::feed::ShardRecords;
 use super::record::RecordKind;
 use super::returning::ReturnedCopy;
 use super::sync::FullSync;
@@ -174,22 +174,22 @@ impl ShardHistory for ShardCopy {
             || (index + 1..=self.applied).flat_map(changes).any(|change| key_of(&change) == Some(key))
     }
 
-    fn records(&self) -> Option<&dyn CommittedRecords> {
+    fn records(&self) -> Option<&dyn ShardRecords> {
         Some(self)
     }
 }
 
-impl CommittedRecords for ShardCopy {
-    fn last_shown(&self) -> LogPosition {
-        self.log.position(self.applied.min(self.log.commit())).expect("only applied records are trimmed")
+impl ShardRecords for ShardCopy {
+    fn last(&self) -> LogPosition {
+        self.log.position(self.applied).expect("what is applied is in the log")
     }
 
     fn term_at(&self, index: u64) -> Option<u64> {
-        Some(self.log.position(index)?.term)
+        self.log.position(index).filter(|_| index <= self.applied).map(|at| at.term)
     }
 
     fn changes(&self, index: u64) -> Option<&[u8]> {
-        (self.log.base() + 1..=self.log.commit()).contains(&index).then(|| self.log.record(index).changes)
+        (self.log.base() + 1..=self.applied).contains(&index).then(|| self.log.record(index).changes)
     }
 }
 

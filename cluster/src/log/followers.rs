@@ -20,7 +20,7 @@ use super::links::LinkIndex;
 use super::record::RecordKind;
 use super::sync::WantedPage;
 use super::wire::{Ack, Append, LogSection, LogStanding, pack_origins};
-use crate::ids::NodeNo;
+use crate::ids::{LogPosition, NodeNo};
 use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
 
@@ -108,7 +108,10 @@ impl LogFollower {
             let is_lost = standing.sure.index > log.base() && !log.has(standing.sure) && standing.claim.is_none();
             cx.core.stats.lost_commits += u64::from(is_lost);
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
-            let (base, origins) = (log.committed(), pack_origins(&log.origins));
+            // A new copy gets the backlog, too, so that readers of the change feed can go on there. Its origins are
+            // right once it has applied the records that are committed now.
+            let oldest = log.position(log.base()).filter(|_| standing.last == LogPosition::default());
+            let (base, origins) = (oldest.unwrap_or(log.committed()), pack_origins(&log.origins));
             // The record that begins the epoch may be among those that it never gets.
             let begun = (base.index + 1..=log.last().index).all(|index| !begins_epoch(log, index));
             let epoch = if begun { log.epoch } else { 0 };

@@ -58,7 +58,7 @@ mod waiters;
 mod wire;
 
 pub use api::*;
-pub use feed::CommittedRecords;
+pub use feed::ShardRecords;
 pub use recovery::LogRecovery;
 pub use shards::LogShards;
 pub use wire::{LogWireError, is_log_message};

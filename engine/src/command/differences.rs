@@ -37,6 +37,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
+    ("changes", "GridKV's own: the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
     ("acl", "See [USERS](USERS.md)."),
     ("command", "`DOCS` lists no arguments."),

@@ -583,6 +583,16 @@ impl Rights {
         })
     }
 
+    /// Whether one selector allows this command line, and reading every key of every database.
+    #[doc(hidden)]
+    pub fn may_read_all(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        // A pattern with a beginning admits all keys that begin so.
+        let admits_all = |pattern: &KeyPattern| pattern.begin.is_some() && pattern.admits(b"", first_word(b""), READS);
+        self.everywhere().any(|selector| {
+            (selector.all_keys || selector.keys.iter().any(admits_all)) && selector.check(spec, args).is_ok()
+        })
+    }
+
     /// The selectors that hold in all databases.
     #[inline]
     fn everywhere(&self) -> impl Iterator<Item = &RightsSelector> {

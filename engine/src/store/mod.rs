@@ -25,6 +25,7 @@
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `stamps.rs` | how other threads know that what they have read is still current |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
+//! | `backlog.rs`, `present.rs` | what the change feed gets: the recent changes of a solo core; copies of entries |
 //! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
 //! | `restore.rs` | how a store is restored from the changes on disk |
 //!
@@ -32,6 +33,7 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
+mod backlog;
 mod books;
 mod databases;
 mod eviction;
@@ -40,6 +42,7 @@ mod groups;
 mod limit;
 mod merge;
 mod pages;
+mod present;
 mod recording;
 mod replay;
 mod replicas;
@@ -71,12 +74,14 @@ use expiry::{is_live, lives};
 use limit::MemoryBounds;
 use recording::Recordings;
 
+pub use backlog::ShardBacklog;
 pub use books::StoreStats;
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
 pub use pages::{HashRange, PageObstacle};
+pub use present::{CopyEnd, CopyRoom};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
 pub use stamps::KeyStamp;
@@ -325,6 +330,10 @@ impl Store {
     /// Sets whether deletes leave tombstones. Needed as soon as there are replicas.
     pub fn keep_tombstones(&mut self, keep: bool) {
         self.config.keep_tombstones = keep;
+        if keep {
+            // Replicas merge entries, and the backlog would not have those.
+            self.end_backlog(Millis::MAX);
+        }
     }
 
     /// The shards of this store.
@@ -541,12 +550,12 @@ impl Store {
         Ok(version)
     }
 
-    /// Writes a live entry, and records that if its shard is open.
+    /// Writes a live entry, and records that if its shard's changes are.
     #[inline(never)]
     fn set_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<Version, StoreError> {
         let shard = self.shard_of(hash);
-        let is_open = self.is_open(shard);
-        if is_open {
+        let is_recorded = self.is_recorded(shard);
+        if is_recorded {
             self.save_entry(shard, hash, key);
         }
         if meta.expires_at == 0
@@ -557,7 +566,7 @@ impl Store {
         } else {
             self.write(hash, key, value, meta)?;
         }
-        if is_open {
+        if is_recorded {
             self.note_change(shard, JournalChange::Put { key, value, meta });
         }
         Ok(meta.version)
@@ -582,11 +591,11 @@ impl Store {
         }
         let shard = self.shard_of(hash);
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
-        if self.is_open(shard) {
+        if self.is_recorded(shard) {
             self.save_part(shard, hash, key, 0..0);
         }
         let old = self.backend.set_meta(shard, hash, key, meta)?.expect("the key was seen just now");
-        if self.is_open(shard) {
+        if self.is_recorded(shard) {
             self.note_change(shard, JournalChange::Meta { key, meta });
         }
         self.account(shard, hash, Some(old), Some(meta));
@@ -616,13 +625,13 @@ impl Store {
         self.admit(hash, key, whole, now)?;
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
         if len.is_some() {
-            if self.is_open(shard) {
+            if self.is_recorded(shard) {
                 self.save_part(shard, hash, key, part.clone());
             }
             let edited = ValuePart { whole, from: part.start, to: part.end };
             if let Some(old) = self.backend.edit(shard, hash, key, edited, meta, change) {
                 self.account(shard, hash, Some(old), Some(meta));
-                if self.is_open(shard) {
+                if self.is_recorded(shard) {
                     self.note_part(shard, hash, key, part);
                 }
                 return Ok(whole);
@@ -751,7 +760,7 @@ impl Store {
         hash: KeyHash,
         key: &[u8],
     ) -> Result<Option<Old>, BackendError> {
-        if !self.is_open(shard) {
+        if !self.is_recorded(shard) {
             return self.backend.remove(shard, hash, key);
         }
         self.save_entry(shard, hash, key);
@@ -771,6 +780,7 @@ impl Store {
         if state.digest.count > 0 || state.floor > Version::ZERO {
             self.changed_all();
             self.backend.clear(shard)?;
+            self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
             let state = self.shard(shard);
             state.shedding = None;
             (state.live, state.expiring, state.next_expiry) = (0, 0, Millis::MAX);
@@ -812,6 +822,7 @@ impl Store {
             if !all_at_once {
                 self.backend.clear(shard)?;
             }
+            self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
             let version = self.clock.tick(now);
             let shard = self.shard(shard);
             (shard.digest, shard.graves) = (Digest::default(), Graves::default());

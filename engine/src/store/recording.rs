@@ -8,6 +8,8 @@
 //!          └▶ undo ── commit(index) ──▶ dropped          roll_back ──▶ applied, newest first
 //! ```
 //!
+//! The changes of a shard without a log go to the [backlog](super::backlog) instead, if there is one.
+//!
 //! The second byte of a `Remove` says why the key went: a [`RemovalCause`].
 //!
 //! Not here: applying changes (`replay.rs`), and the log itself (the crate `gridkv-cluster`).
@@ -15,6 +17,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use super::backlog::SoloBacklog;
 use super::expiry::lives;
 use super::{Store, StoreError};
 use crate::Millis;
@@ -57,6 +60,22 @@ pub enum RemovalCause {
     Expired = 1,
     /// Memory was needed.
     Evicted = 2,
+}
+
+impl RemovalCause {
+    /// The cause in the bytes of a `Remove`.
+    pub fn of(change: &[u8]) -> RemovalCause {
+        match change.get(1) {
+            Some(1) => RemovalCause::Expired,
+            Some(2) => RemovalCause::Evicted,
+            _ => RemovalCause::Deleted,
+        }
+    }
+
+    /// Writes it into the bytes of a change. `Deleted` leaves any change as it is.
+    pub(super) fn mark(self, change: &mut [u8]) {
+        change[1] |= self as u8;
+    }
 }
 
 /// One change that can be taken back.
@@ -134,15 +153,17 @@ fn empty(bytes: &mut Vec<u8>) {
 pub(super) struct Recordings {
     /// By shard; empty until a shard gets a role.
     shards: Vec<Recording>,
-    /// How many shards have a role.
-    logged: usize,
+    /// How many shards have a role, and one more if there is a backlog.
+    pub(super) logged: usize,
     /// Shards whose `redo` may have changes.
     changed: Vec<ShardId>,
+    pub(super) backlog: Option<Box<SoloBacklog>>,
+    pub(super) backlog_limit: usize,
 }
 
 /// What the code that changes entries calls: `save_…` before a change, `note_…` after it.
 impl Store {
-    /// Whether any shard has a role.
+    /// Whether any shard has a role, or there is a backlog.
     #[inline(always)]
     pub(super) fn may_record(&self) -> bool {
         self.recordings.logged > 0
@@ -163,8 +184,23 @@ impl Store {
         self.role(shard) == ShardRole::Open
     }
 
+    /// Whether the changes of a shard are noted, for its log or for the backlog.
+    #[inline]
+    pub(super) fn is_recorded(&self, shard: ShardId) -> bool {
+        self.may_record() && (self.is_open(shard) || self.has_backlog())
+    }
+
+    /// Whether it keeps a [backlog](super::backlog).
+    #[inline]
+    pub fn has_backlog(&self) -> bool {
+        self.recordings.backlog.is_some()
+    }
+
     /// Saves the entry under a key, or that there is none. Of a cold value it saves the place, and reads no disk.
     pub(super) fn save_entry(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) {
+        if self.has_backlog() {
+            return;
+        }
         let inverse = match self.tiered().and_then(|tables| tables.cold_value(hash, key)) {
             Some((place, len, meta)) => JournalChange::Cold { key, len: len as u32, meta, place },
             None => match self.backend.get(shard, hash, key) {
@@ -177,6 +213,9 @@ impl Store {
 
     /// Saves the metadata of a live entry, the length of its value, and what it has of these bytes.
     pub(super) fn save_part(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], part: Range<usize>) {
+        if self.has_backlog() {
+            return;
+        }
         let Some(entry) = self.backend.get(shard, hash, key) else { return };
         let len = entry.value.len();
         let (from, to) = (part.start.min(len), part.end.min(len));
@@ -195,21 +234,31 @@ impl Store {
 
     #[inline]
     pub(super) fn note_change(&mut self, shard: ShardId, change: JournalChange<'_>) {
+        if self.has_backlog() {
+            return self.note_in_backlog(shard, change, RemovalCause::Deleted);
+        }
         change.write(Store::redo(&mut self.recordings, self.config.owned.start, shard));
     }
 
     /// Notes these bytes of a value as they are now.
     pub(super) fn note_part(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], part: Range<usize>) {
         let Some(entry) = self.backend.get(shard, hash, key) else { return };
+        if self.recordings.backlog.is_some() {
+            let meta = entry.meta();
+            return self.note_in_backlog(shard, JournalChange::Meta { key, meta }, RemovalCause::Deleted);
+        }
         let change = JournalChange::Patch { key, at: part.start as u32, bytes: &entry.value[part], meta: entry.meta() };
         change.write(Store::redo(&mut self.recordings, self.config.owned.start, shard));
     }
 
     pub(super) fn note_removal(&mut self, shard: ShardId, key: &[u8], cause: RemovalCause) {
+        if self.has_backlog() {
+            return self.note_in_backlog(shard, JournalChange::Remove { key }, cause);
+        }
         let redo = Store::redo(&mut self.recordings, self.config.owned.start, shard);
         let at = redo.len();
         JournalChange::Remove { key }.write(redo);
-        redo[at + 1] = cause as u8;
+        cause.mark(&mut redo[at..]);
     }
 }
 
@@ -221,8 +270,11 @@ impl Store {
         self.recording(shard).map_or(ShardRole::Unlogged, |recording| recording.role)
     }
 
-    /// Sets that part. It takes the place of [`Store::set_shared`].
+    /// Sets that part. It takes the place of [`Store::set_shared`]. A log ends the backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
+        if role != ShardRole::Unlogged {
+            self.end_backlog(Millis::MAX);
+        }
         self.recordings.shards.resize_with(self.shards.len(), Recording::default);
         let before = std::mem::replace(&mut self.recording_mut(shard).expect("a shard of this store").role, role);
         self.recordings.logged += usize::from(role != ShardRole::Unlogged);

@@ -45,7 +45,7 @@ pub(super) fn log_limits(timeout_ms: Millis, config: &Config) -> LogLimits {
     LogLimits {
         timeout_ms: timeout_ms + timeout_ms / 2,
         // It may grow to twice as much, which is the part of hints in the other mode.
-        backlog_bytes: most.backlog_bytes.min(queue),
+        backlog_bytes: config.backlog_size.min(queue),
         core_tail_bytes: most.core_tail_bytes.min(queue),
         shard_tail_bytes: most.shard_tail_bytes.min(queue / 4),
         // A full link would lose messages, which then have to be sent again.

@@ -76,6 +76,9 @@ impl Fetches {
             asked.value = Some(value);
             // A request counts its values, so it is told once for each.
             self.arrived.extend_from_slice(&asked.tickets);
+            if asked.tickets.is_empty() {
+                self.asked.remove(&place);
+            }
         }
     }
 
@@ -83,7 +86,7 @@ impl Fetches {
         self.arrived.drain(..).for_each(look);
     }
 
-    /// Requests are released after they have run, so none of their values is being read.
+    /// A value that is still being read goes when it arrives, unless somebody has asked for it again.
     pub(super) fn release(&mut self, ticket: u64) {
         for place in self.by_ticket.remove(&ticket).unwrap_or_default() {
             if let Some(asked) = self.asked.get_mut(&place) {

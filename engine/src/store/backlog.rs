@@ -1,0 +1,228 @@
+//! The backlog of a store without replicated logs: its recent changes, for the change feed.
+//!
+//! It exists only from the first read on, so a store whose changes nobody reads pays nothing. Each shard's changes are
+//! [journal records](crate::journal), packed into numbered *records*. A read closes the last one, so a record never
+//! changes after somebody has seen it, as in a replicated log.
+//!
+//! Of a long value, and of a change to a part of one, it keeps only a `Meta`: the reader looks the value up.
+//!
+//! Not here: what a reader gets (the crate `gridkv`), and the backlog of a replicated log (`gridkv-cluster`).
+
+use std::collections::VecDeque;
+
+use super::{RemovalCause, Store};
+use crate::Millis;
+use crate::hash::ShardId;
+use crate::journal::JournalChange;
+
+/// The longest value that is copied, and the most bytes of a record that takes further changes.
+const LONG: usize = 64 << 10;
+/// A backlog takes at most this part of a core's memory limit, as a divisor, or so many bytes.
+const MEMORY_PART: u64 = 32;
+const LEAST_BYTES: u64 = 1 << 20;
+/// What a record costs besides its changes.
+const RECORD_OVERHEAD: usize = 48;
+
+/// The recent records of one shard.
+#[derive(Debug, Default)]
+pub struct ShardBacklog {
+    /// The index of the record that was dropped last. The first one has the index 1.
+    base: u64,
+    records: VecDeque<Vec<u8>>,
+    /// Whether the last record takes further changes.
+    is_open: bool,
+    bytes: usize,
+}
+
+impl ShardBacklog {
+    /// The indexes of the record that was dropped last, and of the last record.
+    pub fn span(&self) -> (u64, u64) {
+        (self.base, self.base + self.records.len() as u64)
+    }
+
+    /// The changes of a record that is kept.
+    pub fn changes(&self, index: u64) -> Option<&[u8]> {
+        self.records.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(Vec::as_slice)
+    }
+}
+
+/// See the file's head.
+#[derive(Debug)]
+pub(super) struct SoloBacklog {
+    /// Tells its indexes from those of any other backlog.
+    term: u64,
+    shards: Vec<ShardBacklog>,
+    bytes: usize,
+    /// The shard that was trimmed last.
+    hand: usize,
+    read_at: Millis,
+}
+
+impl SoloBacklog {
+    fn note(&mut self, at: usize, change: JournalChange<'_>, cause: RemovalCause, limit: usize) {
+        // Records are dropped whole, so each is a small part of its shard's share.
+        let full = (limit / self.shards.len() / 4).min(LONG);
+        let change = match change {
+            JournalChange::Put { key, value, meta } if value.len() > LONG.min(limit / 16) => {
+                JournalChange::Meta { key, meta }
+            }
+            change => change,
+        };
+        let shard = &mut self.shards[at];
+        let before = shard.bytes;
+        if !std::mem::replace(&mut shard.is_open, true) {
+            shard.records.push_back(Vec::new());
+            shard.bytes += RECORD_OVERHEAD;
+        }
+        let record = shard.records.back_mut().expect("an open record is kept");
+        let (start, capacity) = (record.len(), record.capacity());
+        change.write(record);
+        cause.mark(&mut record[start..]);
+        if record.len() >= full {
+            record.shrink_to_fit();
+            shard.is_open = false;
+        }
+        shard.bytes = shard.bytes + record.capacity() - capacity;
+        self.bytes = self.bytes + shard.bytes - before;
+        self.trim(limit);
+    }
+
+    /// Drops the oldest records of shards that have their share or more.
+    fn trim(&mut self, limit: usize) {
+        while self.bytes > limit {
+            let share = self.bytes / self.shards.len();
+            self.hand = (self.hand + 1) % self.shards.len();
+            let shard = &mut self.shards[self.hand];
+            if shard.bytes >= share
+                && let Some(record) = shard.records.pop_front()
+            {
+                let bytes = record.capacity() + RECORD_OVERHEAD;
+                (shard.base, shard.bytes, self.bytes) = (shard.base + 1, shard.bytes - bytes, self.bytes - bytes);
+                shard.is_open &= !shard.records.is_empty();
+                if shard.records.capacity() > 4 * shard.records.len() {
+                    shard.records.shrink_to(2 * shard.records.len());
+                }
+            }
+        }
+    }
+}
+
+impl Store {
+    /// Notes a change of a shard that has no replicated log, if there is a backlog.
+    pub(super) fn note_in_backlog(&mut self, shard: ShardId, change: JournalChange<'_>, cause: RemovalCause) {
+        let limit = self.backlog_within(self.recordings.backlog_limit);
+        if let Some(backlog) = &mut self.recordings.backlog {
+            backlog.note(usize::from(shard.0 - self.config.owned.start), change, cause, limit);
+        }
+    }
+
+    /// Sets the most bytes of the backlog.
+    pub fn limit_backlog(&mut self, bytes: usize) {
+        self.recordings.backlog_limit = bytes;
+    }
+
+    /// The bytes that a backlog of either kind may have. Under a small memory limit a whole one would take the room of
+    /// the data.
+    #[inline]
+    pub fn backlog_within(&self, wanted: usize) -> usize {
+        let allowed = Some(self.max_memory() / MEMORY_PART).filter(|&part| part > 0).unwrap_or(u64::MAX);
+        (wanted as u64).min(allowed.max(LEAST_BYTES)) as usize
+    }
+
+    /// Bytes of the backlog.
+    pub fn backlog_bytes(&self) -> usize {
+        self.recordings.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
+    }
+
+    /// Lets `read` look at the records of a shard, and at their term. Begins a backlog with the term `fresh` if there
+    /// is none. `read` must change no entry.
+    pub fn read_backlog<T>(
+        &mut self,
+        shard: ShardId,
+        (now, fresh): (Millis, u64),
+        read: impl FnOnce(&mut Store, u64, &ShardBacklog) -> T,
+    ) -> T {
+        let (at, shards) = (usize::from(shard.0 - self.config.owned.start), self.shards.len());
+        self.recordings.logged += usize::from(self.recordings.backlog.is_none());
+        let mut backlog = self.recordings.backlog.take().unwrap_or_else(|| {
+            let shards = std::iter::repeat_with(ShardBacklog::default).take(shards).collect();
+            Box::new(SoloBacklog { term: fresh, shards, bytes: 0, hand: 0, read_at: now })
+        });
+        (backlog.read_at, backlog.shards[at].is_open) = (now, false);
+        let found = read(self, backlog.term, &backlog.shards[at]);
+        self.recordings.backlog = Some(backlog);
+        found
+    }
+
+    /// Ends the backlog, unless it was read at that time or later.
+    pub fn end_backlog(&mut self, unless_read_since: Millis) {
+        let ended = self.recordings.backlog.take_if(|backlog| backlog.read_at < unless_read_since);
+        self.recordings.logged -= usize::from(ended.is_some());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::plain;
+    use super::*;
+    use crate::journal::Changes;
+
+    fn shard_of(store: &Store, key: &str) -> ShardId {
+        store.keyspace().shard(store.locate(key.as_bytes()))
+    }
+
+    /// The term and the span of a key's shard, and the kinds of all its changes.
+    fn read(store: &mut Store, key: &str, now: Millis) -> (u64, (u64, u64), Vec<u8>) {
+        store.read_backlog(shard_of(store, key), (now, now), |_, term, backlog| {
+            let (base, last) = backlog.span();
+            let records = (base + 1..=last).map(|index| backlog.changes(index).unwrap());
+            let kind = |change| match change {
+                JournalChange::Put { .. } => b'p',
+                JournalChange::Meta { .. } => b'm',
+                JournalChange::Remove { .. } => b'r',
+                JournalChange::Clear { .. } => b'c',
+                other => panic!("{other:?}"),
+            };
+            (term, (base, last), records.flat_map(Changes::new).map(|change| kind(change.unwrap())).collect())
+        })
+    }
+
+    #[test]
+    fn it_has_every_change_from_its_first_read_until_its_end() {
+        let mut store = plain();
+        store.limit_backlog(16 << 20);
+        store.put("k", "before", 0, 1);
+        assert!(!store.may_record());
+        assert_eq!(read(&mut store, "k", 7), (7, (0, 0), vec![]));
+        let hash = store.locate(b"k");
+        store.put("k", "after!", 0, 8);
+        store.edit(hash, b"k", 0..1, 8, &mut |part| part[0] = b'A').unwrap();
+        store.set_expiry(hash, b"k", 99, 8).unwrap();
+        assert_eq!(read(&mut store, "k", 9), (7, (0, 1), b"pmm".to_vec()));
+        store.put("k", &"long".repeat(LONG), 0, 9);
+        store.del("k", 9);
+        store.clear(9).unwrap();
+        assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"pmmmrc".to_vec()));
+        store.end_backlog(10);
+        assert_eq!(read(&mut store, "k", 11).0, 7);
+        store.end_backlog(12);
+        assert!(!store.may_record());
+        assert_eq!(read(&mut store, "k", 13), (13, (0, 0), vec![]));
+    }
+
+    #[test]
+    fn a_busy_shard_keeps_the_limit_and_leaves_a_quiet_one_its_records() {
+        let mut store = plain();
+        store.limit_backlog(256 << 10);
+        assert_ne!(shard_of(&store, "busy"), shard_of(&store, "quiet"));
+        read(&mut store, "busy", 1);
+        store.put("quiet", "v", 0, 1);
+        for _ in 0..50_000 {
+            store.put("busy", "a value of some length", 0, 1);
+            assert!(store.backlog_bytes() <= 256 << 10);
+        }
+        assert_eq!(read(&mut store, "quiet", 1).2, b"p");
+        let (_, (base, _), kinds) = read(&mut store, "busy", 1);
+        assert!(base > 0 && kinds.len() > 3000, "{base} {}", kinds.len());
+    }
+}

@@ -1,0 +1,104 @@
+//! What a reader of the change feed gets.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use gridkv_engine::database::Database;
+use gridkv_engine::journal::{Changes, JournalChange};
+use gridkv_engine::store::RemovalCause;
+
+use crate::data::feed::cursor::ChangeCursor;
+
+/// One step of the [change feed](crate::GridKv::changes). Each gives the state afterwards, so it may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Change {
+    /// A key has this value and this expiry.
+    Set {
+        /// Its database; 0 unless a Redis client has selected another one.
+        database: u8,
+        /// The key.
+        key: Bytes,
+        /// Its whole value.
+        value: Bytes,
+        /// When it expires, if it does.
+        expires_at: Option<SystemTime>,
+    },
+    /// A key is gone.
+    Remove {
+        /// Its database.
+        database: u8,
+        /// The key.
+        key: Bytes,
+        /// Why.
+        cause: RemovalCause,
+    },
+    /// A flush has removed all keys of these slots, in all databases.
+    Clear {
+        /// Slots of Redis Cluster: see [`slot_of`](crate::slot_of).
+        slots: RangeInclusive<u16>,
+    },
+    /// The feed cannot tell what has changed in these slots. Drop all their keys, in all databases: a copy follows.
+    Reset {
+        /// Slots of Redis Cluster: see [`slot_of`](crate::slot_of).
+        slots: RangeInclusive<u16>,
+    },
+}
+
+/// What a reader has after a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FeedState {
+    /// Keys are missing: the copy after a [`Change::Reset`] is under way.
+    Copying,
+    /// More changes may be waiting.
+    Behind,
+    /// Every write that was acknowledged before the batch was asked for.
+    Current,
+}
+
+/// Some changes, and the place behind them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangeBatch {
+    /// Those of one shard, and so those of one key, are in the order in which they happened.
+    pub changes: Vec<Change>,
+    /// Where to go on. Store it only after the changes.
+    pub cursor: ChangeCursor,
+    /// How far the reader is with them.
+    pub state: FeedState,
+}
+
+/// The changes in a shard's answer, which share its bytes. `slots` are the shard's. `None` if they are malformed.
+pub(super) fn read_changes(answer: &Bytes, changes: &[u8], slots: &RangeInclusive<u16>) -> Option<Vec<Change>> {
+    let (mut changes, mut read) = (Changes::new(changes), Vec::new());
+    let named = |inner| {
+        let (database, key) = Database::of(inner);
+        (database.index() as u8, answer.slice_ref(key))
+    };
+    loop {
+        let cause = RemovalCause::of(changes.rest());
+        read.push(match changes.next().transpose().ok()? {
+            None => return Some(read),
+            Some(JournalChange::Put { key, value, meta }) => {
+                let (database, key) = named(key);
+                let expires_at = UNIX_EPOCH.checked_add(Duration::from_millis(meta.expires_at))?;
+                let expires_at = Some(expires_at).filter(|_| meta.expires_at > 0);
+                Change::Set { database, key, value: answer.slice_ref(value), expires_at }
+            }
+            Some(JournalChange::Remove { key }) => {
+                let (database, key) = named(key);
+                Change::Remove { database, key, cause }
+            }
+            Some(JournalChange::Clear { .. }) => Change::Clear { slots: slots.clone() },
+            Some(_) => return None,
+        });
+    }
+}
+
+/// Unix milliseconds of an expiry; 0 for none.
+pub(crate) fn expiry_ms(expires_at: Option<SystemTime>) -> u64 {
+    let ms = |at: SystemTime| at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+    expires_at.map_or(0, |at| ms(at).clamp(1, i64::MAX as u128) as u64)
+}

@@ -1,0 +1,98 @@
+//! `CHANGES cursor [BLOCK milliseconds] [BYTES bytes]`: the change feed for Redis clients.
+//!
+//! ```text
+//!   [cursor, "copying" | "behind" | "current", [change, …]]
+//!
+//!   ["set", database, key, value, unix ms of the expiry or 0]      ["clear", first slot, last slot]
+//!   ["remove", database, key, "deleted" | "expired" | "evicted"]   ["reset", first slot, last slot]
+//! ```
+
+use std::time::Duration;
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::reply::Reply;
+use gridkv_engine::store::RemovalCause;
+use gridkv_net::budget::Reservation;
+
+use super::batch::{Change, FeedState, expiry_ms};
+use super::{BATCH_BYTES, FeedRead, LEAST_BYTES, read};
+use crate::clients::Caller;
+use crate::commands::{Answered, LONGEST_WAIT, Refused, integer, word};
+use crate::cores::CoreRc;
+use crate::data::feed::cursor::ChangeCursor;
+
+const MOST_BYTES: usize = 16 << 20;
+const USAGE: &str = "ERR syntax error: CHANGES cursor [BLOCK milliseconds] [BYTES bytes]";
+const NOT_ALL_KEYS: &str = "NOPERM CHANGES shows every key of every database: the user needs the rule %R~*";
+
+/// Runs the command; `args` is its whole line.
+pub(crate) async fn answer(
+    core: &CoreRc,
+    caller: &Caller,
+    spec: &Spec,
+    args: &[&[u8]],
+    out: &mut dyn Reply,
+) -> Answered {
+    if caller.user.as_ref().is_some_and(|user| !user.rights.may_read_all(spec, args)) {
+        return Err(NOT_ALL_KEYS.into());
+    }
+    let mut reserved = Reservation::default();
+    let batch = read(core, parse(&args[1..])?, Some(&mut reserved)).await?;
+    out.array(3);
+    out.bulk(batch.cursor.to_string().as_bytes());
+    out.bulk(match batch.state {
+        FeedState::Copying => b"copying",
+        FeedState::Behind => b"behind",
+        FeedState::Current => b"current",
+    });
+    out.array(batch.changes.len());
+    batch.changes.iter().for_each(|change| write(change, out));
+    Ok(())
+}
+
+fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
+    let mut read = FeedRead { cursor: ChangeCursor::parse(args[0])?, bytes: BATCH_BYTES, patience: Duration::ZERO };
+    for option in args[1..].chunks(2) {
+        match *option {
+            [name, ms] if word(name, "block") => {
+                let ms = u64::try_from(integer(ms)?).map_err(|_| "ERR timeout is negative")?;
+                read.patience = if ms == 0 { LONGEST_WAIT } else { Duration::from_millis(ms).min(LONGEST_WAIT) };
+            }
+            [name, bytes] if word(name, "bytes") => {
+                let bytes = usize::try_from(integer(bytes)?).ok().filter(|it| (LEAST_BYTES..=MOST_BYTES).contains(it));
+                read.bytes = bytes.ok_or_else(|| format!("ERR BYTES must be from {LEAST_BYTES} to {MOST_BYTES}"))?;
+            }
+            _ => return Err(USAGE.into()),
+        }
+    }
+    Ok(read)
+}
+
+fn write(change: &Change, out: &mut dyn Reply) {
+    let mut begin = |len, kind: &str, number: u16| {
+        out.array(len);
+        out.bulk(kind.as_bytes());
+        out.integer(number.into());
+    };
+    match change {
+        Change::Set { database, key, value, expires_at } => {
+            begin(5, "set", (*database).into());
+            out.bulk(key);
+            out.bulk(value);
+            out.integer(expiry_ms(*expires_at) as i64);
+        }
+        Change::Remove { database, key, cause } => {
+            begin(4, "remove", (*database).into());
+            out.bulk(key);
+            out.bulk(match cause {
+                RemovalCause::Expired => b"expired",
+                RemovalCause::Evicted => b"evicted",
+                _ => b"deleted",
+            });
+        }
+        Change::Clear { slots } | Change::Reset { slots } => {
+            begin(3, if matches!(change, Change::Clear { .. }) { "clear" } else { "reset" }, *slots.start());
+            out.integer((*slots.end()).into());
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The change feed of the whole cluster: asks all shards, for `CHANGES` and for the crate.
+//!
+//! ```text
+//!   plan ── questions ──▶ the core of each shard ─┬─ solo: its own backlog
+//!        ◀─ answers ─────                         └─ a linearizable read of the log, on any replica
+//! ```
+//!
+//! Nothing is kept of a reader between two reads, and no writer knows of readers: one that waits asks again.
+//!
+//! | file | contains |
+//! |---|---|
+//! | `plan` | which shards are asked for how much, and the next cursor |
+//! | `batch` | what a reader gets |
+//! | `command` | `CHANGES` |
+//!
+//! Not here: what a shard answers ([`crate::data::feed`]).
+
+pub(crate) mod batch;
+pub(super) mod command;
+mod plan;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_lite::FutureExt;
+use futures_lite::future::Boxed;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
+
+pub(crate) use plan::slots_of;
+
+use crate::cluster::requests::{OrderReply, ShardOrder};
+use crate::cluster::{ClusterPart, Level};
+use crate::cores::CoreRc;
+use crate::cores::gather::{all_logged, on_core};
+use crate::data::feed::cursor::ChangeCursor;
+use crate::data::feed::wire::{FeedAnswer, FeedAsk, FeedQuestion};
+use crate::data::{CoreState, feed};
+use crate::{clock, executor};
+use batch::{Change, ChangeBatch, read_changes};
+use plan::{FeedPlan, UNREADABLE};
+
+/// The usual room of a batch, and the least.
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
+const LEAST_BYTES: usize = 1 << 10;
+/// A change is in memory as an answer, as a [`Change`] and in the reply; a short one takes more room in the last two.
+const COPIES: usize = 4;
+/// Most reads that one core has under way.
+const MOST_READS: usize = 128;
+/// The pause between two looks doubles from the first to the second, which holds for each 1024 shards.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
+
+const STOPPING: &str = "ERR this node is stopping";
+const TOO_MANY: &str = "TRYAGAIN too many readers of the change feed wait on this core: use fewer, or another node";
+const NO_LOG: &str = "ERR the change feed needs the replicated log, and this node is leaderless or not a member yet; \
+                      `gridkv-node admin replication log` switches a leaderless cluster";
+
+/// One read.
+#[derive(Debug)]
+pub(crate) struct FeedRead {
+    pub(crate) cursor: ChangeCursor,
+    /// Bytes of changes, about.
+    pub(crate) bytes: usize,
+    /// How long it waits if there are none.
+    pub(crate) patience: Duration,
+}
+
+/// Counts as a read under way until it is dropped.
+struct CountedRead<'a>(&'a CoreRc);
+
+impl Drop for CountedRead<'_> {
+    fn drop(&mut self) {
+        self.0.state.borrow_mut().feed.under_way -= 1;
+    }
+}
+
+/// Reads a batch. With `reserved` it is a client's, whose memory is limited.
+///
+/// # Errors
+/// The text for the reader, whose cursor still holds.
+pub(crate) async fn read(
+    core: &CoreRc,
+    FeedRead { cursor, bytes, patience }: FeedRead,
+    mut reserved: Option<&mut Reservation>,
+) -> Result<ChangeBatch, String> {
+    if core.state.borrow().feed.under_way >= MOST_READS {
+        return Err(TOO_MANY.to_owned());
+    }
+    core.state.borrow_mut().feed.under_way += 1;
+    let (_counted, keyspace, until) = (CountedRead(core), core.topology.owners.keyspace(), Instant::now() + patience);
+    let mut plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
+    let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
+    loop {
+        look(core, &mut plan, bytes, reserved.as_deref_mut(), !pause.is_zero()).await?;
+        let left = until.saturating_duration_since(Instant::now());
+        if !plan.is_quiet() || left.is_zero() || core.stopping() {
+            break;
+        }
+        reserved.iter_mut().for_each(|reserved| **reserved = Reservation::default());
+        pause = (2 * pause).clamp(PAUSES.0, longest);
+        executor::sleep(pause.min(left)).await;
+    }
+    let batch = plan.finish()?;
+    if !batch.changes.is_empty() && !all_logged(core).await {
+        return Err(STOPPING.to_owned());
+    }
+    let metrics = &mut core.state.borrow_mut().metrics;
+    metrics.feed_changes += batch.changes.len() as u64;
+    metrics.feed_resets += batch.changes.iter().filter(|change| matches!(change, Change::Reset { .. })).count() as u64;
+    Ok(batch)
+}
+
+/// A number for this cluster, which its cursors carry.
+fn source_of(core: &CoreRc) -> Result<u64, String> {
+    let cluster = core.cluster_part.borrow().as_ref().and_then(ClusterPart::log).map(|log| log.view().map.cluster);
+    let cluster = cluster.or(core.state.borrow().solo.then_some(0)).ok_or(NO_LOG)?;
+    // Solo cores need no name: their terms are random. But a reset must cover the slots that the reader was told of.
+    Ok(cluster ^ u64::from(core.topology.owners.keyspace().by_slots))
+}
+
+/// Asks the shards until the batch is complete. `is_waiting`: they had nothing a moment ago.
+async fn look(
+    core: &CoreRc,
+    plan: &mut FeedPlan,
+    mut bytes: usize,
+    mut reserved: Option<&mut Reservation>,
+    is_waiting: bool,
+) -> Result<(), String> {
+    let budget = core.state.borrow().mesh.budget().clone();
+    let mut reserve = |need| {
+        let Some(reserved) = &mut reserved else { return Ok(()) };
+        if budget.grant(reserved, need, Urgency::Next) { Ok(()) } else { Err(budget.refusal(reserved, need)) }
+    };
+    while let Err(refusal) = reserve(MemoryNeed::of(COPIES * bytes)) {
+        bytes = Some(bytes / 2).filter(|half| *half >= LEAST_BYTES).ok_or(refusal)?;
+    }
+    plan.look(bytes, clock::random_seed());
+    loop {
+        let mut refusal = None;
+        let round =
+            plan.next_round(|long| reserve(MemoryNeed::of_value(2 * long)).map_err(|it| refusal = Some(it)).is_ok());
+        refusal.into_iter().for_each(|why| plan.fail(why));
+        if round.is_empty() {
+            return Ok(());
+        }
+        for (shard, answer) in ask(core, round, is_waiting).await? {
+            plan.on_answer(shard, answer.await);
+        }
+        match plan.awaits_disk {
+            true => executor::sleep(PAUSES.0).await,
+            false => futures_lite::future::yield_now().await,
+        }
+    }
+}
+
+/// Gives each question to the core of its shard. With `skips_quiet`, a shard whose copy here has nothing new is left out.
+async fn ask(
+    core: &CoreRc,
+    mut questions: Vec<(ShardId, FeedQuestion)>,
+    skips_quiet: bool,
+) -> Result<Vec<(ShardId, Boxed<OrderReply>)>, String> {
+    let (owners, mut answers) = (&core.topology.owners, Vec::new());
+    let owner_of = |shard| owners.owner_of(owners.keyspace().first_hash(shard)).index();
+    while let Some(owner) = questions.first().map(|(shard, _)| owner_of(*shard)) {
+        let its: Vec<_> = questions.extract_if(.., |(shard, _)| owner_of(*shard) == owner).collect();
+        let begin = move |core: &CoreRc| {
+            let asked = its.into_iter().filter(|(shard, question)| !(skips_quiet && is_quiet(core, *shard, question)));
+            asked.map(|(shard, question)| (shard, ask_here(core, shard, &question.to_bytes()))).collect::<Vec<_>>()
+        };
+        answers.extend(on_core(core, owner, begin).await.ok_or(STOPPING)?);
+    }
+    Ok(answers)
+}
+
+fn ask_here(core: &CoreRc, shard: ShardId, question: &[u8]) -> Boxed<OrderReply> {
+    if !core.state.borrow().solo {
+        return core.order_shard(shard, ShardOrder::Feed(question), Level::All).boxed();
+    }
+    let CoreState { store, now, .. } = &mut *core.state.borrow_mut();
+    if store.is_tiered() {
+        // The turn has the disk read what is asked for.
+        core.kick();
+    }
+    std::future::ready(feed::run_order(store, None, shard, question, *now)).boxed()
+}
+
+/// Whether this core has a copy of a shard that ends at the reader's mark.
+fn is_quiet(core: &CoreRc, shard: ShardId, question: &FeedQuestion) -> bool {
+    let FeedAsk::Changes(Some(mark)) = question.ask else { return false };
+    let part = core.cluster_part.borrow();
+    let log = part.as_ref().and_then(ClusterPart::log).filter(|_| !core.state.borrow().solo);
+    let copy = log.filter(|log| log.view().map.placement(shard).is_readable(log.view().me)).map(|log| log.copy(shard));
+    copy.is_some_and(|copy| copy.is_whole && copy.last == mark.at && mark.offset == 0 && mark.copy.is_none())
+}
+
+/// Some keys of each shard from its hash on, as [`Change::Set`]s without values; and where the shards that have more go
+/// on.
+///
+/// # Errors
+/// The text for the caller.
+pub(crate) async fn list_keys(core: &CoreRc, from: Vec<KeyHash>) -> Result<(Vec<Change>, Vec<KeyHash>), String> {
+    source_of(core)?;
+    // Also room for the longest keys.
+    let (keyspace, room) = (core.topology.owners.keyspace(), 256 << 10);
+    let questions = from.iter().map(|&from| (keyspace.shard(from), FeedQuestion { ask: FeedAsk::Keys(from), room }));
+    let (mut keys, mut next) = (Vec::new(), Vec::new());
+    for (shard, answer) in ask(core, questions.collect(), false).await? {
+        let bytes = Bytes::from(answer.await?);
+        let answer = FeedAnswer::read(&bytes).ok_or(UNREADABLE)?;
+        keys.extend(read_changes(&bytes, answer.changes, &slots_of(keyspace, shard)).ok_or(UNREADABLE)?);
+        next.extend(answer.mark.copy.filter(|hash| keyspace.shard(*hash) == shard));
+    }
+    Ok((keys, next))
+}

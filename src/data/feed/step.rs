@@ -1,0 +1,292 @@
+//! What one shard gives a reader of the change feed, in one step of bounded size and work.
+//!
+//! ```text
+//!   records   ──────── mark ═══ changes ═══ last        first the changes behind the mark,
+//!   hashes    ═══ copied ═══ mark ═ page ═ ┄┄┄┄┄┄       then, if none is left, a page of the copy
+//! ```
+//!
+//! So a page shows the shard exactly at the mark's record. Changes of keys whose page is still to come are left out.
+//!
+//! A reader gets only whole entries. For a change of a part, or of the expiry alone, the entry is looked up; if it has
+//! changed again, the later change tells. A copy may have let the key expire meanwhile, and could not mend it.
+//!
+//! It must run as a linearizable read: on a primary it shows the tail.
+
+use gridkv_cluster::log::ShardRecords;
+use gridkv_cluster::outbox::Failure;
+use gridkv_engine::Millis;
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::journal::{Changes, JournalChange};
+use gridkv_engine::store::{CopyEnd, CopyRoom, PageObstacle, Store, key_of};
+
+use super::cursor::ShardMark;
+use super::wire::{FeedAnswer, FeedAsk, ShardProgress};
+
+/// A step looks at one record, change or entry for so many bytes of its room, within these bounds.
+const BYTES_PER_LOOK: usize = 32;
+const LOOKS: (usize, usize) = (16, 4096);
+
+/// The tickets under which a shard's cold values are read: for changes, and for pages. Nobody waits for them; readers
+/// ask again.
+pub(super) fn tickets(shard: ShardId) -> [u64; 2] {
+    [0, 1].map(|kind| 1 << 62 | kind << 16 | u64::from(shard.0))
+}
+
+/// One answer while it is made.
+pub(super) struct ShardStep {
+    shard: ShardId,
+    room: usize,
+    looks: usize,
+    now: Millis,
+    changes: Vec<u8>,
+    /// For each of its [`tickets`], whether it has taken the cold values that were read.
+    pub(super) has_taken: [bool; 2],
+}
+
+impl ShardStep {
+    pub(super) fn new(shard: ShardId, room: usize, now: Millis) -> ShardStep {
+        let looks = (room / BYTES_PER_LOOK).clamp(LOOKS.0, LOOKS.1);
+        ShardStep { shard, room, looks, now, changes: Vec::new(), has_taken: [false; 2] }
+    }
+
+    /// The answer to [`FeedAsk::Keys`].
+    pub(super) fn keys(&mut self, store: &mut Store, from: KeyHash) -> Result<Vec<u8>, String> {
+        let mut mark = ShardMark { copy: Some(from), ..ShardMark::default() };
+        let progress = self.page(store, &mut mark, None);
+        self.finish(mark, progress)
+    }
+
+    /// The answer to any other question.
+    pub(super) fn answer(
+        &mut self,
+        store: &mut Store,
+        records: &dyn ShardRecords,
+        ask: FeedAsk,
+    ) -> Result<Vec<u8>, String> {
+        let now = ShardMark { at: records.last(), offset: 0, copy: None };
+        let mut mark = match ask {
+            FeedAsk::Changes(Some(mark)) => mark,
+            FeedAsk::Changes(None) => ShardMark { copy: Some(KeyHash::MIN), ..now },
+            FeedAsk::Now | FeedAsk::Keys(_) => now,
+        };
+        let progress = match self.follow(store, records, &mut mark) {
+            Ok(ShardProgress::Through) => self.page(store, &mut mark, Some(tickets(self.shard)[1])),
+            progress => progress,
+        };
+        self.finish(mark, progress)
+    }
+
+    fn finish(&mut self, mark: ShardMark, progress: Result<ShardProgress, PageObstacle>) -> Result<Vec<u8>, String> {
+        let progress = match progress {
+            Ok(progress) => progress,
+            Err(PageObstacle::Awaited(_)) => ShardProgress::Awaiting(self.left()),
+            Err(_) => return Err(Failure::Unreadable { shard: self.shard.0 }.to_string()),
+        };
+        Ok(FeedAnswer::finish(std::mem::take(&mut self.changes), mark, progress))
+    }
+
+    fn left(&self) -> usize {
+        self.room - self.changes.len()
+    }
+
+    /// Adds the changes behind a mark, and moves it.
+    fn follow(
+        &mut self,
+        store: &mut Store,
+        records: &dyn ShardRecords,
+        mark: &mut ShardMark,
+    ) -> Result<ShardProgress, PageObstacle> {
+        if records.term_at(mark.at.index) != Some(mark.at.term) {
+            return Ok(ShardProgress::Lost);
+        }
+        while mark.offset > 0 || mark.at.index < records.last().index {
+            let index = mark.at.index + u64::from(mark.offset == 0);
+            let (Some(term), Some(record)) = (records.term_at(index), records.changes(index)) else {
+                return Ok(ShardProgress::Lost);
+            };
+            let Some(mut rest) = record.get(mark.offset as usize..) else { return Ok(ShardProgress::Lost) };
+            loop {
+                if self.looks == 0 {
+                    return Ok(ShardProgress::More(0));
+                }
+                self.looks -= 1;
+                let mut changes = Changes::new(rest);
+                let Ok(change) = changes.next().transpose() else { return Ok(ShardProgress::Lost) };
+                let bytes;
+                (bytes, rest) = rest.split_at(rest.len() - changes.rest().len());
+                if let Some(change) = change
+                    && let Some(end) = self.add(store, change, bytes, mark.copy)?
+                {
+                    return Ok(end);
+                }
+                (mark.at.term, mark.at.index) = (term, index);
+                mark.offset = if rest.is_empty() { 0 } else { (record.len() - rest.len()) as u32 };
+                if rest.is_empty() {
+                    break;
+                }
+            }
+        }
+        Ok(ShardProgress::Through)
+    }
+
+    /// Adds a change with these bytes, or leaves it out. Otherwise returns why the step ends before it.
+    fn add(
+        &mut self,
+        store: &mut Store,
+        change: JournalChange<'_>,
+        bytes: &[u8],
+        copy: Option<KeyHash>,
+    ) -> Result<Option<ShardProgress>, PageObstacle> {
+        let is_whole = matches!(change, JournalChange::Put { .. } | JournalChange::Remove { .. });
+        // Only a forged offset leads to a key of another shard.
+        match key_of(&change).filter(|_| copy.is_some() || !is_whole).map(|key| store.locate(key)) {
+            Some(hash) if store.keyspace().shard(hash) != self.shard => return Ok(Some(ShardProgress::Lost)),
+            Some(hash) if copy.is_some_and(|copy| hash >= copy) => return Ok(None),
+            _ => {}
+        }
+        Ok(match change {
+            JournalChange::Meta { key, meta } | JournalChange::Patch { key, meta, .. } => {
+                let before = self.changes.len();
+                let room = CopyRoom { bytes: self.left(), entries: 1, ticket: Some(tickets(self.shard)[0]) };
+                let end = store.copy_entry((key, meta.version), room, &mut self.changes)?;
+                self.has_taken[0] |= self.changes.len() > before;
+                end.next.map(|_| ShardProgress::More(end.needs))
+            }
+            _ if !is_whole && change != (JournalChange::Clear { shard: self.shard }) => Some(ShardProgress::Lost),
+            _ if bytes.len() > self.left() => Some(ShardProgress::More(bytes.len())),
+            _ => {
+                self.changes.extend_from_slice(bytes);
+                None
+            }
+        })
+    }
+
+    /// Adds the next page of a copy, if one is under way, and moves the mark. Without a ticket it has no values.
+    fn page(
+        &mut self,
+        store: &mut Store,
+        mark: &mut ShardMark,
+        ticket: Option<u64>,
+    ) -> Result<ShardProgress, PageObstacle> {
+        let Some(from) = mark.copy else { return Ok(ShardProgress::Through) };
+        let from = from.clamp(store.keyspace().first_hash(self.shard), store.keyspace().last_hash(self.shard));
+        let room = CopyRoom { bytes: self.left(), entries: self.looks.max(1), ticket };
+        let CopyEnd { next, needs } = store.copy_entries(self.shard, (from, self.now), room, &mut self.changes)?;
+        (mark.copy, self.has_taken[1]) = (next, ticket.is_some());
+        Ok(next.map_or(ShardProgress::Through, |_| ShardProgress::More(needs)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use gridkv_engine::backend::Registry;
+    use gridkv_engine::store::StoreConfig;
+    use proptest::prelude::*;
+
+    use super::super::run_order;
+    use super::super::wire::FeedQuestion;
+    use super::*;
+
+    /// A store, and a reader of the one shard that is written.
+    struct Pair {
+        store: Store,
+        mark: Option<ShardMark>,
+        mirror: BTreeMap<Vec<u8>, (Vec<u8>, Millis)>,
+        now: Millis,
+    }
+
+    fn key(number: u8) -> Vec<u8> {
+        format!("{{a}}{number}").into_bytes()
+    }
+
+    impl Pair {
+        fn new(backlog: usize) -> Pair {
+            let config = StoreConfig::default();
+            let mut store = Store::new(config.clone(), Registry::default().make("memory", &config.backend()).unwrap());
+            store.limit_backlog(backlog);
+            Pair { store, mark: None, mirror: BTreeMap::new(), now: 1 }
+        }
+
+        fn read(&mut self, room: usize) -> ShardProgress {
+            let shard = self.store.keyspace().shard(self.store.locate(&key(0)));
+            let question = FeedQuestion { ask: FeedAsk::Changes(self.mark), room }.to_bytes();
+            let bytes = run_order(&mut self.store, None, shard, &question, self.now).unwrap();
+            let FeedAnswer { changes, mark, progress } = FeedAnswer::read(&bytes).unwrap();
+            assert!(changes.len() <= room);
+            // A copy lets its keys expire by itself.
+            self.mirror.retain(|_, (_, expires_at)| *expires_at == 0 || *expires_at > self.now);
+            for change in Changes::new(changes) {
+                match change.unwrap() {
+                    JournalChange::Put { key, value, meta } => {
+                        self.mirror.insert(key.to_vec(), (value.to_vec(), meta.expires_at));
+                    }
+                    JournalChange::Remove { key } => drop(self.mirror.remove(key)),
+                    JournalChange::Clear { .. } => self.mirror.clear(),
+                    other => panic!("{other:?}"),
+                }
+            }
+            self.mark = Some(mark).filter(|_| progress != ShardProgress::Lost);
+            if self.mark.is_none() {
+                self.mirror.clear();
+            }
+            progress
+        }
+
+        fn assert_equal(&mut self) {
+            for key in (0..40).map(key) {
+                let here = self.store.peek(self.store.locate(&key), &key, self.now);
+                let there = self.mirror.get(&key).filter(|(_, at)| *at == 0 || *at > self.now);
+                assert_eq!(there.cloned(), here.map(|entry| (entry.value.to_vec(), entry.expires_at)), "{key:?}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_reader_that_is_through_has_what_the_store_has(
+            backlog in prop_oneof![Just(600), Just(16 << 20)],
+            steps in prop::collection::vec((0u8..40, 0u8..40, 0usize..150), 0..300),
+        ) {
+            let mut pair = Pair::new(backlog);
+            for (nth, (kind, number, size)) in steps.into_iter().enumerate() {
+                let (Pair { store, now, .. }, name) = (&mut pair, key(number));
+                let (hash, soon) = (store.locate(&name), *now + 1 + size as u64 / 10);
+                match kind {
+                    0..10 => drop(store.set(hash, &name, &vec![nth as u8; size], 0, *now).unwrap()),
+                    10..15 => drop(store.set(hash, &name, &vec![nth as u8; size], soon, *now).unwrap()),
+                    15..19 => drop(store.edit(hash, &name, size..size + 1, *now, &mut |it| it[0] = nth as u8).unwrap()),
+                    19..24 => drop(store.set_expiry(hash, &name, soon * u64::from(kind % 2), *now).unwrap()),
+                    24..27 => drop(store.delete(hash, &name, *now).unwrap()),
+                    27 if number > 0 => drop(store.rename((hash, &name), (store.locate(&key(0)), &key(0)), *now)),
+                    28 if size < 20 => store.clear(*now).unwrap(),
+                    29 => drop(store.sweep(*now, 1000)),
+                    30..33 => *now += 3,
+                    _ if pair.read(2 * size) == ShardProgress::Through => pair.assert_equal(),
+                    _ => {}
+                }
+            }
+            let mut room = 0;
+            let is_through = (0..1000).any(|_| match pair.read(room) {
+                ShardProgress::More(needs) => { room = needs; false }
+                progress => progress == ShardProgress::Through,
+            });
+            prop_assert!(is_through, "the room that a step asks for takes it further");
+            pair.assert_equal();
+        }
+
+        #[test]
+        fn a_forged_mark_gets_an_answer(index in 0u64..4, offset in 0u32..400, copy: Option<u64>, value: [u8; 32]) {
+            let mut pair = Pair::new(16 << 20);
+            pair.read(1000);
+            for name in (0..5).map(key) {
+                pair.store.set(pair.store.locate(&name), &name, &value.map(|byte| byte % 6), 0, 1).unwrap();
+            }
+            let mark = pair.mark.as_mut().unwrap();
+            (mark.at.index, mark.offset, mark.copy) = (index, offset, copy.map(KeyHash));
+            prop_assert!(index <= 1 || pair.read(1000) == ShardProgress::Lost);
+            pair.read(1000);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! A question of the change feed to one shard, and the answer, as bytes. Pure. Both may come from another node.
+//!
+//! ```text
+//!   question   kind:u8 │ room:u32 │ mark                        the mark of `Keys` has only its hash
+//!   answer     changes │ mark │ needs:u32 │ state:u8 │ length of the mark:u8
+//! ```
+//!
+//! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`.
+
+use gridkv_engine::hash::KeyHash;
+
+use super::cursor::{ShardMark, read_mark, take, write_mark};
+
+/// What a shard is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FeedAsk {
+    /// What follows a mark. Without one, a copy begins.
+    Changes(Option<ShardMark>),
+    /// The mark behind all that the shard has.
+    Now,
+    /// Its keys from a hash on, without values. The answer's mark has the hash to go on with.
+    Keys(KeyHash),
+}
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FeedQuestion {
+    pub(crate) ask: FeedAsk,
+    /// Most bytes of the answer's changes.
+    pub(crate) room: usize,
+}
+
+impl FeedQuestion {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
+        let (kind, mark) = match self.ask {
+            FeedAsk::Changes(mark) => (0, mark),
+            FeedAsk::Now => (1, None),
+            FeedAsk::Keys(from) => (2, Some(ShardMark { copy: Some(from), ..ShardMark::default() })),
+        };
+        let mut bytes = vec![kind];
+        bytes.extend((self.room as u32).to_le_bytes());
+        write_mark(mark, &mut 0, &mut bytes);
+        bytes
+    }
+
+    pub(super) fn read(mut bytes: &[u8]) -> Option<FeedQuestion> {
+        let ([kind], room) = (take(&mut bytes)?, u32::from_le_bytes(take(&mut bytes)?) as usize);
+        let ask = match (kind, read_mark(&mut bytes, &mut 0)?) {
+            (0, mark) => FeedAsk::Changes(mark),
+            (1, None) => FeedAsk::Now,
+            (2, Some(mark)) => FeedAsk::Keys(mark.copy?),
+            _ => return None,
+        };
+        bytes.is_empty().then_some(FeedQuestion { ask, room })
+    }
+}
+
+/// Why an answer ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShardProgress {
+    /// The reader has all.
+    Through,
+    /// There is more, and its first change needs so many bytes, if that is known.
+    More(usize),
+    /// Values are being read from disk, for so much room.
+    Awaiting(usize),
+    /// The records behind the reader's mark are gone, or that mark is not of this shard's history.
+    Lost,
+}
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FeedAnswer<'a> {
+    pub(crate) changes: &'a [u8],
+    pub(crate) mark: ShardMark,
+    pub(crate) progress: ShardProgress,
+}
+
+impl FeedAnswer<'_> {
+    /// Makes an answer of its changes.
+    pub(crate) fn finish(mut changes: Vec<u8>, mark: ShardMark, progress: ShardProgress) -> Vec<u8> {
+        let (state, needs) = match progress {
+            ShardProgress::Through => (0, 0),
+            ShardProgress::More(needs) => (1, needs as u32),
+            ShardProgress::Awaiting(room) => (2, room as u32),
+            ShardProgress::Lost => (3, 0),
+        };
+        let start = changes.len();
+        write_mark(Some(mark), &mut 0, &mut changes);
+        let mark_len = (changes.len() - start) as u8;
+        changes.extend(needs.to_le_bytes().into_iter().chain([state, mark_len]));
+        changes
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> Option<FeedAnswer<'_>> {
+        let (bytes, &[a, b, c, d, state, mark_len]) = bytes.split_last_chunk()?;
+        let (changes, mut mark) = bytes.split_at(bytes.len().checked_sub(mark_len.into())?);
+        let needs = u32::from_le_bytes([a, b, c, d]) as usize;
+        let progress = match state {
+            0 => ShardProgress::Through,
+            1 => ShardProgress::More(needs),
+            2 => ShardProgress::Awaiting(needs),
+            3 => ShardProgress::Lost,
+            _ => return None,
+        };
+        Some(FeedAnswer { changes, mark: read_mark(&mut mark, &mut 0)??, progress })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_cluster::ids::LogPosition;
+
+    use super::*;
+
+    #[test]
+    fn the_bytes_between_nodes_stay_as_they_are() {
+        let mark = ShardMark { at: LogPosition { term: 2, index: 130 }, offset: 5, copy: None };
+        let question = FeedQuestion { ask: FeedAsk::Changes(Some(mark)), room: 256 };
+        let bytes = question.to_bytes();
+        assert_eq!(bytes, [0, 0, 1, 0, 0, 7, 2, 130, 1, 5]);
+        assert_eq!(FeedQuestion::read(&bytes), Some(question));
+        assert!((0..bytes.len()).all(|cut| FeedQuestion::read(&bytes[..cut]).is_none()));
+
+        let (progress, changes) = (ShardProgress::More(9), &b"c"[..]);
+        let bytes = FeedAnswer::finish(changes.to_vec(), mark, progress);
+        assert_eq!(bytes, [b'c', 7, 2, 130, 1, 5, 9, 0, 0, 0, 1, 5]);
+        assert_eq!(FeedAnswer::read(&bytes), Some(FeedAnswer { changes, mark, progress }));
+        assert!((2..bytes.len()).all(|cut| FeedAnswer::read(&bytes[cut..]).is_none()));
+    }
+}

@@ -1,0 +1,164 @@
+//! Writes the changes of a feed to this node's cluster, as ordinary writes.
+//!
+//! Only the last change of each key is written, and none that a later one wipes out. So first the wiped slots are
+//! emptied, and then all other writes can travel at once, in any order.
+
+use std::collections::HashSet;
+
+use gridkv_engine::database::Database;
+use gridkv_engine::hash::{KeyHash, SLOTS, ShardId, slot_of};
+use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
+use gridkv_net::request::Request;
+
+use super::blocking::{Blocking, block_on};
+use super::{check_key, check_value, hop};
+use crate::commands::changes::batch::expiry_ms;
+use crate::commands::changes::{list_keys, slots_of};
+use crate::data::LOCAL;
+use crate::data::replies::OwnedReply;
+use crate::{Change, Error, GridKv};
+
+/// Shards whose keys are listed and deleted at the same time.
+const SHARDS_AT_ONCE: usize = 16;
+
+/// A key with its database, and its new value and expiry, unless it goes.
+type KeyWrite<'a> = (u8, &'a [u8], Option<(&'a [u8], u64)>);
+
+/// What some changes amount to.
+#[derive(Debug, Default, PartialEq)]
+struct NetChanges<'a> {
+    /// By slot, whether it is emptied; empty if none is.
+    wiped: Vec<bool>,
+    writes: Vec<KeyWrite<'a>>,
+}
+
+impl<'a> NetChanges<'a> {
+    fn of(changes: &'a [Change]) -> NetChanges<'a> {
+        let (mut net, mut seen) = (NetChanges::default(), HashSet::with_capacity(changes.len()));
+        for change in changes.iter().rev() {
+            let write: KeyWrite<'_> = match change {
+                Change::Set { database, key, value, expires_at } => {
+                    (*database, key, Some((value, expiry_ms(*expires_at))))
+                }
+                Change::Remove { database, key, .. } => (*database, key, None),
+                Change::Clear { slots } | Change::Reset { slots } => {
+                    net.wiped.resize(SLOTS.into(), false);
+                    slots.clone().filter(|slot| *slot < SLOTS).for_each(|slot| net.wiped[usize::from(slot)] = true);
+                    continue;
+                }
+            };
+            if !net.is_wiped(write.1) && seen.insert((write.0, write.1)) {
+                net.writes.push(write);
+            }
+        }
+        net.writes.reverse();
+        net
+    }
+
+    fn is_wiped(&self, key: &[u8]) -> bool {
+        !self.wiped.is_empty() && self.wiped[usize::from(slot_of(key))]
+    }
+}
+
+impl GridKv {
+    /// Writes changes of [another node's feed](GridKv::changes) here, with ordinary writes. The two may differ in their
+    /// nodes, cores, shards and backends.
+    ///
+    /// **[`Change::Reset`] and [`Change::Clear`] delete this cluster's keys** of their slots, whoever wrote them. A feed
+    /// from the start begins with a reset of all slots. So a mirror must have no data of its own.
+    ///
+    /// # Errors
+    /// Those of [`GridKv::set`]. Some changes may be written: apply the same ones again, before any later ones. A
+    /// leaderless cluster refuses `Reset` and `Clear`.
+    pub async fn apply(&self, changes: &[Change]) -> Result<(), Error> {
+        let net = NetChanges::of(changes);
+        // Changes that cannot be written are refused before any key is deleted.
+        let writes = self.requests_for(&net.writes)?;
+        if !net.wiped.is_empty() {
+            self.wipe(&net).await?;
+        }
+        self.write_all(writes, net.writes.len()).await
+    }
+
+    async fn wipe(&self, net: &NetChanges<'_>) -> Result<(), Error> {
+        let keyspace = self.topology().owners.keyspace();
+        let is_meant = |shard: &ShardId| slots_of(keyspace, *shard).any(|slot| net.wiped[usize::from(slot)]);
+        let shards = (0..keyspace.shards.get()).map(ShardId).filter(is_meant);
+        let mut left: Vec<KeyHash> = shards.map(|shard| keyspace.first_hash(shard)).collect();
+        while !left.is_empty() {
+            let from = left.split_off(left.len().saturating_sub(SHARDS_AT_ONCE));
+            let listed = self.on_core(0, move |handle| async move { list_keys(handle.core(), from).await }).await?;
+            let (keys, next) = listed.map_err(|why| Error::from_reply(why.as_bytes()))?;
+            let removal = |key| match key {
+                &Change::Set { database, ref key, .. } if net.is_wiped(key) => Some((database, &key[..], None)),
+                _ => None,
+            };
+            let removals: Vec<KeyWrite<'_>> = keys.iter().filter_map(removal).collect();
+            self.write_all(self.requests_for(&removals)?, removals.len()).await?;
+            left.extend(next);
+        }
+        Ok(())
+    }
+
+    /// A batch for each core.
+    fn requests_for(&self, writes: &[KeyWrite<'_>]) -> Result<Vec<Batch>, Error> {
+        let (owners, cores) = (&self.topology().owners, self.cores());
+        let mut batches: Vec<Batch> = (0..cores).map(|_| hop::batch_for(writes.len() / cores)).collect();
+        for (index, &(database, key, entry)) in (0..).zip(writes) {
+            let no_database = || Error::Reply(format!("ERR there is no database {database}: the last one is 15"));
+            let key: &[u8] = &Database::new(database.into()).ok_or_else(no_database)?.inner(key);
+            check_key(key)?;
+            entry.iter().try_for_each(|(value, _)| check_value(value))?;
+            let hash = owners.keyspace().locate(key);
+            let head = FrameHead { conn: LOCAL, hash: hash.0, index, ..FrameHead::default() };
+            let request =
+                entry.map_or(Request::Delete(key), |(value, expires_at)| Request::Set(key, value, expires_at));
+            request.write(head, &mut batches[owners.owner_of(hash).index()]);
+        }
+        Ok(batches)
+    }
+
+    async fn write_all(&self, batches: Vec<Batch>, writes: usize) -> Result<(), Error> {
+        let done = |reply: OwnedReply| if reply.status == ReplyStatus::Integer { Ok(()) } else { reply.done() };
+        self.collect(batches, writes, done).await?.into_iter().collect()
+    }
+}
+
+impl Blocking {
+    /// See [`GridKv::apply`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn apply(&self, changes: &[Change]) -> Result<(), Error> {
+        block_on(self.db.apply(changes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RemovalCause;
+
+    #[test]
+    fn only_the_last_change_of_a_key_is_written_unless_its_slot_is_wiped_later() {
+        let set = |database, key: &'static str, value: &'static str| Change::Set {
+            database,
+            key: key.into(),
+            value: value.into(),
+            expires_at: None,
+        };
+        let changes = [
+            set(0, "{a}old", "1"),
+            set(0, "b", "1"),
+            set(1, "b", "2"),
+            Change::Reset { slots: slot_of(b"a")..=slot_of(b"a") },
+            set(0, "{a}new", "3"),
+            Change::Remove { database: 0, key: "b".into(), cause: RemovalCause::Expired },
+        ];
+        let net = NetChanges::of(&changes);
+        let expected: [KeyWrite<'_>; 3] =
+            [(1, b"b", Some((b"2", 0))), (0, b"{a}new", Some((b"3", 0))), (0, b"b", None)];
+        assert_eq!(net.writes, expected);
+        assert_eq!(net.wiped.iter().filter(|is_wiped| **is_wiped).count(), 1);
+    }
+}
