@@ -78,6 +78,9 @@ pub(crate) struct NodeArgs {
     /// Number of shards in the cluster
     #[arg(long, default_value = "256", value_name = "COUNT", help_heading = "Nodes")]
     shards: u32,
+    /// A further flag for every node, such as --node-flag=--spin=0us; may be repeated
+    #[arg(long = "node-flag", allow_hyphen_values = true, value_name = "FLAG", help_heading = "Nodes")]
+    flags: Vec<String>,
     /// The name of this cluster's own folder in `folder`, if several share that.
     #[arg(skip)]
     part: Option<&'static str>,
@@ -86,7 +89,7 @@ pub(crate) struct NodeArgs {
 impl NodeArgs {
     /// The usual settings, for one of several clusters.
     pub(crate) fn in_folder(node: Option<PathBuf>, folder: PathBuf) -> NodeArgs {
-        NodeArgs { node, folder: Some(folder), log_level: "warn".into(), shards: 256, part: None }
+        NodeArgs { node, folder: Some(folder), log_level: "warn".into(), shards: 256, flags: Vec::new(), part: None }
     }
 
     /// The same settings for one of several clusters, each with a folder of its own in the common one.
@@ -247,7 +250,7 @@ impl NodeProcesses {
         if place.has_directory {
             line.extend(["--dir".to_owned(), dir.display().to_string()]);
         }
-        line.extend(self.flags.iter().cloned());
+        line.extend(self.flags.iter().chain(&self.args.flags).cloned());
         for &seed in seeds {
             line.extend(["--seed".to_owned(), self.places[seed].peer.to_string()]);
         }
@@ -536,7 +539,7 @@ mod tests {
     fn idle() -> NodeProcesses {
         let child = Command::new("sleep").arg("600").stdin(Stdio::null()).process_group(0).spawn();
         NodeProcesses {
-            args: NodeArgs { node: None, folder: None, log_level: "info".into(), shards: 1, part: None },
+            args: NodeArgs::in_folder(None, PathBuf::new()),
             flags: Vec::new(),
             mode: None,
             program: "sleep".into(),
