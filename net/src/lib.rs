@@ -25,6 +25,7 @@
 //! | [`sleeper`] | how a core waits, and what ends the wait |
 //! | [`system`] | what takes the place of Linux's own calls on other systems |
 //! | [`text`] | how the text files that people write are read, whatever saved them |
+//! | [`transport`] | what carries the bytes of a link: the trait, and those that are built in |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
 pub mod budget;
@@ -45,4 +46,5 @@ pub mod signal;
 pub mod sleeper;
 pub mod system;
 pub mod text;
+pub mod transport;
 pub mod trust;

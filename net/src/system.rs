@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 pub use this::alarm;
-pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, take_name};
+pub(crate) use this::{TakenName, keep_alarm_working, limit_tcp_unsent, set_tcp_min_rto, take_name};
 
 #[cfg(target_os = "linux")]
 use linux as this;
@@ -31,8 +31,10 @@ pub fn silence_alarm(heard: BorrowedFd<'_>) {
 
 #[cfg(target_os = "linux")]
 mod linux {
+    use std::os::fd::AsRawFd;
     use std::os::linux::net::SocketAddrExt;
     use std::os::unix::net::{SocketAddr, UnixDatagram};
+    use std::time::Duration;
 
     use rustix::event::{EventfdFlags, eventfd};
 
@@ -52,6 +54,24 @@ mod linux {
 
     pub(crate) fn limit_tcp_unsent(socket: &socket2::Socket, bytes: usize) -> io::Result<()> {
         socket.set_tcp_notsent_lowat(bytes.min(i32::MAX as usize) as u32)
+    }
+
+    /// Options of Linux 6.15, which neither `libc` nor `socket2` names.
+    const TCP_RTO_MIN_US: libc::c_int = 45;
+    const TCP_DELACK_MAX_US: libc::c_int = 46;
+
+    /// Sets the shortest retransmission timeout, and the longest delay of an acknowledgement: a later one would look
+    /// like a loss. The kernel takes two of its ticks to 200 ms.
+    pub(crate) fn set_tcp_min_rto(socket: &socket2::Socket, time: Duration) -> io::Result<()> {
+        let micros = libc::c_int::try_from(time.as_micros()).unwrap_or(libc::c_int::MAX);
+        let (value, len) = ((&raw const micros).cast(), size_of_val(&micros) as libc::socklen_t);
+        for option in [TCP_DELACK_MAX_US, TCP_RTO_MIN_US] {
+            // SAFETY: the socket is borrowed, so it is open; the kernel reads `len` bytes of `micros` during the call.
+            if unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, option, value, len) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+        Ok(())
     }
 
     pub(crate) type TakenName = UnixDatagram;
@@ -91,6 +111,11 @@ mod portable {
     #[cfg(not(target_os = "linux"))]
     pub(crate) fn limit_tcp_unsent(_: &socket2::Socket, _: usize) -> io::Result<()> {
         Ok(())
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn set_tcp_min_rto(_: &socket2::Socket, _: std::time::Duration) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     pub(crate) type TakenName = File;

@@ -87,6 +87,7 @@ use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, Rece
 use listen::{Listener, WatchedDescriptor};
 use tls::TlsFault;
 
+use crate::system::set_tcp_min_rto;
 use crate::trust::TlsKeys;
 
 /// Size of a ring.
@@ -361,28 +362,19 @@ impl Ring {
     /// port that was chosen for port 0. Call [`probe_port`] once before: otherwise a second process on the same
     /// port goes unnoticed.
     pub fn listen(&mut self, addr: SocketAddr, backlog: i32) -> Result<(ListenerId, SocketAddr), RingError> {
-        self.listen_for(ConnectionClass::Client, addr, backlog)
+        let (socket, actual) = socket::listener(addr, backlog)?;
+        Ok((self.inner.add_listener(socket, ConnectionClass::Client, false), actual))
     }
 
     /// As [`Ring::listen`], for connections that count against [`MAX_PEERS`].
     pub fn listen_for_peers(&mut self, addr: SocketAddr, backlog: i32) -> Result<(ListenerId, SocketAddr), RingError> {
-        self.listen_for(ConnectionClass::Peer, addr, backlog)
+        self.port().listen_for_peers(addr, backlog, None)
     }
 
     /// Accepts clients on a Unix socket, in turns with the rings of other cores.
     pub fn listen_locally(&mut self, local: &LocalSocket) -> Result<ListenerId, RingError> {
         let socket = local.duplicate().map_err(|source| RingError::Setup { what: "share a Unix socket", source })?;
         Ok(self.inner.add_listener(socket, ConnectionClass::Client, true))
-    }
-
-    fn listen_for(
-        &mut self,
-        class: ConnectionClass,
-        addr: SocketAddr,
-        backlog: i32,
-    ) -> Result<(ListenerId, SocketAddr), RingError> {
-        let (socket, actual) = socket::listener(addr, backlog)?;
-        Ok((self.inner.add_listener(socket, class, false), actual))
     }
 
     /// Decides whether connections that `listener` accepts from now on are encrypted.
@@ -399,20 +391,13 @@ impl Ring {
     /// connections. The ring does not read from it: the owner does, through its own non-blocking descriptor of the
     /// same socket.
     pub fn watch(&mut self, fd: OwnedFd) -> WatchId {
-        self.watch_as(fd, false)
+        self.port().watch_as(fd, false)
     }
 
     /// Ends a [`Ring::wait`], or wakes who sleeps on [`Ring::wake_fd`], each time that somebody rings this
     /// [alarm](crate::system::alarm). The owner does not read it.
     pub fn watch_alarm(&mut self, eventfd: OwnedFd) {
-        self.watch_as(eventfd, true);
-    }
-
-    fn watch_as(&mut self, fd: OwnedFd, is_alarm: bool) -> WatchId {
-        let index = self.inner.watches.len() as u32;
-        self.inner.watches.push(WatchedDescriptor { fd: Some(fd), polling: false, is_alarm });
-        self.inner.arm_poll(index);
-        WatchId(index)
+        self.port().watch_as(eventfd, true);
     }
 
     /// Stops watching, and closes the ring's descriptor.
@@ -640,6 +625,42 @@ impl fmt::Debug for RingPort<'_> {
 }
 
 impl RingPort<'_> {
+    #[inline]
+    pub(crate) fn reborrow(&mut self) -> RingPort<'_> {
+        RingPort { inner: self.inner }
+    }
+
+    /// See [`Ring::watch`] and [`Ring::watch_alarm`].
+    pub(crate) fn watch_as(&mut self, fd: OwnedFd, is_alarm: bool) -> WatchId {
+        let index = self.inner.watches.len() as u32;
+        self.inner.watches.push(WatchedDescriptor { fd: Some(fd), polling: false, is_alarm });
+        self.inner.arm_poll(index);
+        WatchId(index)
+    }
+
+    /// See [`Ring::listen_for_peers`] and [`Ring::guard`].
+    pub(crate) fn listen_for_peers(
+        &mut self,
+        addr: SocketAddr,
+        backlog: i32,
+        door: Option<Encryption>,
+    ) -> Result<(ListenerId, SocketAddr), RingError> {
+        let (socket, actual) = socket::listener(addr, backlog)?;
+        let listener = self.inner.add_listener(socket, ConnectionClass::Peer, false);
+        if let Some(door) = door {
+            self.inner.listeners[listener.0 as usize].door = door;
+        }
+        Ok((listener, actual))
+    }
+
+    /// Lets TCP send a lost packet again after so little time, and acknowledge within it, if the kernel can.
+    pub(crate) fn resend_after(&mut self, conn: ConnId, time: Duration) {
+        if let Some(fd) = self.inner.places.get(conn).and_then(|place| place.fd.as_ref()) {
+            // An older kernel keeps its own times.
+            let _ = set_tcp_min_rto(&SockRef::from(fd), time);
+        }
+    }
+
     /// Starts connecting to `addr`. [`RingEvent::Connected`] or [`RingEvent::Closed`] follows.
     pub fn connect(&mut self, addr: SocketAddr) -> Result<ConnId, RingError> {
         self.connect_as(ConnectionClass::Client, addr, None)
