@@ -12,8 +12,11 @@
 //!
 //! [`Transport`] has the contract. Not here: what the bytes mean, and which transport a link uses (`peer`).
 
+pub mod conformance;
 mod hosted;
 mod port;
+#[cfg(feature = "quic")]
+mod quic;
 mod registry;
 mod tcp;
 
@@ -24,6 +27,8 @@ use std::time::Instant;
 
 pub use hosted::HostedTransport;
 pub use port::TransportPort;
+#[cfg(feature = "quic")]
+pub use quic::Quic;
 pub use registry::{MAX_NAME, TransportRegistry};
 pub use tcp::{Tcp, TcpTransport};
 

@@ -24,6 +24,10 @@ impl Default for TransportRegistry {
     fn default() -> TransportRegistry {
         let mut registry = TransportRegistry { factories: BTreeMap::new() };
         registry.register(Tcp::default());
+        #[cfg(feature = "quic")]
+        for quic in [super::Quic::default(), super::Quic::cubic()] {
+            registry.register(quic);
+        }
         registry
     }
 }

@@ -29,6 +29,8 @@ pub mod exposure;
 #[doc(hidden)]
 pub mod identity;
 mod pem;
+#[cfg(feature = "quic")]
+pub(crate) mod quic;
 pub(crate) mod wear;
 
 use std::fmt;
