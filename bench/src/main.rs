@@ -16,6 +16,7 @@
 //! | `cluster` | quorum operations of a cluster on this machine, through its facade and through RESP |
 //! | `refill` | how fast an idle cluster fills a node, compared with plain TCP |
 //! | `secure` | what TLS, secured links and users' rights cost |
+//! | `transports` | TCP and QUIC between nodes: latency with lost packets, CPU time without |
 //! | `hostile` | a client's rate while strangers harass a port of its node |
 //! | `chaos` | nothing: it causes faults in clusters of real processes, and checks their promises |
 //!
@@ -36,7 +37,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
-use crate::measure::{cluster, compare, echo, growth, hostile, idle, refill, resp, secure, storage};
+use crate::measure::{cluster, compare, echo, growth, hostile, idle, refill, resp, secure, storage, transports};
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
 
@@ -64,6 +65,7 @@ enum Command {
     #[command(name = refill::SINK, hide = true)]
     RefillSink(refill::SinkArgs),
     Secure(secure::SecureArgs),
+    Transports(transports::TransportsArgs),
     Hostile(hostile::HostileArgs),
     Chaos(chaos::ChaosArgs),
     #[cfg(feature = "embedded")]
@@ -92,6 +94,7 @@ fn main() -> ExitCode {
         Command::Storage(args) => storage::run(args),
         Command::RefillSink(args) => refill::run_sink(&args),
         Command::Secure(args) => secure::run(args),
+        Command::Transports(args) => transports::run(args),
         Command::Hostile(args) => hostile::run(args),
         Command::Chaos(args) => chaos::run(args),
         #[cfg(feature = "embedded")]

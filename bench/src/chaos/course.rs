@@ -18,7 +18,6 @@ use super::copies::MapSide;
 use super::fault::{ChaosFault, Damage, Scene};
 use super::fills::{FillRole, SecondKill};
 use super::histories::KeyHistories;
-use super::network::SplitNetwork;
 use super::observations::{Observations, OperationCounts};
 use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
 use super::saturation::{self, Saturation};
@@ -27,6 +26,7 @@ use super::{ChaosArgs, WHOLE, copies, mismatches};
 use crate::figures::failure::RunFailure;
 use crate::figures::{interrupt, units};
 use crate::servers::mode::ClusterMode;
+use crate::servers::network::SplitNetwork;
 use crate::servers::nodes::NodeProcesses;
 
 /// How long the clients are watched without faults: at the beginning, and after copies have moved.
@@ -262,6 +262,9 @@ pub(super) fn run(
     for (at, fault) in planned.iter().enumerate() {
         if interrupt::requested() {
             break;
+        }
+        if let Some(transport) = args.peer_transport {
+            transport.wait_until_used(course.scene.nodes)?;
         }
         course.wait_for_writes(args.writes * (at as u64 + 1) / planned.len() as u64, &mut record.all)?;
         let nth = record.incidents.iter().filter(|one| one.fault == fault.fault).count();

@@ -16,10 +16,10 @@ use rand::seq::SliceRandom;
 
 use super::clients::ChaosClients;
 use super::fills::{SecondKill, kill_in_fill};
-use super::network::SplitNetwork;
 use super::{WHOLE, copies, disks};
 use crate::figures::failure::RunFailure;
 use crate::servers::link::ServerAnswer;
+use crate::servers::network::SplitNetwork;
 use crate::servers::nodes::NodeProcesses;
 
 /// Time between setting a node aside and stopping it, so that clients that avoid it have received its last reply.

@@ -14,7 +14,7 @@
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
 //! | [`probes`], [`outages`] | for how long a shard takes no writes |
 //! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
-//! | [`copies`], [`fills`], [`network`] | what nodes tell about copies; a network that can be cut |
+//! | [`copies`], [`fills`] | what nodes tell about copies |
 //!
 //! The exit code is 1 if a promise was broken; the logs are then kept.
 
@@ -32,7 +32,6 @@ mod habits;
 mod histories;
 mod ledger;
 mod mismatches;
-mod network;
 mod observations;
 mod outages;
 mod probes;
@@ -49,7 +48,6 @@ use self::course::{ChaosRecord, Incident};
 use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
 use self::fault::ChaosFault;
-use self::network::SplitNetwork;
 use self::outages::Outages;
 use self::verdict::{AskedLoad, Quantiles, Verdict};
 use crate::figures::failure::RunFailure;
@@ -57,7 +55,10 @@ use crate::figures::units;
 use crate::load::options::count;
 use crate::load::random::seeded;
 use crate::servers::mode::ClusterMode;
+use crate::servers::network::SplitNetwork;
 use crate::servers::nodes::{NodeArgs, NodeProcesses, loopback};
+use crate::servers::relay::Impairment;
+use crate::servers::transport::LinkTransport;
 
 /// Time limit until all copies are complete again. After that the run is aborted.
 const WHOLE: Duration = Duration::from_secs(180);
@@ -80,6 +81,15 @@ pub(crate) struct ChaosArgs {
     /// Keep the nodes' data on disk, with this --fsync: always, never, or a time [default: in memory]
     #[arg(long, value_name = "WHEN")]
     fsync: Option<String>,
+    /// Give the nodes a secret and this transport. All links must use it before each fault, and at the end
+    #[arg(long, value_enum, value_name = "NAME")]
+    peer_transport: Option<LinkTransport>,
+    /// Lose this share of the packets between nodes, such as 1%. Needs root
+    #[arg(long, default_value = "0%", value_parser = units::percentage, value_name = "PERCENT")]
+    loss: f64,
+    /// Delay the packets between nodes, so that a round trip takes this long. Needs root
+    #[arg(long, default_value = "0", value_parser = units::duration, value_name = "TIME")]
+    round_trip: Duration,
     /// Spread the faults over at least this many acknowledged writes
     #[arg(long, default_value = "0", value_parser = units::number, value_name = "COUNT")]
     writes: u64,
@@ -115,9 +125,11 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
     planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.is_some()))?;
     let count = args.nodes + schedule::joins(&faults);
+    let impairment = Impairment { round_trip: args.round_trip, loss: args.loss };
+    let is_split = planned.iter().any(|planned| planned.fault == ChaosFault::Partition);
     // The nodes are dropped before their network.
-    let network = match planned.iter().any(|planned| planned.fault == ChaosFault::Partition) {
-        true => Some(SplitNetwork::new(count)?),
+    let network = match is_split || impairment != Impairment::default() {
+        true => Some(SplitNetwork::new(count, impairment)?),
         false => None,
     };
     let places = network.as_ref().map_or_else(|| loopback(count, 1), SplitNetwork::places)?;
@@ -126,6 +138,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     nodes.set("--write-quorum", args.replicas / 2 + 1);
     nodes.set("--read-quorum", args.replicas / 2 + 1);
     args.replication.into_iter().for_each(|mode| nodes.ask_for_mode(mode));
+    args.peer_transport.into_iter().try_for_each(|transport| transport.choose(&mut nodes))?;
     if let Some(fsync) = &args.fsync {
         nodes.set("--backend", "file");
         nodes.set("--fsync", fsync);
@@ -142,6 +155,13 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
             let losses = nodes.ask(nodes.live()[0], "STATUS").map(|status| status["shards"]["losses"].to_string());
             let losses = losses.unwrap_or_else(|| "unknown".to_owned());
             verdict.check("possible losses", losses == "0", losses);
+        }
+        if let Some(transport) = args.peer_transport {
+            let links = transport.wait_until_used(&nodes)?;
+            eprintln!("all {links} links use {}", transport.name());
+        }
+        if let Some([lost, all]) = network.as_ref().filter(|_| args.loss > 0.0).map(SplitNetwork::losses) {
+            eprintln!("{lost} of {all} packets between nodes were lost");
         }
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
         tell(&args, &record, &verdict);

@@ -65,6 +65,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds).map_err(|_| format!("'{text}' is too long"))
 }
 
+/// Reads `1%` or `0.5%` as a share of 1. A bare number could mean either, and is refused unless it is 0.
+pub(crate) fn percentage(text: &str) -> Result<f64, String> {
+    let percent = text.strip_suffix('%').or((text == "0").then_some(text)).and_then(|text| text.trim().parse().ok());
+    let percent = percent.filter(|percent: &f64| (0.0..100.0).contains(percent));
+    percent.map(|percent| percent / 100.0).ok_or_else(|| "give a percentage below 100%, such as 1% or 0.5%".to_owned())
+}
+
 /// Reads `100000`, `100k`, `10M`, `1e6`, `1_000`.
 pub(crate) fn number(text: &str) -> Result<u64, String> {
     let clean = text.replace('_', "");
@@ -121,6 +128,12 @@ pub(crate) fn core_list(text: &str) -> Result<Vec<usize>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_percentage_needs_its_sign() {
+        assert_eq!(["1%", "0.5 %", "0"].map(percentage), [Ok(0.01), Ok(0.005), Ok(0.0)]);
+        assert!(["1", "0.01", "100%", "-1%", "nan%", "%"].iter().all(|text| percentage(text).is_err()));
+    }
 
     #[test]
     fn figures_read_well() {

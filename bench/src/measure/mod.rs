@@ -19,3 +19,4 @@ mod rounds;
 pub(crate) mod scale;
 pub(crate) mod secure;
 pub(crate) mod storage;
+pub(crate) mod transports;

@@ -3,8 +3,11 @@
 pub(crate) mod child;
 pub(crate) mod link;
 pub(crate) mod mode;
+pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod pin;
 pub(crate) mod procfs;
+pub(crate) mod relay;
 pub(crate) mod replies;
 pub(crate) mod scratch;
+pub(crate) mod transport;

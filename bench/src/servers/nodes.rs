@@ -7,8 +7,9 @@
 //! - Every wait has a time limit, and ends early when somebody presses Ctrl-C.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -169,6 +170,16 @@ impl NodeProcesses {
     /// Adds a setting for all nodes that are started from now on.
     pub(crate) fn set(&mut self, flag: &str, value: impl ToString) {
         self.flags.extend([flag.to_owned(), value.to_string()]);
+    }
+
+    /// The same for a setting that names a file with this `text`, which only this user can read.
+    pub(crate) fn set_file(&mut self, flag: &str, text: &str) -> Result<(), RunFailure> {
+        let path = self.folder.join(flag.trim_start_matches('-'));
+        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+        written.map_err(RunFailure::io(format!("writing {}", path.display())))?;
+        self.set(flag, path.display());
+        Ok(())
     }
 
     /// Asks for a replication mode. A program that has no such setting ignores it: see [`NodeProcesses::mode`].

@@ -10,6 +10,8 @@
 //! Messages between the sides vanish, as behind a broken switch. Hardware addresses are fixed, so that no node can
 //! learn from address requests that the other side is gone. Clients reach both sides.
 //!
+//! If packets between nodes are to be late or lost, a relay (`relay`) takes the place of the peers' bridge.
+//!
 //! Needs root and `ip` of iproute2. All names contain the number of this process. Everything is removed when
 //! [`SplitNetwork`] is dropped. If this process is killed, the remains are in `ip netns list` and `ip link`.
 
@@ -21,25 +23,32 @@ use crate::figures::failure::RunFailure;
 use crate::servers::child::find;
 use crate::servers::nodes::NodePlace;
 use crate::servers::pin;
+use crate::servers::relay::{Impairment, PacketRelay};
 
 const CLIENT_PORT: u16 = 7379;
 const PEER_PORT: u16 = 7380;
 
 #[derive(Debug)]
-pub(super) struct SplitNetwork {
+pub(crate) struct SplitNetwork {
     pid: u32,
     nodes: usize,
+    relay: Option<PacketRelay>,
 }
 
 impl SplitNetwork {
     /// Makes a network for that many nodes.
-    pub(super) fn new(nodes: usize) -> Result<SplitNetwork, RunFailure> {
+    pub(crate) fn new(nodes: usize, impairment: Impairment) -> Result<SplitNetwork, RunFailure> {
         if !rustix::process::geteuid().is_root() {
             return Err(RunFailure::Usage("only root can create network namespaces; run this with sudo".into()));
         }
         find("ip")?;
         // From here on, dropping this value removes what was made, even if a later step fails.
-        let network = SplitNetwork { pid: std::process::id(), nodes };
+        let mut network = SplitNetwork { pid: std::process::id(), nodes, relay: None };
+        if impairment != Impairment::default() {
+            let end = |node| (network.device(&format!("p{node}")), network.address(19, 10 + node));
+            let relay = PacketRelay::start(&(0..nodes).map(end).collect::<Vec<_>>(), impairment);
+            network.relay = Some(relay.map_err(RunFailure::io("making devices with /dev/net/tun"))?);
+        }
         for bridge in ["c", "p", "i"] {
             let bridge = network.device(bridge);
             ip(&format!("link add {bridge} type bridge stp_state 0"))?;
@@ -58,20 +67,26 @@ impl SplitNetwork {
         ip(&format!("-n {space} link set lo up"))?;
         for (kind, net) in [("c", 18), ("p", 19)] {
             let device = self.device(&format!("{kind}{node}"));
-            ip(&format!("link add {device} type veth peer name {kind}0 netns {space}"))?;
-            ip(&format!("link set {device} master {} up", self.device(kind)))?;
-            ip(&format!("-n {space} link set {kind}0 address {}", hardware(net, node)))?;
+            if kind == "p" && self.relay.is_some() {
+                ip(&format!("link set {device} netns {space}"))?;
+                // A burst waits in this queue until the relay runs.
+                ip(&format!("-n {space} link set {device} name p0 txqueuelen 10000"))?;
+            } else {
+                ip(&format!("link add {device} type veth peer name {kind}0 netns {space}"))?;
+                ip(&format!("link set {device} master {} up", self.device(kind)))?;
+                ip(&format!("-n {space} link set {kind}0 address {}", hardware(net, node)))?;
+            }
             ip(&format!("-n {space} addr add {}/24 dev {kind}0", self.address(net, 10 + node)))?;
             ip(&format!("-n {space} link set {kind}0 up"))?;
         }
-        for other in (0..self.nodes).filter(|&other| other != node) {
+        for other in (0..self.nodes).filter(|&other| other != node && self.relay.is_none()) {
             let (address, hardware) = (self.address(19, 10 + other), hardware(19, other));
             ip(&format!("-n {space} neigh add {address} lladdr {hardware} nud permanent dev p0"))?;
         }
         Ok(())
     }
 
-    pub(super) fn places(&self) -> Result<Vec<NodePlace>, RunFailure> {
+    pub(crate) fn places(&self) -> Result<Vec<NodePlace>, RunFailure> {
         let cpus = pin::allowed()?;
         let place = |node: usize| NodePlace {
             before: ["ip", "netns", "exec", &self.space(node)].map(str::to_owned).to_vec(),
@@ -84,17 +99,26 @@ impl SplitNetwork {
     }
 
     /// Separates these nodes from the others. They stay connected to each other.
-    pub(super) fn split(&self, side: &[usize]) -> Result<(), RunFailure> {
-        self.move_to("i", side)
+    pub(crate) fn split(&self, side: &[usize]) -> Result<(), RunFailure> {
+        self.set_apart(side, true)
     }
 
     /// Undoes a split.
-    pub(super) fn heal(&self, side: &[usize]) -> Result<(), RunFailure> {
-        self.move_to("p", side)
+    pub(crate) fn heal(&self, side: &[usize]) -> Result<(), RunFailure> {
+        self.set_apart(side, false)
     }
 
-    fn move_to(&self, bridge: &str, side: &[usize]) -> Result<(), RunFailure> {
-        let bridge = self.device(bridge);
+    /// How many packets between nodes were lost on purpose, of how many.
+    pub(crate) fn losses(&self) -> [u64; 2] {
+        self.relay.as_ref().map_or([0; 2], PacketRelay::losses)
+    }
+
+    fn set_apart(&self, side: &[usize], is_apart: bool) -> Result<(), RunFailure> {
+        if let Some(relay) = &self.relay {
+            side.iter().for_each(|node| relay.set_apart(*node, is_apart));
+            return Ok(());
+        }
+        let bridge = self.device(if is_apart { "i" } else { "p" });
         side.iter().try_for_each(|node| ip(&format!("link set {} master {bridge}", self.device(&format!("p{node}")))))
     }
 
@@ -115,6 +139,7 @@ impl SplitNetwork {
 
 impl Drop for SplitNetwork {
     fn drop(&mut self) {
+        self.relay = None;
         // Parts that are already gone, or were never made, cannot be removed. The rest is.
         for node in 0..self.nodes {
             let _ = ip(&format!("netns del {}", self.space(node)));
