@@ -99,6 +99,7 @@ mod handle;
 pub mod http;
 pub mod metrics;
 mod node;
+pub mod transport;
 mod turn;
 mod users;
 

@@ -415,6 +415,20 @@ fn with_access(mut value: Value, access: &NodeAccess) -> Value {
     value
 }
 
+/// What carries the links of the node, and which of them stay on TCP. Older nodes have only TCP, and say nothing.
+fn transport(used: &Value) -> String {
+    let Some(chosen) = used["chosen"].as_str().filter(|chosen| *chosen != "tcp") else { return "tcp".to_owned() };
+    let moved = format!("{} on {} links", plain(&used["chosen"]), plain(&used["links"][chosen]));
+    let node = |node: &Value| match &node["problem"] {
+        Value::Null => plain(&node["peer"]),
+        problem => format!("{} ({})", plain(&node["peer"]), plain(problem)),
+    };
+    match used["on_tcp"].as_array().into_iter().flatten().map(node).collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => moved,
+        nodes => format!("{moved}; tcp on {}, with {nodes}", plain(&used["links"]["tcp"])),
+    }
+}
+
 /// Whether the nodes have a secret, how far its change is, and what to do next.
 fn secret(secret: &Value) -> String {
     if secret.is_null() {
@@ -500,6 +514,7 @@ fn status(value: &Value) -> String {
         ("copies here", copies_here(&value["here"])),
         ("replica lag", replica_lag(&value["lag"])),
         ("between nodes", secret(&value["secret"])),
+        ("transport", transport(&value["transport"])),
         (
             "losses accepted",
             value["possible_loss"]

@@ -99,6 +99,7 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             let full = view::full_members(core).await;
             status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
             add_own_steps(core, view, &mut status);
+            status["transport"] = super::transports::gather(core).await.map(|used| used.status()).into();
             if view.secret.is_some() {
                 status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
                 let peers = core.state.borrow().settings.config.peers;

@@ -15,7 +15,7 @@ use gridkv_net::peer::{LinkCounters, Priority};
 use crate::cluster::NodeView;
 use crate::cluster::control::Gossiped;
 use crate::cluster::view::shard_counts;
-use crate::commands::{lag, saving};
+use crate::commands::{lag, saving, transports};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page};
@@ -47,6 +47,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         if let Some((view, gossiped)) = seen {
             write(&mut page, &view, &gossiped, &cores);
             lag::write_metrics(&mut page, &view, &logs);
+            transports::gather(core).await.iter().for_each(|used| used.write_metrics(&mut page));
         }
     }
     page.text()

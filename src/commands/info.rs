@@ -18,6 +18,7 @@ use gridkv_engine::store::KeyCount;
 use gridkv_net::line::OneLine;
 
 use crate::commands::Answered;
+use crate::commands::transports::{self, TransportUse};
 use crate::config::settings::Settings;
 use crate::config::{SystemMemory, format_size};
 use crate::cores::CoreRc;
@@ -109,6 +110,7 @@ pub(crate) struct Host {
     pub(crate) is_read_only: bool,
     /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
     pub(crate) at_core: Option<usize>,
+    pub(crate) transports: Option<TransportUse>,
 }
 
 impl Host {
@@ -145,8 +147,10 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
     let settings = core.state.borrow().settings.clone();
     let cores = each_core(core, |core| core.metrics()).await;
     let node = NodeMetrics { cores, uptime: settings.facts.started.elapsed() };
+    let transports = transports::gather(core).await;
     let host = Host {
         settings,
+        transports,
         process: Process::read(),
         machine: Machine::read(),
         now_us: crate::commands::unix_us(),
@@ -468,6 +472,10 @@ fn latencystats(to: &mut Section<'_>, _: &Host, _: &NodeMetrics, total: &CoreMet
 
 fn cluster(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) {
     to.line("cluster_enabled", u8::from(host.is_cluster()));
+    if let Some(used) = &host.transports {
+        to.line("peer_transport", used.chosen);
+        used.links.iter().for_each(|(name, links)| to.line(format_args!("peer_links_{name}"), links));
+    }
 }
 
 fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
@@ -541,6 +549,7 @@ mod tests {
             is_loading: false,
             is_read_only: false,
             at_core: None,
+            transports: None,
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();

@@ -66,6 +66,7 @@ mod restart;
 pub(crate) mod saving;
 pub(crate) mod slow;
 mod switch;
+mod transports;
 pub(crate) mod view;
 mod waiting;
 

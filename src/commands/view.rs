@@ -93,8 +93,8 @@ pub(crate) async fn repair_now(core: &CoreRc, only: Option<u16>) {
 pub(crate) async fn outdated_links(core: &CoreRc, renews: bool) -> usize {
     let of = move |core: &CoreRc| {
         let mut connections = core.connections.borrow_mut();
-        let Some((links, port)) = connections.as_mut().and_then(Connections::links) else { return 0 };
-        let count = links.outdated(&port);
+        let Some((links, mut port)) = connections.as_mut().and_then(Connections::links) else { return 0 };
+        let count = links.outdated(&mut port);
         if renews && count > 0 {
             links.renew();
         }

@@ -11,6 +11,7 @@ pub(crate) mod settings;
 mod system;
 #[doc(hidden)]
 pub mod table;
+mod transport;
 mod units;
 mod value;
 
@@ -32,6 +33,7 @@ use gridkv_engine::record::{MAX_KEY_LEN, MAX_VALUE_LEN};
 use gridkv_engine::store::StoreConfig;
 pub use gridkv_net::peer::LinkProtection;
 pub use gridkv_net::ring::Io;
+use gridkv_net::transport::{Tcp, TransportRegistry};
 #[doc(hidden)]
 pub use path::parse_path;
 use subtle::ConstantTimeEq;
@@ -167,6 +169,14 @@ pub struct Config {
     pub thread_name: String,
     /// The node's part in a cluster; `None` if it stands alone. Default: `None`.
     pub cluster: Option<ClusterConfig>,
+    /// What carries the links to nodes that have chosen the same, by its name in `transports`. Default: `tcp`.
+    pub peer_transport: String,
+    /// The transports to choose from. Default: `tcp`, and `quic` with the feature of that name.
+    pub transports: TransportRegistry,
+    /// The first of the UDP ports of QUIC, one for each core. Default: 0, any free ones.
+    pub quic_ports: u16,
+    /// The shortest wait before TCP sends a lost packet of a link again; zero leaves the kernel's. Default: 20 ms.
+    pub peer_tcp_min_rto: Duration,
     /// Has no effect.
     #[deprecated(note = "there is no change log any more; leave the field out")]
     pub change_log_entries: usize,
@@ -418,6 +428,10 @@ impl Default for Config {
             allocator: "libc",
             thread_name: "gridkv".to_owned(),
             cluster: None,
+            peer_transport: Tcp::NAME.to_owned(),
+            transports: TransportRegistry::default(),
+            quic_ports: 0,
+            peer_tcp_min_rto: Tcp::MIN_RTO,
             change_log_entries: 8192,
         }
     }
@@ -478,6 +492,7 @@ impl Config {
             }
         }
         self.validate_tls()?;
+        self.validate_transport()?;
         self.validate_protection()?;
         if !(64 << 10..=512 << 20).contains(&self.backlog_size) {
             let problem = format!("{} is not between 64kb and 512mb", format_size(self.backlog_size as u64));

@@ -281,6 +281,27 @@ pub static SETTINGS: &[Setting] = &[
                own](CONTAINERS.md#the-address-of-a-node).",
     },
     Setting {
+        name: "peer_transport",
+        group: CLUSTER,
+        at: Node(|c| Text(&mut c.peer_transport)),
+        help: "What carries the links to other nodes: `tcp`, or `quic`, which needs --secret-file",
+        more: "A link stays on TCP unless both of its nodes choose the same. See [TRANSPORTS](TRANSPORTS.md).",
+    },
+    Setting {
+        name: "quic_ports",
+        group: CLUSTER,
+        at: Node(|c| Port(&mut c.quic_ports)),
+        help: "First of the UDP ports of --peer-transport quic, one per core; 0 takes any free ones",
+        more: "With 4 cores and `7500`: 7500 to 7503, on the address of `peer_listen`. Set it behind a firewall.",
+    },
+    Setting {
+        name: "peer_tcp_min_rto",
+        group: CLUSTER,
+        at: Node(|c| Time(&mut c.peer_tcp_min_rto)),
+        help: "Shortest wait before TCP resends a lost packet to another node; 0 leaves the kernel's 200ms",
+        more: "2ms to 200ms, [if the kernel can](TRANSPORTS.md#tcp). Give all nodes the same.",
+    },
+    Setting {
         name: "dir",
         group: CLUSTER,
         at: Process(|p| Path(&mut p.cluster.dir)),

@@ -155,8 +155,14 @@ impl CoreSleep {
 
     /// Sleeps until the descriptor is readable, a kick comes, or the time is `until`. May end early.
     pub(crate) async fn sleep(&self, until: Option<Instant>) {
+        match until {
+            Some(until) => or(self.woken(), timer(until)).await,
+            None => self.woken().await,
+        }
+    }
+
+    async fn woken(&self) {
         let (Some(fd), Some(scheduler)) = (&self.watched, poll::current()) else {
-            debug_assert!(until.is_none(), "io_uring keeps its own times");
             return self.sleeper.sleep().await;
         };
         let readable = async {
@@ -165,10 +171,6 @@ impl CoreSleep {
                 silence_alarm(fd.as_fd());
             }
         };
-        let woken = or(readable, self.sleeper.sleep());
-        match until {
-            Some(until) => or(woken, scheduler.timer(until)).await,
-            None => woken.await,
-        }
+        or(readable, self.sleeper.sleep()).await;
     }
 }

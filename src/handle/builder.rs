@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_channel::oneshot;
 use gridkv_engine::backend::{Backend, BackendConfig, BackendError, DEFAULT_BACKEND, FILE_BACKEND};
 use gridkv_engine::evict::EvictionPolicy;
+use gridkv_net::transport::TransportFactory;
 
 use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, ReplicationMode, Secret};
 use crate::{Error, GridKv};
@@ -87,6 +88,26 @@ impl Builder {
     ) -> Builder {
         self.config.registry.register(name, make);
         self.config.backend = name.to_owned();
+        self
+    }
+
+    /// What carries the links to other nodes, by name: `tcp`, or with the feature of that name `quic`, which needs a
+    /// secret. A link stays on TCP unless both of its nodes choose the same.
+    pub fn peer_transport(mut self, name: &str) -> Builder {
+        self.config.peer_transport = name.to_owned();
+        self
+    }
+
+    /// Adds a [transport](crate::transport) of your own to the registry and selects it.
+    pub fn transport(mut self, factory: impl TransportFactory) -> Builder {
+        self.config.peer_transport = factory.name().to_owned();
+        self.config.transports.register(factory);
+        self
+    }
+
+    /// The first of the UDP ports of QUIC, one for each core. By default it takes any free ones.
+    pub fn quic_ports(mut self, first: u16) -> Builder {
+        self.config.quic_ports = first;
         self
     }
 

@@ -38,6 +38,7 @@ use crate::data::gate::{Gate, GatedQueue};
 use crate::data::keep::CoreLog;
 use crate::data::read_cache::CachedReads;
 use crate::data::waiters::Waiters;
+use crate::error::StartError;
 use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
 use crate::metrics::CoreMetrics;
@@ -153,6 +154,18 @@ fn open_kept(
     Ok((kept, recovery))
 }
 
+/// Opens the transport to which this core's links move, if the node has chosen one.
+fn open_transport(connections: &mut Connections, config: &Config, peer: SocketAddr, core: CoreId) -> Result<(), Error> {
+    let (Some(factory), Some((links, mut port))) = (config.chosen_transport(), connections.links()) else {
+        return Ok(());
+    };
+    let addr = config.transport_address(peer, core.0)?;
+    links.choose(&mut port, factory, addr).map_err(|error| {
+        let cause = format!("`{}` at {addr}: {error}", factory.name());
+        StartError::Os { doing: "opening the transport", cause }.into()
+    })
+}
+
 fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     let backend: Box<dyn Backend> = start.config.new_backend(&start.store)?;
     let mut store = Store::new(start.store.clone(), backend);
@@ -187,6 +200,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         let core = start.id.index();
         let links = Links::new(part::link_config(core, &start.config), place.identity, start.id.0);
         let opened = connections.open_links(links, (core == 0).then_some(place.peer), place.seal)?;
+        open_transport(connections, &start.config, place.peer, start.id)?;
         let part = ClusterPart::new(&start.store, config.timeout, start.config.clone(), place.identity)?;
         let part = cluster_part.insert(part);
         recovery.into_iter().for_each(|recovery| part.set_disk(recovery));

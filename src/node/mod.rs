@@ -143,6 +143,9 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
             "nodes without the secret are accepted, too: when all nodes have it, start them again without `peers`"
         );
     }
+    if config.is_transport_open() {
+        tracing::warn!("insecure: the transport `{}` neither authenticates nor encrypts", config.peer_transport);
+    }
     let cpus = platform::prepare(&mut config)?;
     let (threads, io) = driver::start_threads(&config, &cpus)?;
     let patience = Patience::new();
@@ -154,6 +157,9 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     let taken: Vec<SocketAddr> = [resp, http, peer].into_iter().flatten().collect();
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
     core_addresses.iter().try_for_each(|addr| patience.port(*addr).map(drop))?;
+    if let Some(peer) = peer {
+        (0..cpus.len() as u16).try_for_each(|core| patience.udp_port(config.transport_address(peer, core)?))?;
+    }
     let seed = config.seed.unwrap_or_else(clock::random_seed);
     let NodeFiles { member, place, logged_cluster } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);

@@ -124,6 +124,18 @@ impl Patience {
         self.wait_for(|| self.claim(probe_port(addr)?))
     }
 
+    /// Waits until no other process has this UDP port. Other problems show when it is used.
+    ///
+    /// # Errors
+    /// [`StartError::AddressInUse`].
+    pub(crate) fn udp_port(&self, addr: SocketAddr) -> Result<(), Error> {
+        let is_taken =
+            || std::net::UdpSocket::bind(addr).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse);
+        self.wait_for(|| {
+            if addr.port() != 0 && is_taken() { Err(StartError::AddressInUse { addr }.into()) } else { Ok(()) }
+        })
+    }
+
     /// Listens on a Unix socket, as soon as no other process does.
     ///
     /// # Errors

@@ -67,6 +67,7 @@ impl Core {
         }
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             work |= connections.turn(&self.parts(), |links, port, event| peers::on_event(self, links, port, event));
+            work |= peers::turn_transport(self, connections);
         }
         work |= self.take_replies();
         work |= self.serve_siblings();
@@ -281,7 +282,11 @@ impl Core {
             || self.ticked.get()
             || self.state.borrow().has_work()
             || self.clustered && self.cluster_part.borrow().as_ref().is_some_and(|it| it.has_work(&self.state.borrow()))
-            || self.connections.borrow_mut().as_mut().is_some_and(|c| c.has_work())
+            || self
+                .connections
+                .borrow_mut()
+                .as_mut()
+                .is_some_and(|c| c.has_work() || c.transport_deadline().is_some_and(|at| at <= Instant::now()))
     }
 
     /// Runs turns until the core is told to stop.
@@ -375,6 +380,8 @@ impl Core {
             self.state.borrow_mut().metrics.sleeps += 1;
             let quiet = executor::quiet_until().filter(|_| !connections.has_early_replies());
             let most = quiet.map_or(NAP, |until| until.saturating_duration_since(Instant::now()).max(NAP));
+            let due = connections.transport_deadline();
+            let most = due.map_or(most, |at| most.min(at.saturating_duration_since(Instant::now())));
             // If it fails, the next turn reports it.
             let _ = connections.ring().wait(Some(most));
         }
@@ -399,7 +406,7 @@ impl Core {
         let until = self.connections.borrow_mut().as_mut().and_then(|connections| {
             connections.send_early(&self.parts());
             connections.ring().set_wakeups(true);
-            connections.ring().deadline()
+            connections.ring().deadline().into_iter().chain(connections.transport_deadline()).min()
         });
         self.asleep.set(true);
         if !self.has_work() {

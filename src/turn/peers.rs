@@ -105,6 +105,13 @@ pub(crate) fn on_event(core: &Core, links: &mut Links, port: &mut RingPort<'_>, 
     }
 }
 
+/// Lets a transport other than TCP receive. Returns whether it had events.
+#[inline]
+pub(crate) fn turn_transport(core: &Core, connections: &mut Connections) -> bool {
+    let chosen = connections.links().filter(|(links, _)| links.has_chosen());
+    chosen.is_some_and(|(links, mut port)| links.turn(mono(core), &mut port, &mut PeerEvents { core }))
+}
+
 /// Takes over a link that core 0 has accepted for this core.
 pub(crate) fn take_link(core: &Core, handed: HandOver) {
     if let Some((links, mut port)) = core.connections.borrow_mut().as_mut().and_then(Connections::links) {

@@ -51,6 +51,10 @@ pub enum LinkFrameKind {
     Drained = 7,
     /// A message of the link's owner that was sent with [`Priority::Control`](super::Priority::Control).
     Control = 8,
+    /// The listener has another transport: a ticket of 16 bytes, the port in 2, and the name.
+    Offer = 9,
+    /// Empty; further frames of this direction come over that transport.
+    Move = 10,
 }
 
 impl LinkFrameKind {
@@ -64,6 +68,8 @@ impl LinkFrameKind {
             6 => LinkFrameKind::Renew,
             7 => LinkFrameKind::Drained,
             8 => LinkFrameKind::Control,
+            9 => LinkFrameKind::Offer,
+            10 => LinkFrameKind::Move,
             _ => return None,
         })
     }

@@ -41,12 +41,15 @@
 //!   accepted any more (`renewal`).
 //! - While a running cluster gets its first secret, some nodes cannot encrypt ([`LinkProtection::Either`]): a dial that
 //!   finds no TLS is repeated without.
+//! - Every link begins on TCP. With [`Links::choose`] it then moves to another transport (`moving`); the core must also
+//!   call [`Links::turn`] then.
 //!
 //! Not here: which peers are accepted and what messages mean (the owner), gossip ([`crate::gossip`]), encryption
-//! (`ring`).
+//! (`ring`), how bytes travel ([`crate::transport`]).
 
 mod frame;
 mod hello;
+mod moving;
 mod renewal;
 #[cfg(test)]
 mod tests;
@@ -56,15 +59,17 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use frame::{ALIGN, FrameReader, FrameWriter, LinkFrameError, LinkFrameKind, frame_len};
 pub use hello::{HELLO_LEN, Hello, HelloError, PROTOCOL, PeerIdentity, REFUSE_LEN};
+pub use moving::LinkCarrier;
 
+use moving::{ChosenTransport, LinkMove, LinkRoute};
 use renewal::LinkRenewal;
 
-use crate::ring::{
-    ConnId, DetachedSocket, Encryption, ListenerId, MAX_PEERS, Ring, RingError, RingEvent, RingPort, probe_port,
-};
+use crate::ring::{DetachedSocket, MAX_PEERS, Ring, RingError, RingEvent, RingPort};
+use crate::transport::{HostedTransport, PipeEvent, PipeId, Tcp, TcpTransport};
 use crate::trust::TlsKeys;
 
 /// What a node without a secret gets from one with a secret: the alert of TLS for a failed handshake.
@@ -74,8 +79,6 @@ const SECRET_NEEDED: &[u8] = &[0x15, 3, 3, 0, 2, 2, 0x28];
 const NO_SECRET: &[u8] = &[0x15, 3, 3, 0, 2, 2, 0x31];
 /// How a handshake of TLS begins.
 const TLS_HELLO: &[u8] = &[0x16, 3];
-/// Most connections waiting to be accepted.
-const BACKLOG: i32 = 256;
 /// Messages of up to this many bytes are limited by their number only. Otherwise one long value on a link would make it
 /// refuse the confirmations of all other writes.
 const SHORT: usize = 256;
@@ -109,6 +112,8 @@ pub struct LinkConfig {
     pub redial_most: u64,
     /// Varies the pauses between cores.
     pub seed: u64,
+    /// The shortest wait before TCP sends a lost packet again; `None` leaves the kernel's.
+    pub tcp_min_rto: Option<Duration>,
 }
 
 impl Default for LinkConfig {
@@ -126,6 +131,7 @@ impl Default for LinkConfig {
             redial_first: 50,
             redial_most: 2000,
             seed: 0,
+            tcp_min_rto: Some(Tcp::MIN_RTO),
         }
     }
 }
@@ -392,19 +398,31 @@ enum LinkStage {
     Up,
 }
 
+/// What [`Links::flush`] does with a pipe. Events only note it, because a transport cannot be called during its turn.
+enum PipeOrder {
+    CloseTcp,
+    /// Closes after these bytes.
+    FinishTcp(Vec<u8>),
+    DetachTcp,
+    GreetChosen(Vec<u8>),
+    CloseChosen,
+}
+
 struct PeerLink {
     /// The address and core that it dials.
     target: Option<(SocketAddr, u16)>,
     addr: SocketAddr,
     stage: LinkStage,
     until: u64,
-    conn: Option<ConnId>,
+    /// Its pipe of TCP.
+    conn: Option<PipeId>,
+    moving: Option<Box<LinkMove>>,
     peer: Option<PeerIdentity>,
     reader: FrameReader,
     writer: FrameWriter,
     out: Vec<u8>,
     out_frames: usize,
-    /// Bytes and messages passed to the kernel.
+    /// Bytes and messages of the one send in progress.
     flying: usize,
     flying_frames: usize,
     spare: Vec<u8>,
@@ -437,17 +455,16 @@ pub struct Links {
     protection: LinkProtection,
     /// When [`Links::renew`] begins with its next link.
     renew_at: Option<u64>,
-    listener: Option<ListenerId>,
+    tcp: HostedTransport<TcpTransport>,
+    chosen: Option<ChosenTransport>,
     slots: Vec<LinkSlot>,
     free: Vec<u32>,
     targets: BTreeMap<(SocketAddr, u16), LinkId>,
-    /// By index of the connection. They stay here until the ring reports their end, even after their link has
-    /// ended.
-    conns: Vec<Option<(ConnId, Option<LinkId>)>>,
+    /// By [`TcpTransport::index`].
+    conns: Vec<Option<(PipeId, LinkId)>>,
     /// Links with work for [`Links::flush`].
     marked: Vec<LinkId>,
-    /// Connections to be closed by `flush`.
-    closing: Vec<ConnId>,
+    orders: Vec<(PipeId, PipeOrder)>,
     /// Links in [`LinkStage::Awaiting`].
     awaiting: usize,
     now: u64,
@@ -462,19 +479,20 @@ impl Links {
     pub fn new(config: LinkConfig, me: PeerIdentity, core: u16) -> Links {
         Links {
             random: config.seed ^ u64::from(core).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            tcp: HostedTransport::tcp(config.tcp_min_rto),
             config,
             me,
             core,
             keys: None,
             protection: LinkProtection::Secure,
             renew_at: None,
-            listener: None,
+            chosen: None,
             slots: Vec::new(),
             free: Vec::new(),
             targets: BTreeMap::new(),
             conns: Vec::new(),
             marked: Vec::new(),
-            closing: Vec::new(),
+            orders: Vec::new(),
             awaiting: 0,
             now: 0,
             last_tick: 0,
@@ -485,6 +503,7 @@ impl Links {
 
     /// Encrypts links, and accepts nodes that have the same secret. Call it before [`Links::listen`].
     pub fn secure(&mut self, keys: Arc<TlsKeys>, protection: LinkProtection) {
+        self.tcp.secure(keys.clone());
         (self.keys, self.protection) = (Some(keys), protection);
     }
 
@@ -500,13 +519,7 @@ impl Links {
 
     /// Listens for dialers, on core 0 only. Returns the actual address, with the port that was chosen for port 0.
     pub fn listen(&mut self, ring: &mut Ring, addr: SocketAddr) -> Result<SocketAddr, RingError> {
-        let (listener, addr) = ring.listen_for_peers(probe_port(addr)?, BACKLOG)?;
-        if let Some(keys) = &self.keys {
-            let refusal = (self.protection == LinkProtection::Secure).then_some(SECRET_NEEDED);
-            ring.guard(listener, Encryption::Tls { keys: keys.clone(), refusal });
-        }
-        self.listener = Some(listener);
-        Ok(addr)
+        self.tcp.listen(&mut ring.port(), addr, (self.protection == LinkProtection::Secure).then_some(SECRET_NEEDED))
     }
 
     /// Returns the link to that core of the node at that address. If there is none, makes one, which the next
@@ -523,11 +536,8 @@ impl Links {
 
     /// Ends a link, dialled or accepted, without another event. Its queue is dropped.
     pub fn hang_up(&mut self, link: LinkId) {
-        let Some(link) = self.remove(link) else { return };
-        if let Some(conn) = link.conn {
-            self.let_go(conn);
-            self.closing.push(conn);
-        }
+        self.disconnect(link);
+        self.remove(link);
     }
 
     /// Bytes of answers that a link takes until it is full. One that is down is never full.
@@ -571,6 +581,7 @@ impl Links {
     pub fn invariants(&self) {
         let waiting = self.slots.iter().flat_map(|slot| &slot.link).filter(|link| link.stage == LinkStage::Awaiting);
         assert_eq!(waiting.count(), self.awaiting, "strangers are counted");
+        self.pipe_invariants();
         for (index, slot) in self.slots.iter().enumerate() {
             let Some(link) = &slot.link else { continue };
             let id = LinkId { index: index as u32, generation: slot.generation };
@@ -585,34 +596,36 @@ impl Links {
 
     /// Whether an event of the ring belongs to a link and must go to [`Links::on_event`].
     pub fn owns(&self, event: &RingEvent<'_>) -> bool {
-        match event {
-            RingEvent::Accepted { listener, .. } => self.listener == Some(*listener),
-            event => event.conn().is_some_and(|conn| self.is_ours(conn)),
-        }
+        self.tcp.owns(event) || self.hosted().is_some_and(|hosted| hosted.owns(event))
     }
 
     /// Handles an event of the ring. Ignores events that do not belong to a link.
     pub fn on_event(&mut self, now: u64, port: &mut RingPort<'_>, event: RingEvent<'_>, peers: &mut impl Peers) {
         self.now = now;
-        if !self.owns(&event) {
-            return;
+        if !self.tcp.owns(&event) {
+            let hosted = self.hosted_mut().filter(|hosted| hosted.owns(&event));
+            if let Some(event) = hosted.and_then(|hosted| hosted.on_ring(port, event)) {
+                self.on_pipe(event, peers);
+            }
+        } else if let RingEvent::Detached { conn, socket } = event {
+            let conn = self.tcp.on_detached(conn);
+            self.on_detached(conn, socket, peers);
+        } else if let Some(event) = self.tcp.on_ring(port, event) {
+            self.on_tcp(port, event, peers);
         }
+    }
+
+    fn on_tcp(&mut self, port: &mut RingPort<'_>, event: PipeEvent<'_>, peers: &mut impl Peers) {
         match event {
-            RingEvent::Accepted { conn, peer, over_limit, .. } => self.on_accepted(port, conn, peer, over_limit, peers),
-            RingEvent::Connected { conn } => self.on_connected(port, conn),
-            RingEvent::Data { conn, bytes } => self.on_data(port, conn, bytes, peers),
-            RingEvent::Sent { conn, buf } => self.on_sent(port, conn, buf),
-            RingEvent::Eof { conn } => {
-                if let Some(id) = self.link_of(conn) {
-                    self.down(port, id, Reason::Closed, peers);
+            PipeEvent::Accepted { pipe, from } => self.on_accepted(port, pipe, from, peers),
+            PipeEvent::Connected { pipe } => self.on_connected(port, pipe),
+            PipeEvent::Data { pipe, bytes } => {
+                if let Some(id) = self.link_of(pipe).filter(|id| !self.get(*id).is_some_and(PeerLink::hears_pipe)) {
+                    self.on_data(id, bytes, peers);
                 }
             }
-            RingEvent::Detached { conn, socket } => self.on_detached(conn, socket, peers),
-            RingEvent::Closed { conn, error } => self.on_closed(port, conn, error, peers),
-            RingEvent::AcceptedLocal { .. }
-            | RingEvent::Certified { .. }
-            | RingEvent::Readable { .. }
-            | RingEvent::FileRead { .. } => {}
+            PipeEvent::Sent { pipe, buf } => self.on_sent(port, pipe, buf),
+            PipeEvent::Closed { pipe, error } => self.on_closed(pipe, error, peers),
         }
     }
 
@@ -620,7 +633,7 @@ impl Links {
     pub fn adopt(&mut self, now: u64, port: &mut RingPort<'_>, handed: HandOver, peers: &mut impl Peers) {
         self.now = now;
         let HandOver { hello, from, socket } = handed;
-        let adopted = if self.live() < self.config.max_links { port.adopt(socket).ok() } else { None };
+        let adopted = if self.live() < self.config.max_links { self.tcp.adopt(port, socket).ok() } else { None };
         let Some(conn) = adopted else {
             self.counters.turned_away += 1;
             let reason = Reason::TurnedAway("no room for another link".into());
@@ -638,9 +651,6 @@ impl Links {
     /// Passes queued messages to the kernel, and begins new dials.
     pub fn flush(&mut self, now: u64, port: &mut RingPort<'_>, peers: &mut impl Peers) {
         self.now = now;
-        for conn in self.closing.drain(..) {
-            port.close(conn);
-        }
         let mut marked = std::mem::take(&mut self.marked);
         for id in marked.drain(..) {
             let Some(link) = self.get_mut(id) else { continue };
@@ -654,11 +664,30 @@ impl Links {
         if self.marked.is_empty() {
             self.marked = marked;
         }
+        if !self.orders.is_empty() {
+            self.carry_out_orders(port);
+        }
+        if let Some(hosted) = self.hosted_mut() {
+            hosted.flush(port);
+        }
     }
 
-    /// Whether [`Links::flush`] has something to do.
+    #[cold]
+    fn carry_out_orders(&mut self, port: &mut RingPort<'_>) {
+        for (pipe, order) in std::mem::take(&mut self.orders) {
+            match order {
+                PipeOrder::CloseTcp => self.tcp.close(port, pipe),
+                PipeOrder::FinishTcp(last) => self.tcp.finish(port, pipe, last),
+                PipeOrder::DetachTcp => self.tcp.detach(port, pipe),
+                PipeOrder::GreetChosen(bytes) => self.hosted_mut().expect("it has a pipe").send(port, pipe, bytes),
+                PipeOrder::CloseChosen => self.hosted_mut().expect("it has a pipe").close(port, pipe),
+            }
+        }
+    }
+
+    /// Whether [`Links::flush`] or [`Links::turn`] has something to do.
     pub fn has_work(&self) -> bool {
-        !self.marked.is_empty() || !self.closing.is_empty()
+        !self.marked.is_empty() || !self.orders.is_empty() || self.hosted().is_some_and(HostedTransport::has_work)
     }
 
     /// When [`Links::on_deadline`] is due. Earlier calls do no harm.
@@ -680,7 +709,7 @@ impl Links {
             match link.stage {
                 LinkStage::Resting if link.until <= now => self.begin(port, id, peers),
                 LinkStage::Connecting | LinkStage::Greeting | LinkStage::Awaiting if link.until <= now => {
-                    self.down(port, id, Reason::TooSlow, peers);
+                    self.down(id, Reason::TooSlow, peers);
                 }
                 LinkStage::Resting | LinkStage::Connecting | LinkStage::Greeting | LinkStage::Awaiting => {
                     let until = link.until;
@@ -688,7 +717,7 @@ impl Links {
                 }
                 LinkStage::Leaving(_) => {}
                 LinkStage::Up if link.renewal.as_ref().is_some_and(|renewal| renewal.until <= now) => {
-                    self.down(port, id, Reason::Outdated, peers);
+                    self.down(id, Reason::Outdated, peers);
                 }
                 LinkStage::Up => {
                     if link.silent > 0 {
@@ -696,7 +725,7 @@ impl Links {
                     }
                     link.silent += passed;
                     if link.silent >= silent_after {
-                        self.down(port, id, Reason::Silent, peers);
+                        self.down(id, Reason::Silent, peers);
                         continue;
                     }
                     let idle = link.out.is_empty() && link.flying == 0;
@@ -709,6 +738,7 @@ impl Links {
                 }
             }
         }
+        self.move_on(port);
         self.renew_next(port);
     }
 }
@@ -719,7 +749,8 @@ impl Links {
         let Some(link) = self.get(id) else { return };
         let (Some((to, _)), is_plain) = (link.target, link.is_plain) else { return };
         self.counters.dialled += 1;
-        match port.connect_peer(to, self.keys.as_deref().filter(|_| !is_plain)) {
+        let dialled = if is_plain { self.tcp.dial_plain(port, to) } else { self.tcp.dial(port, to) };
+        match dialled {
             Ok(conn) => {
                 self.bind(conn, id);
                 let until = self.now + self.config.greet_within;
@@ -728,22 +759,14 @@ impl Links {
                 link.until = until;
                 self.due(until);
             }
-            Err(error) => self.down(port, id, Reason::Broken(error.to_string()), peers),
+            Err(error) => self.down(id, Reason::Broken(error.to_string()), peers),
         }
     }
 
-    fn on_accepted(
-        &mut self,
-        port: &mut RingPort<'_>,
-        conn: ConnId,
-        from: SocketAddr,
-        over_limit: bool,
-        peers: &mut impl Peers,
-    ) {
+    fn on_accepted(&mut self, port: &mut RingPort<'_>, conn: PipeId, from: SocketAddr, peers: &mut impl Peers) {
         self.counters.accepted += 1;
-        if over_limit || self.awaiting >= self.config.max_waiting || self.live() >= self.config.max_links {
-            self.hold(conn, None);
-            port.close(conn);
+        if self.awaiting >= self.config.max_waiting || self.live() >= self.config.max_links {
+            self.tcp.close(port, conn);
             self.counters.turned_away += 1;
             let reason = Reason::TurnedAway("no room for another connection".into());
             return peers.on_link(self, LinkEvent::TurnedAway { from, reason });
@@ -756,23 +779,23 @@ impl Links {
         self.bind(conn, id);
     }
 
-    fn on_connected(&mut self, port: &mut RingPort<'_>, conn: ConnId) {
+    fn on_connected(&mut self, port: &mut RingPort<'_>, conn: PipeId) {
         let from = self.me;
         let Some(link) = self.link_of(conn).and_then(|id| self.get_mut(id)) else { return };
         let Some((_, core)) = link.target else { return };
         link.stage = LinkStage::Greeting;
         let mut out = std::mem::take(&mut link.spare);
         link.writer.push(&mut out, LinkFrameKind::Hello, &Hello { from, core }.encode());
-        // It is only refused if the connection is ending, which is reported.
-        let _ = port.send(conn, out);
+        link.flying = out.len();
+        self.tcp.send(port, conn, out);
     }
 
-    fn on_hello(&mut self, port: &mut RingPort<'_>, id: LinkId, body: &[u8], peers: &mut impl Peers) {
+    fn on_hello(&mut self, id: LinkId, body: &[u8], peers: &mut impl Peers) {
         let Some(link) = self.get(id) else { return };
         let (from, conn) = (link.addr, link.conn);
         let judged = match Hello::decode(body) {
             Err(HelloError::Malformed) => {
-                return self.down(port, id, LinkFrameError::Body(LinkFrameKind::Hello).into(), peers);
+                return self.down(id, LinkFrameError::Body(LinkFrameKind::Hello).into(), peers);
             }
             Err(error @ HelloError::Version { .. }) => Err(error.to_string()),
             Ok(hello) if hello.core >= self.me.cores => {
@@ -781,17 +804,17 @@ impl Links {
             Ok(hello) => peers.judge(&hello, from).map(|()| hello),
         };
         match judged {
-            Err(text) => self.refuse(port, id, text, peers),
+            Err(text) => self.refuse(id, text, peers),
             Ok(hello) if hello.core == self.core => self.welcome(id, &hello, peers),
             Ok(hello) => {
                 self.awaiting -= 1;
                 self.get_mut(id).expect("judging has no hold of the links").stage = LinkStage::Leaving(hello);
-                port.detach(conn.expect("a link that hears has a connection"));
+                self.orders.push((conn.expect("a link that hears has a connection"), PipeOrder::DetachTcp));
             }
         }
     }
 
-    fn refuse(&mut self, port: &mut RingPort<'_>, id: LinkId, mut text: String, peers: &mut impl Peers) {
+    fn refuse(&mut self, id: LinkId, mut text: String, peers: &mut impl Peers) {
         let mut end = text.len().min(REFUSE_LEN);
         while !text.is_char_boundary(end) {
             end -= 1;
@@ -800,24 +823,15 @@ impl Links {
         let Some(link) = self.get_mut(id) else { return };
         let mut last = std::mem::take(&mut link.out);
         link.writer.push(&mut last, LinkFrameKind::Refuse, text.as_bytes());
-        self.turn_away(port, id, last, Reason::TurnedAway(text), peers);
+        self.turn_away(id, last, Reason::TurnedAway(text), peers);
     }
 
     /// Ends an accepted connection after these `last` bytes.
-    fn turn_away(
-        &mut self,
-        port: &mut RingPort<'_>,
-        id: LinkId,
-        last: Vec<u8>,
-        reason: Reason,
-        peers: &mut impl Peers,
-    ) {
+    fn turn_away(&mut self, id: LinkId, last: Vec<u8>, reason: Reason, peers: &mut impl Peers) {
         let Some(link) = self.remove(id) else { return };
         let conn = link.conn.expect("only who was heard is refused");
         self.let_go(conn);
-        // These few bytes fit into the kernel's buffer, even if the peer never reads them.
-        let _ = port.send(conn, last);
-        port.finish(conn);
+        self.orders.push((conn, PipeOrder::FinishTcp(last)));
         self.counters.turned_away += 1;
         peers.on_link(self, LinkEvent::TurnedAway { from: link.addr, reason });
     }
@@ -831,14 +845,12 @@ impl Links {
         self.up(id, hello.from, peers);
     }
 
-    fn on_welcome(&mut self, port: &mut RingPort<'_>, id: LinkId, body: &[u8], peers: &mut impl Peers) {
+    fn on_welcome(&mut self, id: LinkId, body: &[u8], peers: &mut impl Peers) {
         match Hello::decode(body) {
-            Err(HelloError::Malformed) => {
-                self.down(port, id, LinkFrameError::Body(LinkFrameKind::Welcome).into(), peers)
-            }
-            Err(error) => self.down(port, id, Reason::TurnedAway(error.to_string()), peers),
+            Err(HelloError::Malformed) => self.down(id, LinkFrameError::Body(LinkFrameKind::Welcome).into(), peers),
+            Err(error) => self.down(id, Reason::TurnedAway(error.to_string()), peers),
             Ok(welcome) => match self.belongs(id, &welcome.from, peers) {
-                Err(text) => self.down(port, id, Reason::TurnedAway(text), peers),
+                Err(text) => self.down(id, Reason::TurnedAway(text), peers),
                 Ok(()) => self.up(id, welcome.from, peers),
             },
         }
@@ -866,6 +878,7 @@ impl Links {
             link.writer.push(&mut link.out, *kind, message);
             link.out_frames += 1;
         }
+        self.begin_move(id);
         self.due(now + self.config.ping_after / 2);
         if renewal.is_some() {
             return self.mark(id);
@@ -891,14 +904,11 @@ impl Links {
     }
 
     /// Ends the connection of a link, if it has one, and reports it.
-    fn down(&mut self, port: &mut RingPort<'_>, id: LinkId, reason: Reason, peers: &mut impl Peers) {
+    fn down(&mut self, id: LinkId, reason: Reason, peers: &mut impl Peers) {
         let now = self.now;
         let Some(link) = self.get_mut(id) else { return };
-        let (was_up, dialled, addr, conn) = (link.is_up(), link.target.is_some(), link.addr, link.conn);
-        if let Some(conn) = conn {
-            self.let_go(conn);
-            port.close(conn);
-        }
+        let (was_up, dialled, addr) = (link.is_up(), link.target.is_some(), link.addr);
+        self.disconnect(id);
         match &reason {
             Reason::Silent => self.counters.silent += 1,
             Reason::Format(_) => self.counters.malformed += 1,
@@ -920,6 +930,16 @@ impl Links {
             LinkEvent::TurnedAway { from: addr, reason }
         };
         peers.on_link(self, event);
+    }
+
+    /// Closes the pipes of a link that is about to be reset or removed.
+    fn disconnect(&mut self, id: LinkId) {
+        let Some((conn, pipe)) = self.get(id).map(|link| (link.conn, link.pipe())) else { return };
+        if let Some(conn) = conn {
+            self.let_go(conn);
+            self.orders.push((conn, PipeOrder::CloseTcp));
+        }
+        pipe.into_iter().for_each(|pipe| self.close_pipe(pipe));
     }
 
     /// Resets a dialled link, and schedules the next dial after a pause.
@@ -953,9 +973,8 @@ impl Links {
         self.due(until);
     }
 
-    fn on_detached(&mut self, conn: ConnId, socket: DetachedSocket, peers: &mut impl Peers) {
-        let id = self.link_of(conn);
-        self.conns[conn.index()] = None;
+    fn on_detached(&mut self, conn: PipeId, socket: DetachedSocket, peers: &mut impl Peers) {
+        let id = self.let_go(conn);
         let Some(link) = id.and_then(|id| self.remove(id)) else { return };
         if let LinkStage::Leaving(hello) = link.stage {
             self.counters.handed_over += 1;
@@ -963,9 +982,8 @@ impl Links {
         }
     }
 
-    fn on_closed(&mut self, port: &mut RingPort<'_>, conn: ConnId, error: Option<io::Error>, peers: &mut impl Peers) {
-        let id = self.link_of(conn);
-        self.conns[conn.index()] = None;
+    fn on_closed(&mut self, conn: PipeId, error: Option<io::Error>, peers: &mut impl Peers) {
+        let id = self.let_go(conn);
         if let Some(id) = id {
             let link = self.get_mut(id).expect("a bound link lives");
             link.conn = None;
@@ -978,27 +996,27 @@ impl Links {
                 }
                 _ => Reason::Broken(error.to_string()),
             });
-            self.down(port, id, reason, peers);
+            self.down(id, reason, peers);
         }
     }
 }
 
 /// Receiving and sending.
 impl Links {
-    fn on_data(&mut self, port: &mut RingPort<'_>, conn: ConnId, mut bytes: &[u8], peers: &mut impl Peers) {
-        let Some(id) = self.link_of(conn) else { return };
+    fn on_data(&mut self, id: LinkId, mut bytes: &[u8], peers: &mut impl Peers) {
         let max_frame = self.config.max_frame;
         let link = self.get_mut(id).expect("a bound link lives");
+        let conn = link.conn.expect("a link that hears has a connection");
         link.silent = 0;
         if link.stage == LinkStage::Greeting && bytes == SECRET_NEEDED {
             let why = "the node there has a secret: to join it, give this node its file with `secret_file`; but if this \
                        node runs in a cluster without a secret, start the other one with `--peers either`";
             let why = why.to_owned();
-            return self.down(port, id, Reason::Untrusted(why), peers);
+            return self.down(id, Reason::Untrusted(why), peers);
         }
         if link.stage == LinkStage::Awaiting && link.reader.held() == 0 && bytes.starts_with(TLS_HELLO) {
             let why = Reason::TurnedAway("it speaks TLS, and this node has no secret".into());
-            return self.turn_away(port, id, NO_SECRET.to_vec(), why, peers);
+            return self.turn_away(id, NO_SECRET.to_vec(), why, peers);
         }
         // Taken out, so that the owner can use the links while it handles a message.
         let mut reader = std::mem::take(&mut link.reader);
@@ -1020,18 +1038,20 @@ impl Links {
                     }
                     (LinkStage::Up, LinkFrameKind::Ping) => {}
                     (LinkStage::Up, LinkFrameKind::Renew) => self.on_renew(id),
-                    (LinkStage::Up, LinkFrameKind::Drained) => self.on_drained(port, id, peers),
+                    (LinkStage::Up, LinkFrameKind::Drained) => self.on_drained(id),
+                    (LinkStage::Up, LinkFrameKind::Offer) => self.on_offer(id, body, peers),
+                    (LinkStage::Up, LinkFrameKind::Move) => self.on_move(id, peers),
                     (LinkStage::Awaiting, LinkFrameKind::Hello) if !bytes.is_empty() => {
-                        self.down(port, id, LinkFrameError::Early.into(), peers);
+                        self.down(id, LinkFrameError::Early.into(), peers);
                     }
-                    (LinkStage::Awaiting, LinkFrameKind::Hello) => self.on_hello(port, id, body, peers),
-                    (LinkStage::Greeting, LinkFrameKind::Welcome) => self.on_welcome(port, id, body, peers),
+                    (LinkStage::Awaiting, LinkFrameKind::Hello) => self.on_hello(id, body, peers),
+                    (LinkStage::Greeting, LinkFrameKind::Welcome) => self.on_welcome(id, body, peers),
                     (LinkStage::Greeting, LinkFrameKind::Refuse) => {
-                        self.down(port, id, Reason::Refused(hello::refusal(body)), peers);
+                        self.down(id, Reason::Refused(hello::refusal(body)), peers);
                     }
-                    (_, kind) => self.down(port, id, LinkFrameError::NotNow(kind).into(), peers),
+                    (_, kind) => self.down(id, LinkFrameError::NotNow(kind).into(), peers),
                 },
-                Err(error) => self.down(port, id, error.into(), peers),
+                Err(error) => self.down(id, error.into(), peers),
             }
             if self.link_of(conn) != Some(id) {
                 return;
@@ -1043,7 +1063,7 @@ impl Links {
         }
         match link.stage {
             // Bytes came before the hand-over was complete: the dialer must not send anything after its Hello.
-            LinkStage::Leaving(_) if reader.held() > 0 => self.down(port, id, LinkFrameError::Early.into(), peers),
+            LinkStage::Leaving(_) if reader.held() > 0 => self.down(id, LinkFrameError::Early.into(), peers),
             _ => link.reader = reader,
         }
     }
@@ -1090,29 +1110,39 @@ impl Links {
         Ok(())
     }
 
-    /// Passes the queue to the kernel, unless a send of this link is in progress.
+    /// Passes the queue to its transport, unless a send of this link is in progress.
     fn pump(&mut self, port: &mut RingPort<'_>, id: LinkId) {
         let now = self.now;
         let Some(link) = self.get_mut(id) else { return };
         let Some(conn) = link.conn else { return };
-        if link.out.is_empty() || port.is_sending(conn) {
+        if link.flying > 0 {
             return;
         }
+        if let Some(moving) = link.moving.as_mut().filter(|moving| !moving.for_tcp.is_empty()) {
+            let bytes = std::mem::take(&mut moving.for_tcp);
+            link.flying = bytes.len();
+            return self.tcp.send(port, conn, bytes);
+        }
+        let pipe = match link.route() {
+            _ if link.out.is_empty() => return,
+            LinkRoute::Held => return,
+            LinkRoute::Tcp => None,
+            LinkRoute::Pipe(pipe) => Some(pipe),
+        };
         let out = std::mem::replace(&mut link.out, std::mem::take(&mut link.spare));
         link.flying = out.len();
         link.flying_frames = std::mem::take(&mut link.out_frames);
         link.sent_at = now;
-        // It is only refused if the connection is ending, which is reported.
-        let _ = port.send(conn, out);
+        match pipe {
+            None => self.tcp.send(port, conn, out),
+            Some(pipe) => self.hosted_mut().expect("it has a pipe").send(port, pipe, out),
+        }
     }
 
-    fn on_sent(&mut self, port: &mut RingPort<'_>, conn: ConnId, buf: Vec<u8>) {
+    fn on_sent(&mut self, port: &mut RingPort<'_>, conn: PipeId, buf: Vec<u8>) {
         let Some(id) = self.link_of(conn) else { return };
         let link = self.get_mut(id).expect("a bound link lives");
-        (link.flying, link.flying_frames) = (0, 0);
-        if buf.capacity() <= KEEP_BUFFER {
-            link.spare = buf;
-        }
+        link.on_sent(buf);
         if link.stage == LinkStage::Up {
             self.pump(port, id);
         }
@@ -1159,32 +1189,23 @@ impl Links {
         Some(link)
     }
 
-    fn is_ours(&self, conn: ConnId) -> bool {
-        self.conns.get(conn.index()).is_some_and(|held| held.is_some_and(|(held, _)| held == conn))
+    fn link_of(&self, conn: PipeId) -> Option<LinkId> {
+        let (held, link) = (*self.conns.get(TcpTransport::index(conn))?)?;
+        (held == conn).then_some(link)
     }
 
-    fn link_of(&self, conn: ConnId) -> Option<LinkId> {
-        let (held, link) = (*self.conns.get(conn.index())?)?;
-        if held == conn { link } else { None }
-    }
-
-    fn hold(&mut self, conn: ConnId, link: Option<LinkId>) {
-        if self.conns.len() <= conn.index() {
-            self.conns.resize(conn.index() + 1, None);
+    fn bind(&mut self, conn: PipeId, id: LinkId) {
+        let index = TcpTransport::index(conn);
+        if self.conns.len() <= index {
+            self.conns.resize(index + 1, None);
         }
-        self.conns[conn.index()] = Some((conn, link));
-    }
-
-    fn bind(&mut self, conn: ConnId, id: LinkId) {
-        self.hold(conn, Some(id));
+        self.conns[index] = Some((conn, id));
         self.get_mut(id).expect("the caller has just made it").conn = Some(conn);
     }
 
-    /// Detaches a connection from its link. It stays in the table until the ring reports its end.
-    fn let_go(&mut self, conn: ConnId) {
-        if self.is_ours(conn) {
-            self.hold(conn, None);
-        }
+    /// Parts a connection from its link, and returns the link. Later events of the connection are ignored.
+    fn let_go(&mut self, conn: PipeId) -> Option<LinkId> {
+        self.link_of(conn).inspect(|_| self.conns[TcpTransport::index(conn)] = None)
     }
 
     fn mark(&mut self, id: LinkId) {
@@ -1222,7 +1243,15 @@ impl PeerLink {
     }
 
     fn queued_bytes(&self) -> usize {
-        self.out.len() + self.flying + self.renewal.as_ref().map_or(0, |renewal| renewal.held_bytes)
+        let for_tcp = self.moving.as_ref().map_or(0, |moving| moving.for_tcp.len());
+        self.out.len() + self.flying + for_tcp + self.renewal.as_ref().map_or(0, |renewal| renewal.held_bytes)
+    }
+
+    fn on_sent(&mut self, buf: Vec<u8>) {
+        (self.flying, self.flying_frames) = (0, 0);
+        if buf.capacity() <= KEEP_BUFFER {
+            self.spare = buf;
+        }
     }
 
     /// Frees send buffers that grew while there was much to send.
@@ -1241,6 +1270,7 @@ impl PeerLink {
             stage,
             until: 0,
             conn: None,
+            moving: None,
             peer: None,
             // An unknown dialer may send no more than a greeting.
             reader: FrameReader::new(HELLO_LEN.max(REFUSE_LEN)),

@@ -16,7 +16,7 @@
 //!
 //! A peer that does not take part, as a thief, loses its link after [`super::LinkConfig::greet_within`].
 
-use super::{LinkFrameKind, LinkId, LinkStage, Links, PeerIdentity, PeerLink, Peers};
+use super::{LinkFrameKind, LinkId, LinkStage, Links, PeerIdentity, PeerLink};
 use crate::ring::RingPort;
 
 /// Milliseconds between two links of a core, because core 0 of the peer does all handshakes.
@@ -38,16 +38,18 @@ pub(super) struct LinkRenewal {
 
 impl Links {
     /// How many links began with a secret that is not accepted any more.
-    pub fn outdated(&self, port: &RingPort<'_>) -> usize {
-        self.outdated_links(port).count()
+    pub fn outdated(&mut self, port: &mut RingPort<'_>) -> usize {
+        self.outdated_links(port).len()
     }
 
-    fn outdated_links<'a>(&'a self, port: &'a RingPort<'_>) -> impl Iterator<Item = LinkId> + 'a {
-        let is_old = move |link: &LinkId| {
-            let shown = self.get(*link).and_then(|link| link.conn).and_then(|conn| port.shown(conn));
-            self.is_up(*link) && shown.zip(self.keys.as_ref()).is_some_and(|(key, keys)| !keys.accepts(key))
-        };
-        self.views().map(|view| view.link).filter(is_old)
+    fn outdated_links(&mut self, port: &mut RingPort<'_>) -> Vec<LinkId> {
+        let mut links: Vec<LinkId> = self.views().map(|view| view.link).filter(|id| self.is_up(*id)).collect();
+        links.retain(|id| {
+            let (conn, pipe) = self.get(*id).map_or((None, None), |link| (link.conn, link.pipe()));
+            conn.is_some_and(|conn| self.tcp.is_outdated(port, conn))
+                || pipe.zip(self.hosted_mut()).is_some_and(|(pipe, hosted)| hosted.is_outdated(port, pipe))
+        });
+        links
     }
 
     /// Replaces these links one after the other.
@@ -57,9 +59,10 @@ impl Links {
     }
 
     /// Begins with the next outdated link, if it is time.
-    pub(super) fn renew_next(&mut self, port: &RingPort<'_>) {
+    pub(super) fn renew_next(&mut self, port: &mut RingPort<'_>) {
         if self.renew_at.is_some_and(|at| at <= self.now) {
-            let next = self.outdated_links(port).find(|id| self.get(*id).is_some_and(|link| link.renewal.is_none()));
+            let outdated = self.outdated_links(port);
+            let next = outdated.into_iter().find(|id| self.get(*id).is_some_and(|link| link.renewal.is_none()));
             next.into_iter().for_each(|id| self.begin_renewal(id));
             self.renew_at = next.map(|_| self.now + BETWEEN);
         }
@@ -85,15 +88,14 @@ impl Links {
         }
     }
 
-    pub(super) fn on_drained(&mut self, port: &mut RingPort<'_>, id: LinkId, peers: &mut impl Peers) {
-        let Some(link) = self.get_mut(id).filter(|link| link.target.is_some() && link.renewal.is_some()) else {
+    pub(super) fn on_drained(&mut self, id: LinkId) {
+        if !self.get(id).is_some_and(|link| link.target.is_some() && link.renewal.is_some()) {
             return;
-        };
-        let conn = link.conn.expect("a link that hears has a connection");
+        }
+        self.disconnect(id);
+        let link = self.get_mut(id).expect("just found");
         let fresh = PeerLink::new(link.pause, link.addr, link.target, LinkStage::Resting);
         *link = PeerLink { marked: link.marked, renewal: link.renewal.take(), ..fresh };
-        self.let_go(conn);
-        port.close(conn);
-        self.begin(port, id, peers);
+        self.mark(id);
     }
 }

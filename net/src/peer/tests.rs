@@ -2,12 +2,14 @@
 //!
 //! The tests set the time. A test waits for an expected event, with one generous deadline of the real clock.
 
+mod moving;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::ring::RingConfig;
+use crate::ring::{ConnId, RingConfig};
 use crate::trust::ClusterSecret;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -82,6 +84,7 @@ impl Core {
             links.on_event(now, port, event, owner);
         })
         .unwrap();
+        links.turn(now, &mut ring.port(), owner);
         if links.next_deadline().is_some_and(|at| at <= now) {
             links.on_deadline(now, &mut ring.port(), owner);
         }
@@ -737,7 +740,7 @@ fn whatever_the_owners_do_messages_keep_their_order_and_nothing_is_left_over() {
             12..80 => {
                 for view in links.iter().filter(|view| view.peer.is_some() && view.dialled.is_some()) {
                     // A link that went down and up again starts from the beginning.
-                    let life = node.links.get(view.link).unwrap().conn.unwrap().to_bits();
+                    let life = node.links.get(view.link).unwrap().conn.unwrap().0;
                     let next = node.sent.entry(view.link).or_insert((life, 0));
                     if next.0 != life {
                         *next = (life, 0);
@@ -807,7 +810,7 @@ fn an_encrypted_link_carries_the_same_messages_and_can_be_handed_over() {
     }
     both(0, &mut client, &mut second, |client, _| client.owner.frames.len() == SIZES.len());
     assert!(client.owner.frames == bodies() && second.owner.frames == bodies());
-    assert!(client.ring.port().is_encrypted(client.links.get(link).unwrap().conn.unwrap()));
+    assert!(client.ring.port().is_encrypted(ConnId::from_bits(client.links.get(link).unwrap().conn.unwrap().0)));
 }
 
 /// Everybody who reached the port of a node could once join its cluster.
@@ -909,7 +912,7 @@ fn a_node_that_may_links_with_nodes_that_cannot_encrypt() {
     };
     let is_encrypted = |core: &mut Core, link| {
         let conn = core.links.get(link).unwrap().conn.unwrap();
-        core.ring.port().is_encrypted(conn)
+        core.ring.port().is_encrypted(ConnId::from_bits(conn.0))
     };
     // With one that has no secret, and with one that has it; each of them dials.
     for (mut other, encrypts) in [(Core::new(1, 0), false), (Core::secured(1, 0, &keys), true), (may(1), true)] {
@@ -928,7 +931,7 @@ fn a_node_that_may_links_with_nodes_that_cannot_encrypt() {
 }
 
 fn outdated(core: &mut Core) -> usize {
-    core.links.outdated(&core.ring.port())
+    core.links.outdated(&mut core.ring.port())
 }
 
 /// A dialer, its listener, and their link, after the secret has changed.
@@ -985,4 +988,33 @@ fn a_link_whose_renewal_fails_goes_down() {
     client.links.renew();
     both(client.links.now, &mut client, &mut server, |client, _| !client.links.is_up(link));
     assert!(matches!(client.owner.events[..], [LinkEvent::Down { reason: Reason::Refused(_), .. }]));
+}
+
+/// The retransmission timeouts of both ends of the connections to `addr`, in milliseconds.
+fn timeouts(addr: SocketAddr) -> Vec<u64> {
+    let (table, end) = (std::fs::read_to_string("/proc/net/tcp").unwrap(), format!("0100007F:{:04X}", addr.port()));
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let established = rows.filter(|row| row[3] == "01" && row[1..3].contains(&end.as_str()));
+    established.map(|row| row[12].parse::<u64>().unwrap() * 10).collect()
+}
+
+#[test]
+fn both_ends_of_a_link_resend_early_unless_the_kernel_is_left_alone() {
+    let release = rustix::system::uname();
+    let version = release.release().to_str().unwrap().split('.').map_while(|part| part.parse::<u32>().ok());
+    if release.sysname() != c"Linux" || version.lt([6, 15]) {
+        return eprintln!("skipped: this kernel lacks the options");
+    }
+    for tcp_min_rto in [LinkConfig::default().tcp_min_rto, None] {
+        let [mut server, mut client] =
+            [1, 2].map(|n| Core::with(LinkConfig { tcp_min_rto, ..LinkConfig::default() }, n, 0));
+        server.owner.echo = true;
+        let addr = server.listen();
+        let link = client.links.dial(addr, 0);
+        both(0, &mut client, &mut server, |client, _| {
+            let _ = client.links.send(link, Priority::Request, b"a round trip");
+            let are_early = || timeouts(addr).into_iter().map(|ms| ms < 200);
+            client.owner.frames.len() > 100 && are_early().eq([tcp_min_rto.is_some(); 2])
+        });
+    }
 }

@@ -29,7 +29,7 @@ pub use hosted::HostedTransport;
 pub use port::TransportPort;
 #[cfg(feature = "quic")]
 pub use quic::Quic;
-pub use registry::{MAX_NAME, TransportRegistry};
+pub use registry::TransportRegistry;
 pub use tcp::{Tcp, TcpTransport};
 
 use crate::trust::TlsKeys;
@@ -77,7 +77,7 @@ pub enum PipeEvent<'a> {
     },
 }
 
-/// Carries bytes between this core and cores of other nodes, in *pipes*. A pipe is one ordered stream in each direction.
+/// Carries bytes between this core and cores of other nodes, in *pipes*. A pipe is one ordered stream each way.
 ///
 /// # Contract
 ///

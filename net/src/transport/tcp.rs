@@ -57,6 +57,12 @@ pub struct TcpTransport {
 }
 
 impl TcpTransport {
+    /// A small number that no other open pipe has, for tables.
+    #[inline]
+    pub fn index(pipe: PipeId) -> usize {
+        ConnId::from_bits(pipe.0).index()
+    }
+
     fn tune(&self, port: &mut TransportPort<'_>, pipe: PipeId) {
         if let Some((conn, time)) = port.conn(pipe).zip(self.min_rto) {
             port.ring.resend_after(conn, time);

@@ -328,6 +328,11 @@ impl Connections {
         self.links.as_mut().map(|links| (links, self.ring.port()))
     }
 
+    /// When the transport of the links needs a turn.
+    pub(crate) fn transport_deadline(&self) -> Option<Instant> {
+        self.links.as_ref()?.next_turn()
+    }
+
     /// The ring, for the core to wait in.
     pub(crate) fn ring(&mut self) -> &mut Ring {
         &mut self.ring

@@ -36,7 +36,8 @@ pub(super) fn leaderless_limits(timeout_ms: Millis, memory: Option<usize>) -> Li
 pub(crate) fn link_config(core: usize, config: &Config) -> LinkConfig {
     let most = LinkConfig::default();
     let max_queued_bytes = config.memory_for_peers.map_or(usize::MAX, link_queue).min(most.max_queued_bytes);
-    LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, max_queued_bytes, ..most }
+    let tcp_min_rto = Some(config.peer_tcp_min_rto).filter(|time| !time.is_zero());
+    LinkConfig { seed: unix_ms() ^ (core as u64) << 48, redial_most: 1000, max_queued_bytes, tcp_min_rto, ..most }
 }
 
 /// The limits of a core's replicated logs. `timeout_ms` is for one attempt.
