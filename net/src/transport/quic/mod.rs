@@ -12,12 +12,14 @@
 //! | file | decides |
 //! |---|---|
 //! | this one | how the protocol is tuned |
+//! | `congestion` | which lost packets slow a sender down |
 //! | `endpoint` | who gets a handshake, and which pipes are served in a turn |
 //! | `pipe` | what the events of a connection mean for its pipe |
 //! | `socket` | how datagrams are sent and received in batches |
 //!
 //! Not here: noticing that a peer has died. Its links do that, from their TCP connections and their pings.
 
+mod congestion;
 mod endpoint;
 mod pipe;
 mod socket;
@@ -28,9 +30,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn_proto::congestion::{BbrConfig, CubicConfig};
+use quinn_proto::congestion::CubicConfig;
 use quinn_proto::{AckFrequencyConfig, MtuDiscoveryConfig, TransportConfig};
 
+use self::congestion::LossTolerance;
 use self::endpoint::QuicEndpoint;
 use super::{Transport, TransportFactory, TransportPort, TransportSecurity, TransportSetup};
 
@@ -39,7 +42,7 @@ const WINDOW: u32 = 4 << 20;
 /// The round trip until one is measured. With the standard's 333 ms, a lost packet holds a handshake for a second.
 const FIRST_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// The longest delay of an acknowledgement. A sender waits this much longer before it takes a packet for lost.
-const ACK_WITHIN: Duration = Duration::from_millis(2);
+const ACK_WITHIN: Duration = Duration::from_millis(1);
 /// So many packets may wait for one acknowledgement. Each costs both cores a system call.
 const UNACKNOWLEDGED: u32 = 9;
 /// The longest datagram that is tried: a jumbo frame without the headers of IPv6 and UDP.
@@ -49,7 +52,7 @@ const IDLE: Duration = Duration::from_secs(30);
 
 /// QUIC, for networks that lose packets. It needs the cluster's secret, and a UDP port for each core.
 ///
-/// The default is named `quic`, and controls congestion with BBR, which random losses hardly slow down.
+/// The default is named `quic`. A few random losses do not slow it down.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Quic {
     is_cubic: bool,
@@ -64,6 +67,8 @@ impl Quic {
     fn tuning(self) -> TransportConfig {
         let (mut acks, mut sizes) = (AckFrequencyConfig::default(), MtuDiscoveryConfig::default());
         acks.max_ack_delay(Some(ACK_WITHIN)).ack_eliciting_threshold(UNACKNOWLEDGED.into());
+        // A gap is reported at once.
+        acks.reordering_threshold(1u32.into());
         sizes.upper_bound(LONGEST_DATAGRAM);
         let mut tuning = TransportConfig::default();
         tuning
@@ -80,7 +85,7 @@ impl Quic {
             .keep_alive_interval(Some(IDLE / 4))
             .congestion_controller_factory(match self.is_cubic {
                 true => Arc::new(CubicConfig::default()),
-                false => Arc::new(BbrConfig::default()),
+                false => Arc::new(LossTolerance),
             });
         tuning
     }
