@@ -109,7 +109,7 @@ mod fault;
 pub use bytes::Bytes;
 pub use cluster::Level;
 pub use commands::changes::batch::{Change, ChangeBatch, FeedState};
-pub use config::{Config, Io, ReplicationMode};
+pub use config::{Config, Io, ReplicationMode, ScanScope};
 pub use data::feed::cursor::ChangeCursor;
 pub use data::values::Values;
 pub use error::{ConfigError, Error, StartError};

@@ -16,7 +16,7 @@ fn builder() -> Builder {
     let any = "127.0.0.1:0".parse().unwrap();
     let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().listen(any).peer_listen(any).http(any);
     // Tests stop whole clusters, and no other node needs their data.
-    builder.shutdown_timeout(Duration::ZERO)
+    builder.shutdown_timeout(Duration::ZERO).scan_scope(gridkv::ScanScope::Node)
 }
 
 /// The lines about the cluster on a node's metrics page.

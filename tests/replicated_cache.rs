@@ -23,7 +23,7 @@ fn cluster(flags: [&[&str]; 3]) -> [Node; 3] {
     let peers = [(); 3].map(|()| free_peer_address().to_string());
     let mut nodes = std::array::from_fn(|at| {
         let mut all = vec!["--replication", "log", "--shards", "32", "--cluster-timeout", "20s"];
-        all.extend(["--peer-listen", &peers[at]]);
+        all.extend(["--peer-listen", &peers[at], "--scan-scope", "node"]);
         all.extend(["--seed", &peers[0]].iter().filter(|_| at > 0));
         all.extend(["--cores", "1"].iter().filter(|_| !flags[at].contains(&"--cores")));
         all.extend(flags[at]);

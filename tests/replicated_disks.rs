@@ -216,6 +216,7 @@ impl DiskCluster {
         for node in &self.nodes {
             let mut client = node.connect();
             assert_eq!(client.call(&["CLIENT", "CONSISTENCY", "one"]), Reply::ok());
+            assert_eq!(client.call(&["CONFIG", "SET", "scan-scope", "node"]), Reply::ok());
             until("the node's own copy has all values", || {
                 let own = for_keys(&mut client, &Vec::from_iter(0..count), |key| format!("GET k{key}"));
                 (own == values && client.call(&["KEYS", "*"]).elements().len() == count).then_some(())

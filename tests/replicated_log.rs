@@ -55,6 +55,8 @@ impl LogCluster {
         let (cores, shards) = ((1 + at % 2).min(cpus()).to_string(), SHARDS.to_string());
         let dir = self.folder.join(at.to_string());
         let mut flags = vec!["--replication", "log", "--cores", &cores, "--shards", &shards];
+        // `KEYS` and `DBSIZE` show what a node holds itself.
+        flags.extend(["--scan-scope", "node"]);
         flags.extend(["--peer-listen", &self.peers[at], "--dir", dir.to_str().expect("a plain path")]);
         if !self.flags.iter().any(|flag| flag == "--cluster-timeout") {
             // These tests check the replies, not the speed of a busy machine.

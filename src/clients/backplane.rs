@@ -217,8 +217,8 @@ impl Backplane for CoreBackplane<'_> {
         self.state.short().set(hash, key, value, 0, asker(self.client), reply);
     }
 
-    fn runs_as_task(&self, spec: &Spec) -> bool {
-        empties(spec) && self.core.flushes.is_shared()
+    fn runs_as_task(&self, client: &Client, spec: &Spec) -> bool {
+        self.core.flushes.is_shared() && (empties(spec) || client.is_at_core || self.state.settings.scans_cluster())
     }
 
     fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str> {

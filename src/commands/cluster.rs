@@ -268,6 +268,14 @@ fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
     routes
 }
 
+/// The shards whose slots `CLUSTER SLOTS` gives to the own port of this core, in order.
+pub(super) async fn shards_of_port(core: &CoreRc) -> Result<Vec<ShardId>, Refused> {
+    let view = on_core(core, 0, view::seen).await.flatten().ok_or(JOINING)?;
+    let width = SLOTS / view.map.placements.len() as u16;
+    let own = routes(&view).into_iter().filter(|(_, endpoint)| endpoint.is_here(&view, core.id.0));
+    Ok(own.flat_map(|(slots, _)| slots.start / width..slots.end / width).map(ShardId).collect())
+}
+
 /// `CLUSTER INFO`.
 fn info(view: &NodeView) -> String {
     let (routes, endpoints) = (routes(view), endpoints(view));

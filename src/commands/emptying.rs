@@ -1,84 +1,170 @@
-//! `FLUSHALL` and `FLUSHDB` under the replicated log: they empty every shard of the cluster, whichever node gets them.
+//! Deletes keys in every shard of the cluster, whichever node is asked: `DELPREFIX`, and under the replicated log also
+//! `FLUSHALL` and `FLUSHDB`.
 //!
-//! Each core sends orders for its range of shards to their primaries. `FLUSHALL` is one record for each shard.
-//! `FLUSHDB` is ordinary removals, in slices. Neither is atomic across shards: a key that is written meanwhile may
-//! stay. A session begins the command when its earlier ones are answered, and its later ones wait.
+//! Each core sends orders for its range of shards to their primaries. `FLUSHALL` is one record for each shard. The
+//! others are ordinary removals, in slices; a leaderless cluster scans for the keys of a slice. None is atomic across
+//! shards: a key that is written meanwhile may stay. A session begins the command when its earlier ones are answered,
+//! and its later ones wait.
 //!
-//! Not here: what a slice does ([`crate::data::flush`]), and the other modes (`databases`).
+//! Not here: what a slice does ([`crate::data::flush`]), and `FLUSHDB` in the other modes (`databases`).
 
 use std::collections::VecDeque;
 
 use futures_channel::oneshot;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::record::MAX_KEY_LEN;
 
-use crate::cluster::Level;
-use crate::cluster::requests::ShardOrder;
-use crate::commands::Answered;
-use crate::cores::gather::each_core;
+use crate::cluster::requests::{OrderReply, ShardOrder};
+use crate::cluster::{ClusterPart, Level};
+use crate::commands::changes::slots_of;
+use crate::commands::scans::ShardScan;
+use crate::commands::{Answered, Refused};
+use crate::cores::gather::{all_logged, each_core};
 use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
-use crate::data::flush::{FlushSlice, run_order};
+use crate::data::choice::KeyChoice;
+use crate::data::flush::{SLICE_OF_SHARD, SliceEnd, run_order, slice_order};
 use crate::executor;
 
 /// Orders that a core has under way. Their primaries may run all in one turn.
 const AT_ONCE: usize = 8;
 
 const STOPPING: &str = "ERR this node is stopping";
+const UNREADABLE: &str = "ERR the reply of another node cannot be read";
+const NO_PREFIX: &str = "ERR the prefix is empty, and nothing was deleted: FLUSHDB deletes all keys";
 
 /// Empties one database, or all, in every shard.
 ///
 /// # Errors
-/// `UNKNOWN`: some shard has not confirmed it. The others may be empty.
+/// As [`delete`].
 pub(super) async fn empty_cluster(core: &CoreRc, database: Option<Database>, level: Level) -> Answered {
+    delete(core, database.map(KeyChoice::of), level).await.map(drop)
+}
+
+/// Deletes the keys of a database that begin with `prefix`, and returns their number.
+///
+/// # Errors
+/// As [`delete`]. An empty prefix is refused: more often than not it is a variable that was never set.
+pub(super) async fn delete_prefix(
+    core: &CoreRc,
+    database: Database,
+    prefix: &[u8],
+    level: Level,
+) -> Result<u64, Refused> {
+    match prefix.len() {
+        0 => Err(NO_PREFIX.into()),
+        1..=MAX_KEY_LEN => {
+            delete(core, Some(KeyChoice { prefix: prefix.into(), ..KeyChoice::of(database) }), level).await
+        }
+        _ => Ok(0),
+    }
+}
+
+/// Deletes the chosen keys, and returns their number. Without a choice the shards are cleared, and nothing is counted.
+///
+/// # Errors
+/// `UNKNOWN`: some shard has not confirmed it. The others may have done it.
+pub(crate) async fn delete(core: &CoreRc, choice: Option<KeyChoice>, level: Level) -> Result<u64, Refused> {
     let begin = move |core: &CoreRc| {
         let (core, counted, (done, end)) = (core.clone(), Counted::new(core), oneshot::channel());
+        let choice = choice.clone();
         executor::spawn_later(async move {
             let _counted = counted;
-            let _ = done.send(empty_shards(&core, database, level).await);
+            let _ = done.send(delete_in_shards(&core, choice.as_ref(), level).await);
         });
         end
     };
     let ends = each_core(core, begin).await;
-    let mut result = if ends.len() < core.topology.cores() { Err(STOPPING.to_owned()) } else { Ok(()) };
+    let mut result = if ends.len() < core.topology.cores() { Err(STOPPING.to_owned()) } else { Ok(0) };
     // All must end before the answer, or a client's next write could be deleted.
     for end in ends {
-        result = result.and(end.await.unwrap_or_else(|_| Err(STOPPING.to_owned())));
+        let deleted = end.await.unwrap_or_else(|_| Err(STOPPING.to_owned()));
+        result = result.and_then(|sum: u64| Ok(sum.saturating_add(deleted?)));
+    }
+    if !all_logged(core).await {
+        result = Err(STOPPING.to_owned());
     }
     result
         .map_err(|why| format!("UNKNOWN some keys may be left: repeat the command. A shard failed with: {why}").into())
 }
 
-/// Empties the shards of this core's range, until the first fails.
-async fn empty_shards(core: &CoreRc, database: Option<Database>, level: Level) -> Result<(), String> {
-    let first = database.map(|database| FlushSlice { database, from: KeyHash::MIN }.to_bytes().to_vec());
-    let shards = core.state.borrow().store.owned();
-    let mut left: VecDeque<(ShardId, Option<Vec<u8>>)> = shards.map(|shard| (ShardId(shard), first.clone())).collect();
+/// Does it in the shards of this core's range, until the first fails.
+async fn delete_in_shards(core: &CoreRc, choice: Option<&KeyChoice>, level: Level) -> Result<u64, String> {
+    let (keyspace, shards) = (core.topology.owners.keyspace(), core.state.borrow().store.owned().map(ShardId));
+    let shards = shards.filter(|shard| choice.is_none_or(|choice| choice.meets(slots_of(keyspace, *shard))));
+    let (mut left, mut deleted): (VecDeque<_>, u64) = (shards.map(|shard| (shard, KeyHash::MIN)).collect(), 0);
     while !left.is_empty() {
-        let (mut begun, mut replies) = (Vec::new(), Vec::new());
-        for (shard, slice) in left.drain(..left.len().min(AT_ONCE)) {
-            if core.state.borrow().solo {
-                replies.push((shard, run_here(&mut core.state.borrow_mut(), shard, slice.as_deref())));
-            } else {
-                let order = slice.as_deref().map_or(ShardOrder::Clear, ShardOrder::Write);
-                begun.push((shard, core.order_shard(shard, order, level)));
+        let is_leaderless =
+            !core.state.borrow().solo && !core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged);
+        let ends = match choice {
+            Some(choice) if is_leaderless => {
+                let (shard, from) = left.pop_front().expect("some are left");
+                vec![(shard, scan_and_delete(core, (shard, from), choice, level).await?)]
             }
+            _ => order_slices(core, left.drain(..left.len().min(AT_ONCE)), choice, level).await?,
+        };
+        for (shard, end) in ends {
+            deleted = deleted.saturating_add(end.deleted);
+            left.extend(end.next.map(|next| (shard, next)));
         }
-        for (shard, reply) in begun {
-            replies.push((shard, reply.await));
-        }
-        for (shard, reply) in replies {
-            left.extend(Some(reply?).filter(|next| !next.is_empty()).map(|next| (shard, Some(next))));
-        }
-        futures_lite::future::yield_now().await;
     }
-    Ok(())
+    Ok(deleted)
+}
+
+/// Has the primaries of some shards run a slice each.
+async fn order_slices(
+    core: &CoreRc,
+    slices: impl Iterator<Item = (ShardId, KeyHash)>,
+    choice: Option<&KeyChoice>,
+    level: Level,
+) -> Result<Vec<(ShardId, SliceEnd)>, String> {
+    let (_permit, mut begun, mut replies) = (core.rounds.take().await, Vec::new(), Vec::new());
+    for (shard, from) in slices {
+        let slice = choice.map(|choice| slice_order(choice, from));
+        if core.state.borrow().solo {
+            replies.push((shard, run_here(&mut core.state.borrow_mut(), shard, slice.as_deref())));
+            // The turn passes the removals to the log on disk.
+            core.kick();
+        } else {
+            let order = slice.as_deref().map_or(ShardOrder::Clear, ShardOrder::Write);
+            begun.push((shard, core.order_shard(shard, order, level)));
+        }
+    }
+    for (shard, reply) in begun {
+        replies.push((shard, reply.await));
+    }
+    futures_lite::future::yield_now().await;
+    replies.into_iter().map(|(shard, reply)| Ok((shard, SliceEnd::read(&reply?).ok_or(UNREADABLE)?))).collect()
 }
 
 /// The same order on a core that has the only copies of its shards, and so keeps no log.
-fn run_here(state: &mut CoreState, shard: ShardId, slice: Option<&[u8]>) -> Result<Vec<u8>, String> {
+fn run_here(state: &mut CoreState, shard: ShardId, slice: Option<&[u8]>) -> OrderReply {
     match slice {
         Some(slice) => run_order(&mut state.store, shard, slice, state.now),
         None => state.store.drop_shard(shard, 0).map(|_| Vec::new()).map_err(|error| error.to_string()),
     }
+}
+
+/// A slice in a leaderless cluster: deletes each key of one page of a scan.
+async fn scan_and_delete(
+    core: &CoreRc,
+    (shard, from): (ShardId, KeyHash),
+    choice: &KeyChoice,
+    level: Level,
+) -> Result<SliceEnd, String> {
+    let (scan, mut page) = (ShardScan::new(core, choice, Level::Quorum).only(shard), None);
+    let keep = |first| {
+        page = Some(first);
+        false
+    };
+    let next = scan.step(from, SLICE_OF_SHARD.0, keep).await?;
+    let (_permit, keys) = (core.rounds.take().await, page.iter().flat_map(|page| page.chosen()));
+    let begun: Vec<_> = keys.map(|key| core.order_shard(shard, ShardOrder::Delete(key), level)).collect();
+    let mut deleted: Result<u64, String> = Ok(0);
+    for reply in begun {
+        let reply = reply.await;
+        deleted = deleted.and_then(|sum| Ok(sum + u64::from(reply? == [1])));
+    }
+    Ok(SliceEnd { deleted: deleted?, next })
 }

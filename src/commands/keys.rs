@@ -1,4 +1,4 @@
-//! `SCAN` and `RANDOMKEY`: the keys of a database on all cores.
+//! `SCAN` and `RANDOMKEY`: the keys of a database on all cores of this node. [`super::scans`] asks other nodes.
 //!
 //! A cursor is a position in the 64-bit space of hashes, so it needs no memory here and never becomes invalid. The
 //! core that owns the position continues. Each core has a contiguous range of shards, so a walk visits each core
@@ -111,7 +111,7 @@ async fn step(
 }
 
 /// The first position of a core's keys; `None` after the last core.
-fn first_position(topology: &Topology, core: usize) -> Option<KeyHash> {
+pub(crate) fn first_position(topology: &Topology, core: usize) -> Option<KeyHash> {
     let shards = u32::from(topology.owners.keyspace().shards.get());
     let range = (core < topology.cores()).then(|| shards_of(core, topology.cores(), shards))?;
     Some(topology.owners.keyspace().first_hash(ShardId(range.start as u16)))
@@ -142,7 +142,7 @@ pub(crate) async fn random(core: &CoreRc, database: Database, out: &mut dyn Repl
 }
 
 /// Chooses an index with a probability proportional to its weight; `None` if all weights are 0.
-fn choose(weights: &[u64], random: u64) -> Option<usize> {
+pub(super) fn choose(weights: &[u64], random: u64) -> Option<usize> {
     let total: u64 = weights.iter().sum();
     let mut point = random.checked_rem(total)?;
     weights.iter().position(|&weight| {

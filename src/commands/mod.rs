@@ -20,9 +20,10 @@
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
 //! | `slow` | `SLOWLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
-//! | `keys` | `SCAN`, `RANDOMKEY` |
+//! | `keys` | `SCAN`, `RANDOMKEY` of this node |
+//! | `scans` | these, `KEYS` and `DBSIZE` of the whole cluster |
 //! | `databases` | `FLUSHDB`; `FLUSHALL` in a cluster |
-//! | `emptying` | both under the replicated log |
+//! | `emptying` | both under the replicated log; `DELPREFIX` |
 //! | `changes` | the change feed, and `CHANGES` |
 //! | `debug` | `DEBUG` |
 //! | `replication` | `REPLICAOF`, `ROLE` |
@@ -52,7 +53,7 @@ pub(crate) mod config;
 mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
-mod emptying;
+pub(crate) mod emptying;
 mod following;
 mod hot_keys;
 pub(crate) mod info;
@@ -64,6 +65,7 @@ pub(crate) mod readiness;
 mod replication;
 mod restart;
 pub(crate) mod saving;
+pub(crate) mod scans;
 pub(crate) mod slow;
 mod switch;
 mod transports;
@@ -169,8 +171,16 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "memory|stats" => memory::stats(core, out).await,
         "memory|doctor" => memory::doctor(core, out).await,
         "memory|purge" => memory::purge(core, out).await,
+        "scan" if scans::commands::asks_shards(core, caller) => scans::commands::scan(core, caller, args, out).await,
+        "randomkey" if scans::covers_cluster(core) => scans::commands::random(core, caller, out).await,
+        "keys" => scans::commands::keys(core, caller, args[1], out).await,
+        "dbsize" => scans::commands::count(core, caller, out).await,
         "scan" => keys::scan(core, caller, args, out).await,
         "randomkey" => keys::random(core, caller.database, out).await,
+        "delprefix" => {
+            let deleted = emptying::delete_prefix(core, caller.database, args[1], level_of(caller.level)).await;
+            deleted.map(|deleted| out.integer(deleted as i64))
+        }
         "flushdb" => databases::flush(core, Some(caller.database), level_of(caller.level), args, out).await,
         "flushall" => databases::flush(core, None, level_of(caller.level), args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,

@@ -102,6 +102,8 @@ pub struct Config {
     /// Bytes of recent changes that each core keeps, for replicas that catch up and for the change feed. With
     /// `max_memory`, at most a 32nd of the core's part, or 1 MiB. Default: 16 MiB.
     pub backlog_size: usize,
+    /// Whether scans in a cluster cover all its keys, or the copies on this node. Default: [`ScanScope::Auto`].
+    pub scan_scope: ScanScope,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
     /// the part for data. For a process that only runs a node; `gridkv-node` sets it. Default: false.
     #[doc(hidden)]
@@ -375,6 +377,19 @@ pub(crate) const MAX_REPLICATED_VALUE: usize = 64 << 20;
 /// Bytes that a request may need besides its longest key and value: framing, the command's name, options.
 pub(crate) const REQUEST_OVERHEAD: usize = 1024;
 
+/// Which keys of a cluster `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY` and [`GridKv::scan`](crate::GridKv::scan) cover.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ScanScope {
+    /// `Node` in a cluster that is leaderless or has one copy of each shard, and `Cluster` in any other.
+    #[default]
+    Auto,
+    /// All keys, each once.
+    Cluster,
+    /// The copies on this node, which may lag. No other node is asked.
+    Node,
+}
+
 impl Default for Config {
     #[expect(deprecated, reason = "every field needs a value")]
     fn default() -> Config {
@@ -399,6 +414,7 @@ impl Default for Config {
             memory_for_peers: None,
             eviction: EvictionPolicy::NoEviction,
             backlog_size: 16 << 20,
+            scan_scope: ScanScope::Auto,
             is_whole_process: false,
             give_memory_back: || {},
             requirepass: None,

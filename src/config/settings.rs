@@ -21,6 +21,7 @@ use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::Store;
 
 use crate::clock;
+use crate::config::ScanScope;
 use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
 use crate::config::{Config, Fsync, REQUEST_OVERHEAD, RequestLimits};
 
@@ -102,6 +103,8 @@ pub(crate) struct Settings {
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
     pub(crate) has_log: bool,
+    /// Whether the cluster keeps several copies, as soon as it has the nodes.
+    pub(crate) is_replicated: bool,
     /// Whether a primary decides which keys there are.
     pub(crate) follows: bool,
     pub(crate) facts: Arc<Facts>,
@@ -123,6 +126,7 @@ impl Settings {
             active_expire: true,
             copies: 1,
             has_log: false,
+            is_replicated: false,
             follows: false,
             facts,
             serials: [0; SETTINGS.len()],
@@ -188,6 +192,14 @@ impl Settings {
             return Err(format!("argument must be between 0 and {MAX_LOG} inclusive"));
         }
         limits.validate().map_err(|error| error.problem)
+    }
+
+    /// Whether scans cover the whole cluster, if it has other nodes.
+    pub(crate) fn scans_cluster(&self) -> bool {
+        match self.config.scan_scope {
+            ScanScope::Auto => self.has_log && self.is_replicated,
+            scope => scope == ScanScope::Cluster,
+        }
     }
 
     /// Why the eviction policy is not in force, if so.

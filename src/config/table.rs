@@ -36,7 +36,7 @@ use crate::error::ConfigError;
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
     Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Replicating, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -241,6 +241,14 @@ pub static SETTINGS: &[Setting] = &[
         help: "Recent changes that each core keeps, for replicas that catch up and for readers of the change feed",
         more: "From `64kb` to `512mb`. With `maxmemory`, at most a 32nd of the core's part, or `1mb`. See \
                [FEED](FEED.md#slow-readers).",
+    },
+    Setting {
+        name: "scan_scope",
+        group: DATA,
+        at: Running("scan-scope", |c| Scope(&mut c.scan_scope)),
+        help: "What SCAN, KEYS, DBSIZE and RANDOMKEY cover: the whole `cluster`, this `node`, or `auto`",
+        more: "`auto` is `node` in a cluster that is leaderless or has `replicas` = 1. See \
+               [CONSISTENCY](CONSISTENCY.md#scans).",
     },
     Setting {
         name: "hash_seed",
@@ -725,6 +733,7 @@ impl Setting {
             Peers(_) => "secure|either",
             Permissions(_) => "OCTAL",
             Policy(_) => "POLICY",
+            Scope(_) => "SCOPE",
             Port(_) => "PORT",
             Replicating(_) => "auto|log|leaderless",
             Seed(_) => "SEED",

@@ -12,12 +12,12 @@ use gridkv_engine::hash::ShardCount;
 use gridkv_net::text::{bare, is_blank};
 
 use super::units::{digits, format_size, parse_size, parse_time};
-use super::{Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, Secret, TlsMode, parse_path};
+use super::{Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, ScanScope, Secret, TlsMode, parse_path};
 use crate::error::ConfigError;
 
 use SettingValue::{
     Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Replicating, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -54,6 +54,8 @@ pub(crate) enum SettingValue<'a> {
     Port(&'a mut u16),
     /// `auto`, `log`, `leaderless`.
     Replicating(&'a mut Option<ReplicationMode>),
+    /// `auto`, `cluster`, `node`.
+    Scope(&'a mut ScanScope),
     /// A time: `10s`. For Redis a number of seconds.
     Seconds(&'a mut Duration),
     /// A number, or `random`.
@@ -174,6 +176,17 @@ impl SettingValue<'_> {
                     }
                 };
             }
+            Scope(place) => {
+                *place = match word.as_str() {
+                    "auto" => ScanScope::Auto,
+                    "cluster" => ScanScope::Cluster,
+                    "node" => ScanScope::Node,
+                    _ => {
+                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
+                        return Err(error.with_hint("write `cluster`, `node` or `auto`"));
+                    }
+                };
+            }
             Seed(place) => {
                 *place = None;
                 if word != "random" {
@@ -247,6 +260,7 @@ impl SettingValue<'_> {
             Policy(place) => Some(place.to_string()),
             Port(place) => Some(place.to_string()),
             Replicating(place) => Some(place.map_or("auto".to_owned(), |mode| mode.to_string())),
+            Scope(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),
             Shards(place) => Some(place.get().to_string()),
             Size(place) => Some(format_size(place.get())),

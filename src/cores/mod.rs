@@ -7,6 +7,7 @@
 
 pub(crate) mod gather;
 pub(crate) mod inbox;
+pub(crate) mod permits;
 mod threads;
 pub(crate) mod topology;
 
@@ -29,6 +30,7 @@ use crate::cluster::control::ControlDriver;
 use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cluster::{ClusterPart, Level};
 use crate::cores::inbox::CoreMessage;
+use crate::cores::permits::RoundPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
@@ -63,6 +65,7 @@ pub(crate) struct Core {
     pub(crate) asleep: Cell<bool>,
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
     pub(crate) tasks: Cell<usize>,
+    pub(crate) rounds: RoundPermits,
     pub(crate) stopping: Cell<bool>,
     pub(crate) spin: Duration,
 }
@@ -113,7 +116,7 @@ impl Core {
         }
     }
 
-    /// Begins a request to a whole shard of this core, under the replicated log. The core must not be solo.
+    /// Begins a request to a whole shard of this core. The core must not be solo.
     pub(crate) fn order_shard(
         &self,
         shard: ShardId,

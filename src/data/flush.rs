@@ -18,7 +18,7 @@
 //! emptied in slices (`commands/databases.rs`), between two maps and while none of its shards moves.
 //!
 //! Under the replicated log none of this applies to shared shards: each is emptied by its primary, like any write. For
-//! FLUSHDB that runs a [`FlushSlice`] at a time.
+//! FLUSHDB that runs one [slice](run_order) at a time, as DELPREFIX does.
 //!
 //! Not here: how a store is emptied (the engine), and maps (`cluster`).
 
@@ -26,9 +26,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Merge, Route, Spec};
-use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
+
+use super::choice::{KeyChoice, take_numbers};
 
 /// Error text for FLUSHALL in a cluster.
 pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replicated data: one node cannot empty the copies of the others; delete keys instead, or switch the cluster to the replicated log";
@@ -114,40 +115,45 @@ impl Drop for FlushPart<'_> {
 }
 
 /// Entries that a slice examines, and bytes that it deletes.
-const SLICE_OF_SHARD: (usize, usize) = (256, 256 << 10);
+pub(crate) const SLICE_OF_SHARD: (usize, usize) = (256, 256 << 10);
 
-/// A part of FLUSHDB: deletes some keys of a database in one shard, from a position on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FlushSlice {
-    pub(crate) database: Database,
-    pub(crate) from: KeyHash,
+/// The order for [`run_order`]: to delete some chosen keys of one shard, from a position on.
+pub(crate) fn slice_order(choice: &KeyChoice, from: KeyHash) -> Vec<u8> {
+    [&from.0.to_le_bytes()[..], &choice.to_bytes()].concat()
 }
 
-impl FlushSlice {
-    /// The order for [`run_order`]: the database, then the position.
-    pub(crate) fn to_bytes(self) -> [u8; 9] {
-        let mut bytes = [self.database.index() as u8; 9];
-        bytes[1..].copy_from_slice(&self.from.0.to_le_bytes());
-        bytes
-    }
+/// The reply to such an order.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SliceEnd {
+    pub(crate) deleted: u64,
+    /// Where the shard goes on.
+    pub(crate) next: Option<KeyHash>,
+}
 
-    fn from_bytes(bytes: &[u8]) -> Option<FlushSlice> {
-        let (database, from) = bytes.split_first()?;
-        let from = KeyHash(u64::from_le_bytes(from.try_into().ok()?));
-        Some(FlushSlice { database: Database::new((*database).into())?, from })
+impl SliceEnd {
+    /// The empty reply of a shard that was cleared is an end, too.
+    pub(crate) fn read(bytes: &[u8]) -> Option<SliceEnd> {
+        let (numbers, []) = bytes.as_chunks() else { return None };
+        let mut numbers = numbers.iter().copied().map(u64::from_le_bytes);
+        Some(SliceEnd { deleted: numbers.next().unwrap_or(0), next: numbers.next().map(KeyHash) })
     }
 }
 
-/// Runs a [`FlushSlice`] on the shard's primary. The reply is the next slice, or empty at the end of the shard.
+/// Runs a [`slice_order`] on the shard's primary. The reply is a [`SliceEnd`].
 ///
 /// # Errors
 /// The error text for the client.
-pub(crate) fn run_order(store: &mut Store, shard: ShardId, bytes: &[u8], wall: Millis) -> Result<Vec<u8>, String> {
-    let FlushSlice { database, from } = FlushSlice::from_bytes(bytes).ok_or("ERR the order of FLUSHDB is malformed")?;
+pub(crate) fn run_order(store: &mut Store, shard: ShardId, mut bytes: &[u8], wall: Millis) -> Result<Vec<u8>, String> {
+    let order = take_numbers(&mut bytes).zip(KeyChoice::read(bytes));
+    let ([from], choice) = order.ok_or("ERR the order to delete keys is malformed")?;
+    if store.count_in(shard, choice.database) == 0 {
+        return Ok(Vec::new());
+    }
     let keyspace = store.keyspace();
-    let from = from.clamp(keyspace.first_hash(shard), keyspace.last_hash(shard));
-    let next = store.empty_database_in(shard, database, from, SLICE_OF_SHARD, wall).map_err(|e| e.to_string())?;
-    Ok(next.map_or(Vec::new(), |from| FlushSlice { database, from }.to_bytes().to_vec()))
+    let from = KeyHash(from).clamp(keyspace.first_hash(shard), keyspace.last_hash(shard));
+    let (deleted, next) =
+        store.delete_in(shard, &choice.matcher(), from, SLICE_OF_SHARD, wall).map_err(|e| e.to_string())?;
+    Ok([deleted].into_iter().chain(next.map(|next| next.0)).flat_map(u64::to_le_bytes).collect())
 }
 
 #[cfg(test)]
@@ -169,12 +175,13 @@ mod tests {
             assert!(run_order(&mut store, shard, bytes, 1).is_err(), "{bytes:?}");
         }
         assert_eq!(store.len(), 1000);
-        let (mut order, mut slices) =
-            (FlushSlice { database: Database::FIRST, from: KeyHash::MIN }.to_bytes().to_vec(), 0);
-        while !order.is_empty() {
-            order = run_order(&mut store, shard, &order, 1).unwrap();
-            slices += 1;
+        let (mut next, mut deleted, mut slices) = (Some(KeyHash::MIN), 0, 0);
+        while let Some(from) = next {
+            let reply = run_order(&mut store, shard, &slice_order(&KeyChoice::default(), from), 1).unwrap();
+            let end = SliceEnd::read(&reply).unwrap();
+            (next, deleted, slices) = (end.next, deleted + end.deleted, slices + 1);
         }
+        assert_eq!(deleted, 1000);
         assert!(store.is_empty() && slices > 1, "{slices}");
     }
 

@@ -1,6 +1,7 @@
 //! Runs requests on this core's own shards, and keeps their log.
 
 pub(crate) mod buffers;
+pub(crate) mod choice;
 pub(crate) mod cold;
 mod due;
 pub(crate) mod exchange;

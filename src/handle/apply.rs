@@ -6,20 +6,19 @@
 use std::collections::HashSet;
 
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::{KeyHash, SLOTS, ShardId, slot_of};
+use gridkv_engine::hash::{SLOTS, slot_of};
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::request::Request;
 
 use super::blocking::{Blocking, block_on};
 use super::{check_key, check_value, hop};
+use crate::cluster::Level;
 use crate::commands::changes::batch::expiry_ms;
-use crate::commands::changes::{list_keys, slots_of};
+use crate::commands::emptying;
 use crate::data::LOCAL;
+use crate::data::choice::KeyChoice;
 use crate::data::replies::OwnedReply;
 use crate::{Change, Error, GridKv};
-
-/// Shards whose keys are listed and deleted at the same time.
-const SHARDS_AT_ONCE: usize = 16;
 
 /// A key with its database, and its new value and expiry, unless it goes.
 type KeyWrite<'a> = (u8, &'a [u8], Option<(&'a [u8], u64)>);
@@ -68,36 +67,24 @@ impl GridKv {
     /// from the start begins with a reset of all slots. So a mirror must have no data of its own.
     ///
     /// # Errors
-    /// Those of [`GridKv::set`]. Some changes may be written: apply the same ones again, before any later ones. A
-    /// leaderless cluster refuses `Reset` and `Clear`.
+    /// Those of [`GridKv::set`]. Some changes may be written: apply the same ones again, before any later ones.
     pub async fn apply(&self, changes: &[Change]) -> Result<(), Error> {
         let net = NetChanges::of(changes);
         // Changes that cannot be written are refused before any key is deleted.
         let writes = self.requests_for(&net.writes)?;
-        if !net.wiped.is_empty() {
+        if net.wiped.contains(&true) {
             self.wipe(&net).await?;
         }
         self.write_all(writes, net.writes.len()).await
     }
 
     async fn wipe(&self, net: &NetChanges<'_>) -> Result<(), Error> {
-        let keyspace = self.topology().owners.keyspace();
-        let is_meant = |shard: &ShardId| slots_of(keyspace, *shard).any(|slot| net.wiped[usize::from(slot)]);
-        let shards = (0..keyspace.shards.get()).map(ShardId).filter(is_meant);
-        let mut left: Vec<KeyHash> = shards.map(|shard| keyspace.first_hash(shard)).collect();
-        while !left.is_empty() {
-            let from = left.split_off(left.len().saturating_sub(SHARDS_AT_ONCE));
-            let listed = self.on_core(0, move |handle| async move { list_keys(handle.core(), from).await }).await?;
-            let (keys, next) = listed.map_err(|why| Error::from_reply(why.as_bytes()))?;
-            let removal = |key| match key {
-                &Change::Set { database, ref key, .. } if net.is_wiped(key) => Some((database, &key[..], None)),
-                _ => None,
-            };
-            let removals: Vec<KeyWrite<'_>> = keys.iter().filter_map(removal).collect();
-            self.write_all(self.requests_for(&removals)?, removals.len()).await?;
-            left.extend(next);
-        }
-        Ok(())
+        let slots: Vec<u16> = (0..SLOTS).filter(|slot| net.wiped[usize::from(*slot)]).collect();
+        let slots = slots.chunk_by(|a, b| a + 1 == *b).map(|run| run[0]..=run[run.len() - 1]).collect();
+        let choice = Some(KeyChoice { slots, ..KeyChoice::default() });
+        let wipe =
+            self.on_core(0, move |handle| async move { emptying::delete(handle.core(), choice, Level::Quorum).await });
+        wipe.await?.map(drop).map_err(|refused| Error::from_reply(refused.to_string().as_bytes()))
     }
 
     /// A batch for each core.

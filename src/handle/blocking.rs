@@ -140,6 +140,14 @@ impl Blocking {
         block_on(self.db.delete_many(keys))
     }
 
+    /// See [`GridKv::delete_prefix`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        block_on(self.db.delete_prefix(prefix))
+    }
+
     /// All pairs whose key starts with `prefix`, page by page; see [`GridKv::scan`].
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
         items(self.db.scan(prefix))

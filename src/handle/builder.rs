@@ -135,6 +135,12 @@ impl Builder {
         self
     }
 
+    /// Whether [`GridKv::scan`], `SCAN` and their like cover the whole cluster, or the copies on this node.
+    pub fn scan_scope(mut self, scope: crate::ScanScope) -> Builder {
+        self.config.scan_scope = scope;
+        self
+    }
+
     /// Which entries to evict when memory is full, so that writes go on. This makes the node a cache.
     pub fn eviction(mut self, policy: EvictionPolicy) -> Builder {
         self.config.eviction = policy;

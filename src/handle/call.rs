@@ -194,7 +194,7 @@ impl<'a> CommandCall<'a> {
         match spec.route_of(&words) {
             Route::Key | Route::Shard => self.one(spec, &words).await,
             Route::Split(merge) => self.split(spec, &words, merge).await,
-            Route::Every(_) if empties(spec) && self.db.topology().flushes.is_shared() => self.node(spec).await,
+            Route::Every(_) if self.is_for_cluster(spec).await? => self.node(spec).await,
             Route::Every(merge) => self.every(spec, merge).await,
             Route::Node if spec.name == "shutdown" => Err(Error::Reply("ERR an application calls `close`".into())),
             Route::Node => self.node(spec).await,
@@ -203,6 +203,12 @@ impl<'a> CommandCall<'a> {
                 Err(Error::Reply(format!("ERR '{name}' is about a connection, and an application has none")))
             }
         }
+    }
+
+    /// Whether a command for all cores concerns other nodes, too.
+    async fn is_for_cluster(&self, spec: &Spec) -> Result<bool, Error> {
+        let covers_cluster = |core: &CoreHandle| commands::scans::covers_cluster(core.core());
+        Ok(self.db.topology().flushes.is_shared() && (empties(spec) || self.db.call(0, covers_cluster).await?))
     }
 
     /// Runs a command whose keys are in one shard.

@@ -444,11 +444,27 @@ impl GridKv {
         self.collect(batches, keys.len(), |reply| Ok(reply.integer()? != 0)).await
     }
 
+    /// Deletes all keys that start with `prefix`, in the whole cluster, and returns their number.
+    ///
+    /// It walks all keys, in slices between other requests. So it is not atomic: a key that is written meanwhile may
+    /// stay. Once begun, it runs to its end even if the future is dropped.
+    ///
+    /// # Errors
+    /// [`Error::Closed`]. [`Error::Unknown`] if a shard has not confirmed it: some keys may be left, so call it again.
+    /// [`Error::Reply`] for an empty prefix: [`GridKv::clear`] deletes all keys.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        let deleted = self.command("DELPREFIX").arg(prefix).await?;
+        Ok(deleted.as_i64().expect("DELPREFIX answers with a number") as u64)
+    }
+
     /// Streams all pairs whose key starts with `prefix`, in no useful order.
     ///
     /// A key that exists during the whole scan is seen exactly once. A key that is added or removed meanwhile may or
-    /// may not be seen. In a cluster with more nodes than copies, the scan covers only the keys of which this node
-    /// has a copy.
+    /// may not be seen.
+    ///
+    /// In a cluster the scan covers the keys of all nodes, also while shards move, and ends with an error if a shard
+    /// cannot answer. In one that is leaderless or has one copy of each shard it covers only this node's copies, unless
+    /// [`ScanScope`](crate::ScanScope) says otherwise.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
         Scan::new(self.clone(), prefix.as_ref())
     }

@@ -1,7 +1,8 @@
-//! Streams over the keys of a node, page by page in hash order.
+//! Streams over the keys of a node or its cluster, page by page in hash order.
 //!
 //! Each page is one call to the core that owns the cursor's shard. The cursor is a position in hash space, so
-//! table growth between two pages neither loses nor repeats a key (`engine/src/table.rs`).
+//! table growth between two pages neither loses nor repeats a key (`engine/src/table.rs`). It means the same in a
+//! scan of the cluster, so a node that is joined by others in the middle of a scan goes on with that.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -10,18 +11,27 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_lite::Stream;
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::record::MAX_KEY_LEN;
 
+use crate::cluster::Level;
+use crate::commands::keys::first_position;
+use crate::commands::scans::{ShardScan, covers_cluster};
+use crate::data::choice::KeyChoice;
+use crate::data::scan::KeyPage;
 use crate::handle::on_core::CoreHandle;
 use crate::{Error, GridKv};
 
 /// Keys examined per page.
 const PAGE_KEYS: usize = 256;
+/// The same for a page without values that costs a round trip.
+const REMOTE_KEYS: usize = 1024;
 
 struct ScanPage {
     pairs: VecDeque<(Bytes, Bytes)>,
     next: Option<KeyHash>,
-    /// The values are to be asked for, because some are only on disk.
+    /// The values are to be asked for, because some are only on disk or on other nodes.
     lacks_values: bool,
 }
 
@@ -34,7 +44,6 @@ pub struct Scan {
     db: GridKv,
     prefix: Bytes,
     values: bool,
-    core: usize,
     from: Option<KeyHash>,
     page: VecDeque<(Bytes, Bytes)>,
     fetch: Option<Fetch>,
@@ -42,7 +51,7 @@ pub struct Scan {
 
 impl std::fmt::Debug for Scan {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Scan").field("prefix", &self.prefix).field("core", &self.core).finish_non_exhaustive()
+        f.debug_struct("Scan").field("prefix", &self.prefix).field("from", &self.from).finish_non_exhaustive()
     }
 }
 
@@ -52,7 +61,6 @@ impl Scan {
             db,
             prefix: Bytes::copy_from_slice(prefix),
             values: true,
-            core: 0,
             from: Some(KeyHash(0)),
             page: VecDeque::new(),
             fetch: None,
@@ -60,9 +68,14 @@ impl Scan {
     }
 
     fn fetch(&self, from: KeyHash) -> Fetch {
-        let (db, prefix, core, values) = (self.db.clone(), self.prefix.clone(), self.core, self.values);
+        let (db, prefix, values) = (self.db.clone(), self.prefix.clone(), self.values);
         Box::pin(async move {
-            let page = db.call(core, move |core| page(core, from, &prefix, values)).await?;
+            let (core, same) = (db.topology().owners.owner_of(from).index(), prefix.clone());
+            let own = move |core: &CoreHandle| (!covers_cluster(core.core())).then(|| page(core, from, &same, values));
+            let page = match db.call(core, own).await? {
+                Some(page) => page,
+                None => db.on_core(core, move |core| page_of_cluster(core, from, prefix, values)).await??,
+            };
             if page.lacks_values { with_values(&db, page).await } else { Ok(page) }
         })
     }
@@ -78,7 +91,21 @@ fn page(core: &CoreHandle, from: KeyHash, prefix: &[u8], values: bool) -> ScanPa
             pairs.push_back((Bytes::copy_from_slice(key), value));
         }
     });
+    let next = next.or_else(|| first_position(&core.core().topology, core.core().id.index() + 1));
     ScanPage { pairs, next, lacks_values }
+}
+
+async fn page_of_cluster(core: CoreHandle, from: KeyHash, prefix: Bytes, values: bool) -> Result<ScanPage, Error> {
+    // A longer prefix matches no key either, and need not travel.
+    let prefix = prefix[..prefix.len().min(MAX_KEY_LEN + 1)].to_vec();
+    let (choice, mut pairs) = (KeyChoice { prefix, ..KeyChoice::of(Database::FIRST) }, VecDeque::new());
+    let take = |page: KeyPage| {
+        pairs.extend(page.chosen().map(|key| (Bytes::copy_from_slice(Database::of(key).1), Bytes::new())));
+        true
+    };
+    let count = if values { PAGE_KEYS } else { REMOTE_KEYS };
+    let next = ShardScan::new(core.core(), &choice, Level::Quorum).step(from, count, take).await;
+    Ok(ScanPage { pairs, next: next.map_err(|why| Error::from_reply(why.as_bytes()))?, lacks_values: values })
 }
 
 /// Asks for the values of a page. Keys that are gone meanwhile are left out.
@@ -100,15 +127,7 @@ impl Stream for Scan {
             if let Some(pair) = self.page.pop_front() {
                 return Poll::Ready(Some(Ok(pair)));
             }
-            let Some(from) = self.from else {
-                self.core += 1;
-                if self.core >= self.db.cores() {
-                    self.core = self.db.cores();
-                    return Poll::Ready(None);
-                }
-                self.from = Some(KeyHash(0));
-                continue;
-            };
+            let Some(from) = self.from else { return Poll::Ready(None) };
             if self.fetch.is_none() {
                 self.fetch = Some(self.fetch(from));
             }
@@ -121,7 +140,6 @@ impl Stream for Scan {
                 }
                 Err(error) => {
                     self.from = None;
-                    self.core = self.db.cores();
                     return Poll::Ready(Some(Err(error)));
                 }
             }

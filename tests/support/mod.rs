@@ -83,6 +83,14 @@ pub fn free_peer_address() -> SocketAddr {
     })
 }
 
+/// The first of two free ports in a row, for `--core-ports`.
+pub fn free_port_pair() -> u16 {
+    until("two free ports, one after the other", || {
+        let first = free_address().port();
+        TcpListener::bind(("127.0.0.1", first.checked_add(1)?)).is_ok().then_some(first)
+    })
+}
+
 /// How many CPUs this process may use.
 pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, |n| n.get())
@@ -195,10 +203,7 @@ impl Node {
 
     /// A node that stands alone, with two cores that each have a port of their own.
     pub fn with_core_ports() -> Node {
-        let first = until("two free ports, one after the other", || {
-            let first = free_address().port();
-            TcpListener::bind(("127.0.0.1", first.checked_add(1)?)).is_ok().then_some(first)
-        });
+        let first = free_port_pair();
         Node::start(&["--cores", "2", "--peer-listen", "none", "--core-ports", &first.to_string()])
     }
 

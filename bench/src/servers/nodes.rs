@@ -378,7 +378,9 @@ impl NodeProcesses {
 
     /// Number of keys that match `pattern` in a node's own copies.
     pub(crate) fn keys(&self, at: usize, pattern: &str) -> Option<u64> {
-        let link = ServerLink::connect(self.places[at].client, COUNT_PATIENCE).ok()?;
+        let mut link = ServerLink::connect(self.places[at].client, COUNT_PATIENCE).ok()?;
+        // A program that refuses this setting lists only its own copies anyway.
+        link.call(&[b"CONFIG", b"SET", b"scan-scope", b"node"]).ok()?;
         link.count(&[b"KEYS", pattern.as_bytes()]).ok()
     }
 

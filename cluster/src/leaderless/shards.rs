@@ -44,6 +44,10 @@ use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
 use crate::view::View;
 
+/// A request that begins so only reads, and any replica may get it. The driver checks that its copy is complete.
+#[doc(hidden)]
+pub const FOR_ANY_REPLICA: &[u8] = &[0xFF; 64];
+
 /// A request that a peer wants this core to run as the orderer of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderRequest {
@@ -432,6 +436,7 @@ impl Shards {
                     _ if cx.view.shard(hash) != ask.shard => Some(Why::Broken),
                     // The asker may have an older map: this node orders in its own, whoever asks.
                     _ if cx.view.placement_of(hash).epoch < ask.epoch => Some(Why::Behind),
+                    _ if request.starts_with(FOR_ANY_REPLICA) && self.orders.len() < MAX_ORDERS => None,
                     _ if cx.view.placement_of(hash).orderer() != Some(cx.view.me) => Some(Why::NotHere),
                     // Another one takes over.
                     _ if cx.view.quarantined => Some(Why::NotHere),

@@ -46,7 +46,7 @@ pub(super) static ABSENT: &[Absence] = &[
         "armget", "armset", "arnext", "arop", "arring", "arscan", "arseek", "arset",
     ] },
     Absence { why: "LCS has taken its place", names: &["stralgo"] },
-    Absence { why: "ask each node with SCAN", names: &["clusterscan"] },
+    Absence { why: "use SCAN", names: &["clusterscan"] },
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
     ] },

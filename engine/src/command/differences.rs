@@ -37,6 +37,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
+    ("delprefix", "GridKV's own: `DELPREFIX prefix` deletes the keys of the database that begin so, in the whole cluster, and answers their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),
     ("changes", "GridKV's own: the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
     ("acl", "See [USERS](USERS.md)."),
@@ -58,7 +59,7 @@ const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy";
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]
 const IN_A_CLUSTER: &[(&str, &str)] = &[
-    ("scan keys dbsize randomkey", "Show the copies on this node only. On a core's own port (`--core-ports`) all but `RANDOMKEY` show that core's keys."),
+    ("scan keys dbsize randomkey", "Cover the whole cluster; in one that is leaderless or has `--replicas 1`, the copies on this node. `--scan-scope` [chooses](CONSISTENCY.md#scans). On a core's own port (`--core-ports`) all but `RANDOMKEY` cover that port's slots."),
     ("flushall flushdb", "Empty the whole cluster, shard by shard; after `-UNKNOWN` some keys may be left. A leaderless cluster refuses them, or with `--replicas 1` empties only the node that gets them."),
     ("exec", "The keys are written one by one: a reader may see some before the others."),
     ("rename renamenx", "On leaderless replicas, `-OOM` at the memory limit."),

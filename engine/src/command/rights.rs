@@ -397,8 +397,14 @@ impl RightsSelector {
         if !may_run {
             return Err(RightsDenial::Command);
         }
-        if self.all_keys || spec.first_key == 0 {
+        if self.all_keys {
             return Ok(());
+        }
+        if spec.first_key == 0 {
+            let Some(prefix) = args.get(1).filter(|_| spec.name == "delprefix") else { return Ok(()) };
+            // A pattern with a beginning admits all keys that begin so.
+            let admits_all = |it: &KeyPattern| it.begin.is_some() && it.admits(prefix, first_word(prefix), WRITES);
+            return if self.keys.iter().any(admits_all) { Ok(()) } else { Err(RightsDenial::Key(1)) };
         }
         let mut needs = NEEDS[usize::from(spec.id.0)];
         if needs.varies {

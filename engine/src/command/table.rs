@@ -82,7 +82,7 @@ pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
 
 #[rustfmt::skip]
 #[expect(clippy::large_const_arrays, reason = "it is used while compiling, and is no part of the program")]
-const ROWS: [Spec; 167] = commands! {
+const ROWS: [Spec; 168] = commands! {
     // Connection.
     "ping" -1 "fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers PONG, or what it was sent."
     "echo" 2 "loading stale fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers what it was sent."
@@ -261,6 +261,7 @@ const ROWS: [Spec; 167] = commands! {
     // Later commands. Nodes send each other the index of a row, so a new one comes last.
     "waitaof" 4 "noscript" (0 0 0) "connection" Node, None; "generic" "7.2.0" "O(1)" "Waits until the primary and replicas have this connection's writes on disk."
     "changes" -2 "readonly noscript no_multi" (0 0 0) "keyspace blocking dangerous" Node, None; "generic" "7.2.0" "O(N) with N changes" "The changes of all keys behind a cursor."
+    "delprefix" 2 "write noscript" (0 0 0) "keyspace dangerous" Node, None; "generic" "7.2.0" "O(N) with N keys in the database" "Removes all keys that begin with a prefix."
 };
 
 #[cfg(test)]

@@ -84,6 +84,16 @@ impl Store {
         self.counts()[database.index()]
     }
 
+    /// How many keys a shard has in one database, or in all.
+    #[doc(hidden)]
+    pub fn count_in(&self, shard: ShardId, database: Option<Database>) -> u64 {
+        let held = database.map_or(self.state(shard).live, |database| self.state(shard).count(database).keys);
+        let is_counted = |key: &[u8]| {
+            self.keyspace().shard(self.locate(key)) == shard && database.is_none_or(|it| it == Database::of(key).0)
+        };
+        held - u64::from(self.reads.doomed.as_ref().is_some_and(|(_, key)| is_counted(key)))
+    }
+
     /// How many keys each database has here.
     pub fn counts(&self) -> [KeyCount; Database::COUNT] {
         let mut counts = [KeyCount::default(); Database::COUNT];
@@ -157,44 +167,43 @@ impl Store {
         Ok(None)
     }
 
-    /// Deletes the entries of one database in one shard: a slice from `from` on. It looks at about `entries` entries,
+    /// Deletes the chosen inner keys of one shard: a slice from `from` on. It looks at about `entries` entries,
     /// and ends when it has deleted `bytes` of keys and values, which a primary keeps until the commit. Returns the
-    /// position to continue from, or `None` at the end of the shard.
+    /// number of live keys among them, and the position to continue from, or `None` at the end of the shard.
     ///
     /// # Errors
     /// [`StoreError::Backend`].
-    pub fn empty_database_in(
+    #[doc(hidden)]
+    pub fn delete_in(
         &mut self,
         shard: ShardId,
-        database: Database,
+        is_chosen: &dyn Fn(&[u8]) -> bool,
         from: KeyHash,
         (entries, bytes): (usize, usize),
         now: Millis,
-    ) -> Result<Option<KeyHash>, StoreError> {
-        if self.state(shard).count(database).keys == 0 {
-            return Ok(None);
-        }
+    ) -> Result<(u64, Option<KeyHash>), StoreError> {
         self.reads.doomed = None;
         let mut found: Vec<(KeyHash, Vec<u8>, usize, bool)> = Vec::new();
         let next = self.backend.list(shard, from, entries, &mut |hash, entry| {
-            if !entry.tombstone && Database::of(entry.key).0 == database {
+            if !entry.tombstone && is_chosen(entry.key) {
                 found.push((hash, entry.key.to_vec(), entry.value.len(), is_live(&entry, now)));
             }
         });
         found.sort_unstable_by_key(|(hash, ..)| *hash);
-        let mut deleted = 0;
+        let (mut deleted, mut keys) = (0, 0);
         for (hash, key, value_len, live) in found {
             if deleted > bytes {
-                return Ok(Some(hash));
+                return Ok((keys, Some(hash)));
             }
             deleted += key.len() + value_len;
+            keys += u64::from(live);
             if live {
                 self.bury(shard, hash, &key, now)?;
             } else {
                 self.expire(shard, hash, &key, now)?;
             }
         }
-        Ok(next)
+        Ok((keys, next))
     }
 
     /// Calls `look` with a live entry of a database, chosen by `random`: first a shard, in proportion to its keys,
@@ -280,7 +289,7 @@ mod tests {
             let (shard, mut next) = (store.shard_of(store.locate(b"{a}")), Some(KeyHash::MIN));
             while let Some(from) = next {
                 let before = store.len();
-                next = store.empty_database_in(shard, THREE, from, slice, 9).unwrap();
+                next = store.delete_in(shard, &|key| Database::of(key).0 == THREE, from, slice, 9).unwrap().1;
                 assert!(before - store.len() <= most, "{slice:?}");
             }
             assert_eq!(keys(&store), [(100, 0), (100, 0)]);

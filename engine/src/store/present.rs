@@ -22,8 +22,8 @@ pub struct CopyRoom {
     pub bytes: usize,
     /// Entries that it looks at.
     pub entries: usize,
-    /// The ticket for cold values. Without one, all values are left out.
-    pub ticket: Option<u64>,
+    /// The ticket for cold values.
+    pub ticket: u64,
 }
 
 /// Where a copy of entries has ended.
@@ -63,21 +63,19 @@ impl Store {
             if !lives(meta, now) {
                 return true;
             }
-            let len = room.ticket.map_or(0, |_| cold.as_ref().map_or(entry.value.len(), |cold| cold.len));
+            let len = cold.as_ref().map_or(entry.value.len(), |cold| cold.len);
             bytes += PUT_OVERHEAD + key.len() + len;
-            match (room.ticket, cold) {
+            match cold {
                 _ if bytes > room.bytes => {
                     to.truncate(group.1);
                     end = CopyEnd { next: Some(hash), needs: bytes - group.2 };
                 }
-                (Some(ticket), Some(UnloadedValue { place, len, keeper })) => {
-                    match keeper.load_at_once(place, key, len) {
-                        Some(Ok(value)) => JournalChange::Put { key, value: &value, meta }.write(to),
-                        Some(Err(_)) => damaged = Some(key.to_vec()),
-                        None => awaited += usize::from(keeper.ask(place, key, len, ticket)),
-                    }
-                }
-                _ => JournalChange::Put { key, value: &entry.value[..len], meta }.write(to),
+                Some(UnloadedValue { place, len, keeper }) => match keeper.load_at_once(place, key, len) {
+                    Some(Ok(value)) => JournalChange::Put { key, value: &value, meta }.write(to),
+                    Some(Err(_)) => damaged = Some(key.to_vec()),
+                    None => awaited += usize::from(keeper.ask(place, key, len, room.ticket)),
+                },
+                None => JournalChange::Put { key, value: entry.value, meta }.write(to),
             }
             true
         };

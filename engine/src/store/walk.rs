@@ -169,6 +169,19 @@ impl Store {
         self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry.version))
     }
 
+    /// As [`Store::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is empty.
+    #[doc(hidden)]
+    pub fn list_keys(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        limit: usize,
+        now: Millis,
+        look: &mut dyn FnMut(KeyHash, Entry<'_>, bool),
+    ) -> Option<KeyHash> {
+        self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry, is_live(&entry, now)))
+    }
+
     /// As [`Store::snapshot`], with the hashes, until `look` returns false. Entries with the hash of that last one are
     /// still visited, so `look` may be called again.
     pub fn stream(

@@ -131,7 +131,7 @@ pub trait Backplane {
         false
     }
     /// Whether a command for all cores is passed to [`Backplane::node`] at present.
-    fn runs_as_task(&self, _spec: &Spec) -> bool {
+    fn runs_as_task(&self, _client: &Client, _spec: &Spec) -> bool {
         false
     }
     /// Whether a request that [`Backplane::runs`] has to wait, because a value is on disk. Then it is sent instead,
@@ -1142,7 +1142,9 @@ impl Session {
                 self.one(spec, args, first, loudness, back, out)
             }
             Route::Split(merge) => self.split(spec, args, merge, loudness, back, out),
-            Route::Every(merge) if !back.runs_as_task(spec) => self.every(spec, args, merge, loudness, back, out),
+            Route::Every(merge) if !back.runs_as_task(&self.client, spec) => {
+                self.every(spec, args, merge, loudness, back, out)
+            }
             Route::Every(_) | Route::Node => {
                 if self.replies.open() > 0 {
                     return CommandOutcome::Later;

@@ -289,7 +289,7 @@ impl ClusterPart {
         state.mesh.recycle(batch);
     }
 
-    /// Begins a write to a whole shard of this core. Without a log to write it to, `reply` is dropped.
+    /// Begins a request to a whole shard of this core. If the present mode cannot run it, `reply` is dropped.
     pub(crate) fn order(
         &mut self,
         state: &mut CoreState,
@@ -298,8 +298,13 @@ impl ClusterPart {
         reply: oneshot::Sender<OrderReply>,
     ) {
         if !state.solo && self.shards.view().owned.contains(&shard.0) {
+            let (is_logged, is_pausing) = (self.is_logged(), self.paused.is_pausing);
             let (requests, mut lent) = self.lend(state);
-            requests.direct.order(&mut lent, shard, order, reply);
+            if is_logged {
+                requests.direct.order(&mut lent, shard, order, reply);
+            } else if !is_pausing {
+                requests.scratch.order_shard(&mut lent, shard, order, reply);
+            }
         }
     }
 

@@ -68,6 +68,8 @@ pub(crate) enum ShardOrder<'a> {
     Write(&'a [u8]),
     /// Reads a part of its keys: [`crate::data::scan`].
     Scan(&'a [u8]),
+    /// Deletes one inner key, under leaderless replication only. The reply is one byte: whether it existed.
+    Delete(&'a [u8]),
     /// Reads a part of its changes: [`crate::data::feed`].
     Feed(&'a [u8]),
     /// Waits until the level's replicas hold this core's earlier writes, with `syncs` on their disks.
@@ -330,6 +332,7 @@ impl DirectRequests {
             ShardOrder::Barrier { syncs } => (if syncs { RequestKind::Sync } else { RequestKind::Barrier }, &[]),
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
             ShardOrder::Scan(bytes) => (RequestKind::Read, &[&[encoding::SCAN], bytes]),
+            ShardOrder::Delete(_) => return,
             ShardOrder::Feed(bytes) => (RequestKind::Read, &[&[encoding::FEED], bytes]),
         };
         let (token, hash) =

@@ -10,6 +10,7 @@
 //! | file | contains |
 //! |---|---|
 //! | `scratch` | the course of a request under leaderless replication |
+//! | `polls` | that of an order to a whole shard, such as a scan |
 //! | `direct` | its beginning and its end under the replicated log |
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `encoding` | its bytes and those of its reply, in the log |
@@ -24,6 +25,7 @@ mod direct;
 mod encoding;
 mod memory;
 mod plan;
+mod polls;
 mod replies;
 mod runner;
 mod scratch;

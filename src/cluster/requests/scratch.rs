@@ -22,15 +22,16 @@
 
 use std::time::Duration;
 
+use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::coordinator;
-use gridkv_cluster::leaderless::shards::Operation;
+use gridkv_cluster::leaderless::shards::{FOR_ANY_REPLICA, Operation};
 use gridkv_cluster::leaderless::wire::{Ask, Why};
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outcome};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandId};
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::record::Entry;
@@ -46,9 +47,11 @@ use slab::Slab;
 
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::plan::{CROSS_SLOT, CommandClass, plan};
+use super::polls::{self, OF_POLL, ReplicaPolls};
 use super::replies::AskedRequest;
 use super::{
-    LONG_ANSWER, LONG_COMMAND, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, level_of, own_uses,
+    LONG_ANSWER, LONG_COMMAND, MAX_MESSAGE, OrderReply, Origin, RequestContext, RequestLoad, ShardOrder, failure_text,
+    level_of, own_uses,
 };
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::data::replies::FrameReply;
@@ -98,7 +101,7 @@ struct ReplicatedRequest {
 }
 
 impl RequestContext<'_> {
-    fn start(&mut self, token: u64, operation: Operation<'_>) {
+    pub(super) fn start(&mut self, token: u64, operation: Operation<'_>) {
         self.shards.begin(self.now, self.store, token, operation, self.out);
     }
 }
@@ -106,6 +109,7 @@ impl RequestContext<'_> {
 /// The leaderless requests of one core.
 pub(crate) struct ScratchRequests {
     requests: Slab<ReplicatedRequest>,
+    polls: ReplicaPolls,
     pub(super) load: RequestLoad,
     /// Where commands run on the values that were read.
     scratch: Store,
@@ -142,6 +146,7 @@ impl ScratchRequests {
     pub(super) fn new(scratch: Store, timeout: Millis) -> ScratchRequests {
         ScratchRequests {
             requests: Slab::new(),
+            polls: ReplicaPolls::default(),
             load: RequestLoad::default(),
             scratch,
             buffer: Vec::new(),
@@ -487,8 +492,23 @@ impl ScratchRequests {
         }
     }
 
-    /// Runs a command for a peer, because this core orders its shard.
+    /// Begins a request to a whole shard of this core.
+    pub(crate) fn order_shard(
+        &mut self,
+        lent: &mut RequestContext<'_>,
+        shard: ShardId,
+        order: (ShardOrder<'_>, Level),
+        reply: oneshot::Sender<OrderReply>,
+    ) {
+        let deadline = lent.now.mono + self.timeout;
+        self.polls.begin((lent, &mut self.load), shard, order, deadline, reply);
+    }
+
+    /// Runs a command for a peer, because this core orders its shard; or answers its poll.
     pub(crate) fn order(&mut self, lent: &mut RequestContext<'_>, from: NodeNo, ask: Ask, bytes: &[u8]) {
+        if let Some(question) = bytes.strip_prefix(FOR_ANY_REPLICA) {
+            return polls::answer(lent, from, ask, question);
+        }
         let batch = Batch::from_bytes(bytes).unwrap_or_default();
         let shard = lent.shards.view().keyspace();
         let frame = batch.frames().flatten().next().filter(|frame| {
@@ -544,6 +564,9 @@ impl ScratchRequests {
 
     /// Handles the end of an operation.
     pub(crate) fn done(&mut self, lent: &mut RequestContext<'_>, token: u64, outcome: Outcome) {
+        if token & OF_POLL != 0 {
+            return self.polls.done(lent, &mut self.load, token, outcome);
+        }
         let token = token as u32;
         if let Outcome::Found(Some(value)) = &outcome
             && let Some(request) = self.requests.get(token as usize)

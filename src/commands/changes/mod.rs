@@ -21,10 +21,9 @@ mod plan;
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 
 pub(crate) use plan::slots_of;
@@ -34,11 +33,11 @@ use crate::cluster::{ClusterPart, Level};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, on_core};
 use crate::data::feed::cursor::ChangeCursor;
-use crate::data::feed::wire::{FeedAnswer, FeedAsk, FeedQuestion};
+use crate::data::feed::wire::{FeedAsk, FeedQuestion};
 use crate::data::{CoreState, feed};
 use crate::{clock, executor};
-use batch::{Change, ChangeBatch, read_changes};
-use plan::{FeedPlan, UNREADABLE};
+use batch::{Change, ChangeBatch};
+use plan::FeedPlan;
 
 /// The usual room of a batch, and the least.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
@@ -191,24 +190,4 @@ fn is_quiet(core: &CoreRc, shard: ShardId, question: &FeedQuestion) -> bool {
     let log = part.as_ref().and_then(ClusterPart::log).filter(|_| !core.state.borrow().solo);
     let copy = log.filter(|log| log.view().map.placement(shard).is_readable(log.view().me)).map(|log| log.copy(shard));
     copy.is_some_and(|copy| copy.is_whole && copy.last == mark.at && mark.offset == 0 && mark.copy.is_none())
-}
-
-/// Some keys of each shard from its hash on, as [`Change::Set`]s without values; and where the shards that have more go
-/// on.
-///
-/// # Errors
-/// The text for the caller.
-pub(crate) async fn list_keys(core: &CoreRc, from: Vec<KeyHash>) -> Result<(Vec<Change>, Vec<KeyHash>), String> {
-    source_of(core)?;
-    // Also room for the longest keys.
-    let (keyspace, room) = (core.topology.owners.keyspace(), 256 << 10);
-    let questions = from.iter().map(|&from| (keyspace.shard(from), FeedQuestion { ask: FeedAsk::Keys(from), room }));
-    let (mut keys, mut next) = (Vec::new(), Vec::new());
-    for (shard, answer) in ask(core, questions.collect(), false).await? {
-        let bytes = Bytes::from(answer.await?);
-        let answer = FeedAnswer::read(&bytes).ok_or(UNREADABLE)?;
-        keys.extend(read_changes(&bytes, answer.changes, &slots_of(keyspace, shard)).ok_or(UNREADABLE)?);
-        next.extend(answer.mark.copy.filter(|hash| keyspace.shard(*hash) == shard));
-    }
-    Ok((keys, next))
 }

@@ -24,7 +24,7 @@ use gridkv_engine::store::{ShardBacklog, Store};
 use crate::clock;
 use crate::data::CoreState;
 use step::{ShardStep, tickets};
-use wire::{FeedAsk, FeedQuestion};
+use wire::FeedQuestion;
 
 /// A solo core ends its backlog when nobody has read it for so long.
 const FORSAKEN_MS: Millis = 60 * 60 * 1000;
@@ -65,7 +65,6 @@ pub(crate) fn run_order(
     let question = FeedQuestion::read(bytes).ok_or("ERR the order of the change feed is malformed")?;
     let mut step = ShardStep::new(shard, question.room, wall);
     let answer = match (question.ask, records) {
-        (FeedAsk::Keys(from), _) => step.keys(store, from),
         (ask, Some(records)) => step.answer(store, records, ask),
         (ask, None) => {
             let fresh = if store.has_backlog() { 0 } else { clock::random_seed() | SOLO_TERM };

@@ -49,14 +49,7 @@ impl ShardStep {
         ShardStep { shard, room, looks, now, changes: Vec::new(), has_taken: [false; 2] }
     }
 
-    /// The answer to [`FeedAsk::Keys`].
-    pub(super) fn keys(&mut self, store: &mut Store, from: KeyHash) -> Result<Vec<u8>, String> {
-        let mut mark = ShardMark { copy: Some(from), ..ShardMark::default() };
-        let progress = self.page(store, &mut mark, None);
-        self.finish(mark, progress)
-    }
-
-    /// The answer to any other question.
+    /// The answer to a question.
     pub(super) fn answer(
         &mut self,
         store: &mut Store,
@@ -67,10 +60,10 @@ impl ShardStep {
         let mut mark = match ask {
             FeedAsk::Changes(Some(mark)) => mark,
             FeedAsk::Changes(None) => ShardMark { copy: Some(KeyHash::MIN), ..now },
-            FeedAsk::Now | FeedAsk::Keys(_) => now,
+            FeedAsk::Now => now,
         };
         let progress = match self.follow(store, records, &mut mark) {
-            Ok(ShardProgress::Through) => self.page(store, &mut mark, Some(tickets(self.shard)[1])),
+            Ok(ShardProgress::Through) => self.page(store, &mut mark),
             progress => progress,
         };
         self.finish(mark, progress)
@@ -147,7 +140,7 @@ impl ShardStep {
         Ok(match change {
             JournalChange::Meta { key, meta } | JournalChange::Patch { key, meta, .. } => {
                 let before = self.changes.len();
-                let room = CopyRoom { bytes: self.left(), entries: 1, ticket: Some(tickets(self.shard)[0]) };
+                let room = CopyRoom { bytes: self.left(), entries: 1, ticket: tickets(self.shard)[0] };
                 let end = store.copy_entry((key, meta.version), room, &mut self.changes)?;
                 self.has_taken[0] |= self.changes.len() > before;
                 end.next.map(|_| ShardProgress::More(end.needs))
@@ -161,18 +154,13 @@ impl ShardStep {
         })
     }
 
-    /// Adds the next page of a copy, if one is under way, and moves the mark. Without a ticket it has no values.
-    fn page(
-        &mut self,
-        store: &mut Store,
-        mark: &mut ShardMark,
-        ticket: Option<u64>,
-    ) -> Result<ShardProgress, PageObstacle> {
+    /// Adds the next page of a copy, if one is under way, and moves the mark.
+    fn page(&mut self, store: &mut Store, mark: &mut ShardMark) -> Result<ShardProgress, PageObstacle> {
         let Some(from) = mark.copy else { return Ok(ShardProgress::Through) };
         let from = from.clamp(store.keyspace().first_hash(self.shard), store.keyspace().last_hash(self.shard));
-        let room = CopyRoom { bytes: self.left(), entries: self.looks.max(1), ticket };
+        let room = CopyRoom { bytes: self.left(), entries: self.looks.max(1), ticket: tickets(self.shard)[1] };
         let CopyEnd { next, needs } = store.copy_entries(self.shard, (from, self.now), room, &mut self.changes)?;
-        (mark.copy, self.has_taken[1]) = (next, ticket.is_some());
+        (mark.copy, self.has_taken[1]) = (next, true);
         Ok(next.map_or(ShardProgress::Through, |_| ShardProgress::More(needs)))
     }
 }

@@ -1,13 +1,11 @@
 //! A question of the change feed to one shard, and the answer, as bytes. Pure. Both may come from another node.
 //!
 //! ```text
-//!   question   kind:u8 │ room:u32 │ mark                        the mark of `Keys` has only its hash
+//!   question   kind:u8 │ room:u32 │ mark
 //!   answer     changes │ mark │ needs:u32 │ state:u8 │ length of the mark:u8
 //! ```
 //!
 //! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`.
-
-use gridkv_engine::hash::KeyHash;
 
 use super::cursor::{ShardMark, read_mark, take, write_mark};
 
@@ -18,8 +16,6 @@ pub(crate) enum FeedAsk {
     Changes(Option<ShardMark>),
     /// The mark behind all that the shard has.
     Now,
-    /// Its keys from a hash on, without values. The answer's mark has the hash to go on with.
-    Keys(KeyHash),
 }
 
 /// See the file's head.
@@ -35,7 +31,6 @@ impl FeedQuestion {
         let (kind, mark) = match self.ask {
             FeedAsk::Changes(mark) => (0, mark),
             FeedAsk::Now => (1, None),
-            FeedAsk::Keys(from) => (2, Some(ShardMark { copy: Some(from), ..ShardMark::default() })),
         };
         let mut bytes = vec![kind];
         bytes.extend((self.room as u32).to_le_bytes());
@@ -48,7 +43,6 @@ impl FeedQuestion {
         let ask = match (kind, read_mark(&mut bytes, &mut 0)?) {
             (0, mark) => FeedAsk::Changes(mark),
             (1, None) => FeedAsk::Now,
-            (2, Some(mark)) => FeedAsk::Keys(mark.copy?),
             _ => return None,
         };
         bytes.is_empty().then_some(FeedQuestion { ask, room })
