@@ -63,8 +63,8 @@ impl GridKv {
     /// Writes changes of [another node's feed](GridKv::changes) here, with ordinary writes. The two may differ in their
     /// nodes, cores, shards and backends.
     ///
-    /// **[`Change::Reset`] and [`Change::Clear`] delete this cluster's keys** of their slots, whoever wrote them. A feed
-    /// from the start begins with a reset of all slots. So a mirror must have no data of its own.
+    /// **[`Change::Reset`] and [`Change::Clear`] delete this cluster's keys** of their slots, whoever wrote them. A
+    /// feed from the start begins with a reset of all slots. So a mirror must have no data of its own.
     ///
     /// # Errors
     /// Those of [`GridKv::set`]. Some changes may be written: apply the same ones again, before any later ones.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use gridkv::{Blocking, Builder, Bytes, Change, ChangeCursor, Error, FeedState, GridKv, SetOptions};
+use gridkv::{Blocking, Builder, Bytes, Change, ChangeCursor, Config, Error, FeedState, GridKv, SetOptions};
 
 use crate::support::resp::{Client, ask};
 use crate::support::until;
@@ -16,9 +16,12 @@ fn builder(cores: &str) -> Builder {
 }
 
 fn cluster(shards: u32) -> Vec<GridKv> {
+    // On a busy machine, a debug build needs more than the default second to replicate megabytes.
+    let mut config = Config { listen: "127.0.0.1:0".parse().ok(), http: None, ..Config::default() };
+    config.cluster.get_or_insert_default().timeout = Duration::from_secs(20);
     let member =
-        || builder("1").shards(shards).unwrap().backlog_size(64 << 10).peer_listen("127.0.0.1:0".parse().unwrap());
-    let member = || member().shutdown_timeout(Duration::ZERO);
+        || Builder::from_config(config.clone()).cores("1").unwrap().shards(shards).unwrap().backlog_size(64 << 10);
+    let member = || member().peer_listen("127.0.0.1:0".parse().unwrap()).shutdown_timeout(Duration::ZERO);
     let mut nodes = vec![member().start().unwrap()];
     let seed = nodes[0].peer_addr().unwrap().to_string();
     nodes.extend((0..2).map(|_| member().seeds([seed.clone()]).start().unwrap()));

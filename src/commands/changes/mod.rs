@@ -152,7 +152,7 @@ async fn look(
     }
 }
 
-/// Gives each question to the core of its shard. With `skips_quiet`, a shard whose copy here has nothing new is left out.
+/// Gives each question to the core of its shard. `skips_quiet` leaves out a shard whose copy here has nothing new.
 async fn ask(
     core: &CoreRc,
     mut questions: Vec<(ShardId, FeedQuestion)>,

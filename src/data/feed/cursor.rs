@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_text_of_a_cursor_stays_as_it_is() {
-        let text = "GOLDEN";
+        let text = "AQcAAAAAAAAAAwOsAg0BTQkAAAAAAAAAAAP___________8BAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAxY3Xl";
         assert_eq!(sample().to_string(), text);
         assert_eq!(format!("{text}\n").parse(), Ok(sample()), "as read from a file");
     }
@@ -204,9 +204,10 @@ mod tests {
     proptest! {
         #[test]
         fn every_cursor_is_read_as_it_was_written(
-            marks in prop::collection::vec(prop::option::of((any::<u64>(), any::<u64>(), any::<u32>(), any::<Option<u64>>())), 32),
+            marks in prop::collection::vec(any::<Option<(u64, u64, u32, Option<u64>)>>(), 32),
         ) {
-            let marks = marks.into_iter().map(|it| it.and_then(|(term, index, offset, copy)| mark(term, index, offset, copy)));
+            let marks =
+                marks.into_iter().map(|it| it.and_then(|(term, index, offset, copy)| mark(term, index, offset, copy)));
             let cursor = ChangeCursor(FeedPlace::Within { source: 1, marks: marks.collect() });
             prop_assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }

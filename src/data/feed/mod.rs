@@ -23,7 +23,7 @@ use gridkv_engine::store::{ShardBacklog, Store};
 
 use crate::clock;
 use crate::data::CoreState;
-use step::{ShardStep, tickets};
+use step::{FeedStep, tickets};
 use wire::FeedQuestion;
 
 /// A solo core ends its backlog when nobody has read it for so long.
@@ -63,7 +63,7 @@ pub(crate) fn run_order(
     wall: Millis,
 ) -> Result<Vec<u8>, String> {
     let question = FeedQuestion::read(bytes).ok_or("ERR the order of the change feed is malformed")?;
-    let mut step = ShardStep::new(shard, question.room, wall);
+    let mut step = FeedStep::new(shard, question.room, wall);
     let answer = match (question.ask, records) {
         (ask, Some(records)) => step.answer(store, records, ask),
         (ask, None) => {

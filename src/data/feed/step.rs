@@ -33,7 +33,7 @@ pub(super) fn tickets(shard: ShardId) -> [u64; 2] {
 }
 
 /// One answer while it is made.
-pub(super) struct ShardStep {
+pub(super) struct FeedStep {
     shard: ShardId,
     room: usize,
     looks: usize,
@@ -43,10 +43,10 @@ pub(super) struct ShardStep {
     pub(super) has_taken: [bool; 2],
 }
 
-impl ShardStep {
-    pub(super) fn new(shard: ShardId, room: usize, now: Millis) -> ShardStep {
+impl FeedStep {
+    pub(super) fn new(shard: ShardId, room: usize, now: Millis) -> FeedStep {
         let looks = (room / BYTES_PER_LOOK).clamp(LOOKS.0, LOOKS.1);
-        ShardStep { shard, room, looks, now, changes: Vec::new(), has_taken: [false; 2] }
+        FeedStep { shard, room, looks, now, changes: Vec::new(), has_taken: [false; 2] }
     }
 
     /// The answer to a question.
