@@ -492,7 +492,7 @@ impl ChaosClient {
     }
 
     fn counter_key(&self) -> Vec<u8> {
-        format!("chaos:{}:counter", self.number).into_bytes()
+        counter_key_of(self.number)
     }
 
     /// Reads a key at a node for the final check. `None` if that fails for too long.
@@ -613,6 +613,11 @@ fn miscounted(key: &[u8], node: usize, what: &str, says: Option<i64>, expected: 
 fn in_words(key: &[u8], node: usize, found: &str, expected: &str, ledger: &KeyLedger) -> String {
     let key = String::from_utf8_lossy(key);
     format!("{key} at node {node}: found {found} instead of {expected}; last operations: {}", ledger.past())
+}
+
+/// The key of a client's own counter.
+pub(super) fn counter_key_of(client: usize) -> Vec<u8> {
+    format!("chaos:{client}:counter").into_bytes()
 }
 
 #[cfg(test)]

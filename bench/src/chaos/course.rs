@@ -18,6 +18,7 @@ use super::copies::MapSide;
 use super::fault::{ChaosFault, Damage, Scene};
 use super::fills::{FillRole, SecondKill};
 use super::histories::KeyHistories;
+use super::hot_keys::HotKeyReaders;
 use super::observations::{Observations, OperationCounts};
 use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
 use super::saturation::{self, Saturation};
@@ -213,6 +214,8 @@ pub(super) struct ChaosRecord {
     pub(super) mode: ClusterMode,
     /// Under the log: the most mismatches that the nodes reported at a time, and the shards that differ at the end.
     pub(super) mismatches: Option<[u64; 2]>,
+    /// Hits of the hot-key caches, if they are on.
+    pub(super) hot_key_hits: Option<u64>,
     pub(super) incidents: Vec<Incident>,
     /// Observations without faults: at the beginning, and after copies have moved.
     pub(super) calm: Observations,
@@ -240,12 +243,14 @@ pub(super) fn run(
     eprintln!("{} nodes are up, and every shard has all its copies; replication: {}", args.nodes, mode.name());
     args.entries.write(nodes)?;
     let clients = ChaosClients::start(&args.load, mode, nodes.clients(), args.nodes);
+    let readers = args.hot_key_cache.then(|| HotKeyReaders::start(&nodes.clients(), args.load.clients()));
     std::thread::sleep(REST);
     let all = clients.take();
     eprintln!("before: {}", all.in_words());
     let mut record = ChaosRecord {
         mode,
         mismatches: None,
+        hot_key_hits: None,
         incidents: Vec::new(),
         calm: all.clone(),
         all,
@@ -287,6 +292,7 @@ pub(super) fn run(
     record.all.add(&rest);
     nodes.wait_until_whole(WHOLE)?;
     (record.last, record.histories) = rested.check(&nodes.live());
+    record.hot_key_hits = readers.map(HotKeyReaders::stop);
     if mode == ClusterMode::Log {
         let differ = mismatches::compared(nodes)?;
         record.mismatches = Some([course.mismatches.max(mismatches::counted(nodes)?), differ]);

@@ -12,6 +12,7 @@
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
+//! | [`hot_keys`] | which keys are kept in the nodes' hot-key caches |
 //! | [`probes`], [`outages`] | for how long a shard takes no writes |
 //! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
 //! | [`copies`], [`fills`] | what nodes tell about copies |
@@ -30,6 +31,7 @@ mod fault;
 mod fills;
 mod habits;
 mod histories;
+mod hot_keys;
 mod ledger;
 mod mismatches;
 mod observations;
@@ -84,6 +86,9 @@ pub(crate) struct ChaosArgs {
     /// Give the nodes a secret and this transport. All links must use it before each fault, and at the end
     #[arg(long, value_enum, value_name = "NAME")]
     peer_transport: Option<LinkTransport>,
+    /// Turn on the nodes' hot-key caches, and keep the busiest keys in them. Needs the log, and more nodes than copies
+    #[arg(long)]
+    hot_key_cache: bool,
     /// Lose this share of the packets between nodes, such as 1%. Needs root
     #[arg(long, default_value = "0%", value_parser = units::percentage, value_name = "PERCENT")]
     loss: f64,
@@ -120,6 +125,9 @@ pub(crate) struct ChaosArgs {
 
 pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     let faults = deprecated::schedule(&mut args)?;
+    if args.hot_key_cache {
+        hot_keys::check_args(&args)?;
+    }
     let mut random = seeded(args.load.seed, u64::MAX);
     let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
@@ -139,6 +147,9 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     nodes.set("--read-quorum", args.replicas / 2 + 1);
     args.replication.into_iter().for_each(|mode| nodes.ask_for_mode(mode));
     args.peer_transport.into_iter().try_for_each(|transport| transport.choose(&mut nodes))?;
+    if args.hot_key_cache {
+        hot_keys::turn_on(&mut nodes);
+    }
     if let Some(fsync) = &args.fsync {
         nodes.set("--backend", "file");
         nodes.set("--fsync", fsync);

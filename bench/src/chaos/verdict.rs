@@ -5,6 +5,7 @@
 //! | nothing that was acknowledged is lost, undone, or done twice; nothing that was refused is found | all |
 //! | the history of each key is linearizable ([`super::histories`]) | all, under the log or with `--linearizable` |
 //! | no replica differs from its primary ([`super::mismatches`]) | all, under the log |
+//! | a hot-key cache has answered reads ([`super::hot_keys`]) | all, with `--hot-key-cache` |
 //! | a cluster that calls itself whole serves every key, and has all copies of the entries | all |
 //! | no operation takes longer than its deadline and a second, unless a node is paused | all |
 //! | all keys are served again within 2 s, leaderless counters within 5 s | those that leave a majority of complete copies |
@@ -100,6 +101,9 @@ impl Verdict {
         if let Some([counted, differ]) = record.mismatches {
             let figure = format!("{counted} mismatches were counted; {differ} shards differ at the end");
             self.check("replicas are equal", counted + differ == 0, figure);
+        }
+        if let Some(hits) = record.hot_key_hits {
+            self.check("hot keys cached", hits > 0, format!("{hits} hits, at least 1"));
         }
         self.others_serve(incidents, load);
         self.undisturbed(incidents);

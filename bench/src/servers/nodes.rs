@@ -30,6 +30,8 @@ use crate::servers::pin;
 /// The first ports for clients and for peers.
 const CLIENT_PORTS: u16 = 7010;
 const PEER_PORTS: u16 = 7110;
+/// The distance from a node's port for clients to that for HTTP.
+const HTTP_OFFSET: u16 = 200;
 /// Time limits for a node to start, and for one question.
 const START_PATIENCE: Duration = Duration::from_secs(60);
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
@@ -62,6 +64,11 @@ pub(crate) fn loopback(count: usize, each: usize) -> Result<Vec<NodePlace>, RunF
         has_directory: true,
     };
     Ok((0..count).map(place).collect())
+}
+
+/// Where the node with this address for clients serves HTTP, after [`NodeProcesses::serve_http`].
+pub(crate) fn http_beside(client: SocketAddr) -> SocketAddr {
+    SocketAddr::new(client.ip(), client.port() + HTTP_OFFSET)
 }
 
 /// Settings of all nodes.
@@ -134,6 +141,7 @@ pub(crate) struct NodeProcesses {
     flags: Vec<String>,
     /// `None` leaves the choice to the nodes.
     mode: Option<ClusterMode>,
+    serves_http: bool,
     program: PathBuf,
     folder: PathBuf,
     places: Vec<NodePlace>,
@@ -159,6 +167,7 @@ impl NodeProcesses {
             args: args.clone(),
             flags: Vec::new(),
             mode: None,
+            serves_http: false,
             program,
             folder,
             places,
@@ -180,6 +189,11 @@ impl NodeProcesses {
         written.map_err(RunFailure::io(format!("writing {}", path.display())))?;
         self.set(flag, path.display());
         Ok(())
+    }
+
+    /// Has all nodes that are started from now on serve HTTP.
+    pub(crate) fn serve_http(&mut self) {
+        self.serves_http = true;
     }
 
     /// Asks for a replication mode. A program that has no such setting ignores it: see [`NodeProcesses::mode`].
@@ -231,9 +245,10 @@ impl NodeProcesses {
     /// Starts a node with these `seeds`, and waits only for its ports.
     pub(crate) fn begin(&mut self, at: usize, seeds: &[usize]) -> Result<(), RunFailure> {
         let place = &self.places[at];
+        let http = self.serves_http.then(|| http_beside(place.client));
         // A killed process ends before its sockets are closed: the kernel cleans up its rings later.
         self.wait(START_PATIENCE, at, "does not find its ports free", || {
-            (is_free(place.client) && is_free(place.peer)).then_some(())
+            (is_free(place.client) && is_free(place.peer) && http.is_none_or(is_free)).then_some(())
         })?;
         let dir = self.directory(at);
         fs::create_dir_all(&dir).map_err(RunFailure::io(format!("making {}", dir.display())))?;
@@ -250,7 +265,7 @@ impl NodeProcesses {
         line.push(self.program.display().to_string());
         for (flag, value) in [
             ("--listen", place.client.to_string()),
-            ("--http", "none".to_owned()),
+            ("--http", http.map_or("none".to_owned(), |http| http.to_string())),
             ("--peer-listen", place.peer.to_string()),
             ("--cores", pin::words(&place.cores)),
             ("--shards", self.args.shards.to_string()),

@@ -118,55 +118,10 @@ impl EmbeddedCluster {
             threads: args.threads.min(args.clients),
             random: seeded(1, 0),
         };
-        facade.wait_until_whole()?;
-        facade.wait_until_settled()?;
+        wait_until_whole(&facade.nodes)?;
+        wait_until_settled(&facade.nodes)?;
         facade.fill(args.progress())?;
         Ok(facade)
-    }
-
-    /// Waits until every node sees every shard with all its copies.
-    fn wait_until_whole(&self) -> Result<(), RunFailure> {
-        let deadline = Instant::now() + WHOLE;
-        for (at, node) in self.nodes.iter().enumerate() {
-            loop {
-                let view = block_on(node.cluster_status())?;
-                if view.as_ref().is_some_and(|view| is_whole(view, self.nodes.len())) {
-                    break;
-                }
-                if interrupt::requested() {
-                    return Err(RunFailure::Usage("interrupted".into()));
-                }
-                if Instant::now() > deadline {
-                    let alive = view.map_or(0, |view| view.alive.len());
-                    return Err(RunFailure::Program {
-                        program: format!("embedded node {at}"),
-                        what: format!(
-                            "does not see the whole cluster; it reaches {alive} of {} nodes",
-                            self.nodes.len()
-                        ),
-                    });
-                }
-                std::thread::sleep(LOOK);
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until the primaries are spread over the nodes, and no longer change.
-    fn wait_until_settled(&self) -> Result<(), RunFailure> {
-        let (mut settling, deadline) = (Settling::default(), Instant::now() + WHOLE);
-        while Instant::now() < deadline && !interrupt::requested() {
-            if let Some(ClusterView { map, .. }) = block_on(self.nodes[0].cluster_status())? {
-                let primaries = map.placements.iter().filter_map(|placement| placement.orderer());
-                let primaries: Vec<u64> = primaries.map(|no| no.0.into()).collect();
-                if settling.is_over(Instant::now(), map.epoch, &primaries, self.nodes.len()) {
-                    return Ok(());
-                }
-            }
-            std::thread::sleep(LOOK);
-        }
-        let what = "does not see the primaries spread over the nodes".into();
-        Err(RunFailure::Program { program: "embedded node 0".into(), what })
     }
 
     fn fill(&self, progress: ProgressDisplay) -> Result<(), RunFailure> {
@@ -188,9 +143,51 @@ impl EmbeddedCluster {
     }
 }
 
+/// Waits until every node sees every shard with all its copies.
+pub(crate) fn wait_until_whole(nodes: &[GridKv]) -> Result<(), RunFailure> {
+    let deadline = Instant::now() + WHOLE;
+    for (at, node) in nodes.iter().enumerate() {
+        loop {
+            let view = block_on(node.cluster_status())?;
+            if view.as_ref().is_some_and(|view| is_whole(view, nodes.len())) {
+                break;
+            }
+            if interrupt::requested() {
+                return Err(RunFailure::Usage("interrupted".into()));
+            }
+            if Instant::now() > deadline {
+                let alive = view.map_or(0, |view| view.alive.len());
+                return Err(RunFailure::Program {
+                    program: format!("embedded node {at}"),
+                    what: format!("does not see the whole cluster; it reaches {alive} of {} nodes", nodes.len()),
+                });
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the primaries are spread over the nodes, and no longer change.
+pub(crate) fn wait_until_settled(nodes: &[GridKv]) -> Result<(), RunFailure> {
+    let (mut settling, deadline) = (Settling::default(), Instant::now() + WHOLE);
+    while Instant::now() < deadline && !interrupt::requested() {
+        if let Some(ClusterView { map, .. }) = block_on(nodes[0].cluster_status())? {
+            let primaries = map.placements.iter().filter_map(|placement| placement.orderer());
+            let primaries: Vec<u64> = primaries.map(|no| no.0.into()).collect();
+            if settling.is_over(Instant::now(), map.epoch, &primaries, nodes.len()) {
+                return Ok(());
+            }
+        }
+        std::thread::sleep(LOOK);
+    }
+    let what = "does not see the primaries spread over the nodes".into();
+    Err(RunFailure::Program { program: "embedded node 0".into(), what })
+}
+
 impl MeasuredCluster for EmbeddedCluster {
     fn prepare(&mut self) -> Result<(), RunFailure> {
-        self.wait_until_whole()
+        wait_until_whole(&self.nodes)
     }
 
     fn cpu_time(&self) -> Result<Option<Duration>, RunFailure> {

@@ -18,7 +18,7 @@
 mod cases;
 mod etcd;
 #[cfg(feature = "embedded")]
-mod facade;
+pub(super) mod facade;
 mod processes;
 
 use std::time::Duration;

@@ -3,6 +3,7 @@
 //!
 //! A case is a number of keys, their distribution, a share of writes, and a caller: tasks of a multi-threaded tokio
 //! runtime that await `get` and `set`, or plain threads that use `blocking()`. The node has the builder's defaults.
+//! With `--nodes` it is the first node of a cluster (`cluster.rs`).
 //!
 //! ```text
 //!   for each number of keys    load every store, once
@@ -14,6 +15,7 @@
 //!
 //! Not here: which requests are made (`draws.rs`), by whom (`crew.rs`), and of which stores (`stores.rs`).
 
+mod cluster;
 mod crew;
 mod draws;
 mod stores;
@@ -74,6 +76,9 @@ pub(crate) struct CallerArgs {
     #[arg(long, default_value_t = 100, value_name = "BYTES")]
     #[arg(value_parser = clap::value_parser!(u32).range(draws::LEAST_VALUE as i64..))]
     value_size: u32,
+    /// Number of nodes. Several form a cluster in this process; the callers call the first, and read at level one
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32), value_name = "COUNT")]
+    nodes: u8,
     /// Cores of the node, as for its --cores [default: the node's own default]
     #[arg(long, value_parser = core_set)]
     cores: Option<String>,
@@ -131,6 +136,12 @@ pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
             args.rounds,
             args.seconds.as_secs_f64()
         );
+        if args.nodes > 1 {
+            println!(
+                "A cluster of {} nodes in this process; the callers call the first, and read at level one.",
+                args.nodes
+            );
+        }
     }
     let mut all = Vec::new();
     for &keys in args.keys.iter().take_while(|_| !interrupt::requested()) {
@@ -143,6 +154,7 @@ pub(crate) fn run(args: &CallerArgs) -> Result<(), RunFailure> {
     if args.json {
         let document = serde_json::json!({
             "command": "embed callers", "workers": crew.workers(), "value_size": args.value_size,
+            "nodes": args.nodes, "read_level": (args.nodes > 1).then_some("one"),
             "rounds": args.rounds, "seconds": args.seconds.as_secs_f64(), "cases": all,
         });
         println!("{document:#}");
@@ -159,6 +171,7 @@ pub(crate) fn hundred_tasks(keys: u32, value_size: u32, rounds: &RoundArgs) -> R
         writes: vec![0, 5, 100],
         stores: vec![CalledStoreName::Gridkv],
         value_size: value_size.max(draws::LEAST_VALUE as u32),
+        nodes: 1,
         cores: None,
         read_cache: None,
         rounds: rounds.rounds,
@@ -185,7 +198,8 @@ impl CallerArgs {
         for &name in &self.stores {
             let mut phase = progress.phase(format!("loading {keys} keys: {}", name.word()));
             phase.show(0.0, 0);
-            stores.push(LoadedStore::new(name, self.node()?, keys, value_size)?);
+            let nodes = (0..self.nodes).map(|_| self.node()).collect::<Result<_, _>>()?;
+            stores.push(LoadedStore::new(name, nodes, keys, value_size)?);
         }
         let cases = self.distribution.len() * self.writes.len() * self.callers.len();
         let mixes = || self.writes.iter().flat_map(|&writes| self.callers.iter().map(move |&caller| (writes, caller)));
@@ -217,7 +231,7 @@ impl CallerArgs {
             CallerKind::Tasks(tasks) => (CallerKind::Tasks(tasks.max(WARM_TASKS * crew.workers())), crew.workers()),
             CallerKind::Threads(threads) => (load.caller, threads),
         };
-        for node in stores.iter().filter(|store| matches!(store, LoadedStore::Node(_)) && load.write_percent < 100) {
+        for node in stores.iter().filter(|store| !store.nodes().is_empty() && load.write_percent < 100) {
             let span = CallerSpan { time: self.warmup, requests: WARM_REQUESTS * threads as u64 };
             node.run(crew, &CallerLoad { caller, ..load.clone() }, span)?;
         }
@@ -238,7 +252,7 @@ impl CallerArgs {
 
 /// The hits of a node's read cache, and all reads that have looked into it.
 fn cached_reads(store: &LoadedStore) -> Result<(u64, u64), RunFailure> {
-    let LoadedStore::Node(db) = store else { return Ok((0, 0)) };
+    let Some(db) = store.nodes().first() else { return Ok((0, 0)) };
     let cache = db.blocking().stats()?.read_cache();
     Ok((cache.hits, cache.hits + cache.misses))
 }
@@ -305,7 +319,8 @@ mod tests {
 
     #[test]
     fn a_wrong_or_missing_value_ends_the_run() {
-        let LoadedStore::Node(db) = LoadedStore::new(CalledStoreName::Gridkv, GridKv::builder(), 1, 16).unwrap() else {
+        let LoadedStore::Node(db) = LoadedStore::new(CalledStoreName::Gridkv, vec![GridKv::builder()], 1, 16).unwrap()
+        else {
             unreachable!("it is a node")
         };
         let draws = Arc::new(KeyDraws::new(1, KeyDistribution::Uniform));
@@ -327,6 +342,7 @@ mod tests {
             "--callers threads:1m",
             "--callers 4",
             "--keys 0",
+            "--nodes 0",
             "--writes 101",
             "--value-size 15",
             "--distribution latest",

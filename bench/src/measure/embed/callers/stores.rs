@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gridkv::{Blocking, Error, GridKv};
 
+use super::cluster::{self, ReadAtOne};
 use super::crew::{CallerCrew, CallerKind, CallerLoad, CallerOutcome, CallerSpan};
 use super::draws;
 use crate::figures::failure::RunFailure;
@@ -43,6 +44,7 @@ pub(super) trait CalledStore: Clone + Send + Sync + 'static {
 /// A store that holds all keys.
 pub(super) enum LoadedStore {
     Node(GridKv),
+    Cluster(Vec<GridKv>),
     Dashmap(Arc<Dash>),
     Moka(Moka),
 }
@@ -58,15 +60,16 @@ impl CalledStoreName {
 }
 
 impl LoadedStore {
-    /// Makes the store and writes the keys. `node` is used only for ours.
+    /// Makes the store and writes the keys. `nodes` are used only for ours; several form a cluster.
     pub(super) fn new(
         name: CalledStoreName,
-        node: gridkv::Builder,
+        mut nodes: Vec<gridkv::Builder>,
         keys: u32,
         value_size: usize,
     ) -> Result<LoadedStore, RunFailure> {
         let store = match name {
-            CalledStoreName::Gridkv => LoadedStore::Node(node.start()?),
+            CalledStoreName::Gridkv if nodes.len() == 1 => LoadedStore::Node(nodes.remove(0).start()?),
+            CalledStoreName::Gridkv => LoadedStore::Cluster(cluster::start(nodes)?),
             CalledStoreName::Dashmap => {
                 LoadedStore::Dashmap(Dash::with_capacity_and_hasher(keys as usize, Xxh3).into())
             }
@@ -81,17 +84,30 @@ impl LoadedStore {
                 (key, value)
             });
             match &store {
-                LoadedStore::Node(db) => {
+                LoadedStore::Node(_) | LoadedStore::Cluster(_) => {
+                    let db = &store.nodes()[0];
                     db.blocking().set_many(&pairs.collect::<Vec<_>>())?.into_iter().collect::<Result<(), _>>()?
                 }
                 LoadedStore::Dashmap(map) => pairs.for_each(|(key, value)| drop(map.insert(key.into(), value))),
                 LoadedStore::Moka(cache) => pairs.for_each(|(key, value)| cache.insert(key.into(), value.into())),
             }
         }
+        if let LoadedStore::Cluster(nodes) = &store {
+            cluster::wait_for_keys(nodes, keys)?;
+        }
         Ok(store)
     }
 
-    /// Puts the load on the store. Threads call the node through [`GridKv::blocking`].
+    /// The store's nodes, of which the first is called. A map has none.
+    pub(super) fn nodes(&self) -> &[GridKv] {
+        match self {
+            LoadedStore::Node(db) => std::slice::from_ref(db),
+            LoadedStore::Cluster(nodes) => nodes,
+            LoadedStore::Dashmap(_) | LoadedStore::Moka(_) => &[],
+        }
+    }
+
+    /// Puts the load on the store. Threads call a single node through [`GridKv::blocking`].
     pub(super) fn run(
         &self,
         crew: &CallerCrew,
@@ -101,11 +117,18 @@ impl LoadedStore {
         match (self, load.caller) {
             (LoadedStore::Node(db), CallerKind::Tasks(_)) => crew.run(db, load, span),
             (LoadedStore::Node(db), CallerKind::Threads(_)) => crew.run(&db.blocking(), load, span),
+            (LoadedStore::Cluster(nodes), CallerKind::Tasks(_)) => {
+                crew.run(&ReadAtOne::<false>(nodes[0].clone()), load, span)
+            }
+            (LoadedStore::Cluster(nodes), CallerKind::Threads(_)) => {
+                crew.run(&ReadAtOne::<true>(nodes[0].clone()), load, span)
+            }
             (LoadedStore::Dashmap(map), _) => crew.run(map, load, span),
             (LoadedStore::Moka(cache), _) => crew.run(cache, load, span),
         }
     }
 
+    /// The nodes of a cluster just stop when they are dropped: nobody is left to take their copies.
     pub(super) fn close(self) -> Result<(), RunFailure> {
         if let LoadedStore::Node(db) = self {
             db.blocking().close()?;
