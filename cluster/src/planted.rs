@@ -99,6 +99,14 @@ pub enum Bug {
     AnswersBeforeSync,
     /// A voter votes at once after a restart, however old its directory is.
     OldVoterVotes,
+    /// The hot-key cache answers linearizable reads, too.
+    CacheForAllLevels,
+    /// It keeps keys that the log has changed.
+    CacheMissesChanges,
+    /// It keeps keys that its own core has written.
+    CacheMissesOwnWrite,
+    /// It takes values from before a write of its own core that has ended.
+    CacheFillOvertaken,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -157,6 +165,10 @@ impl Bug {
         Bug::AnswersBeforeSync,
         Bug::OldVoterVotes,
     ];
+
+    /// Those of the hot-key cache.
+    pub const OF_CACHE: [Bug; 4] =
+        [Bug::CacheForAllLevels, Bug::CacheMissesChanges, Bug::CacheMissesOwnWrite, Bug::CacheFillOvertaken];
 
     /// Those of the switch from leaderless replication to the log.
     pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];

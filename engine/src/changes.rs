@@ -143,6 +143,12 @@ impl<W: SharedWord> ChangeTracker<W> {
         Some(self.table.current(hash)).filter(|stamp| stamp.0 >> 32 != u64::from(CLOSED))
     }
 
+    /// Whether any stamp may be current.
+    #[inline(always)]
+    pub fn has_stamps(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
     /// A key changes.
     #[inline(always)]
     pub fn on_change(&mut self, hash: KeyHash) {

@@ -192,7 +192,9 @@ impl Rule {
             // It does hold what it confirms. But it cannot serve, so its shard may never do so again.
             Bug::SyncingCounts => &[Linearizable, Durability, Committed, Liveness],
             Bug::RetryRunsTwice => &[ExactlyOnce],
+            Bug::CacheMissesChanges | Bug::CacheMissesOwnWrite | Bug::CacheFillOvertaken => &[OwnWrites],
             Bug::UnconfirmedRead
+            | Bug::CacheForAllLevels
             | Bug::UncommittedRead
             | Bug::HastyReplicaRead
             | Bug::ReadIndexIsCommit

@@ -67,6 +67,9 @@ struct Args {
     /// Clusters on disk: with one copy of each shard, or with several under `--replication log`.
     #[arg(long, conflicts_with = "week")]
     disks: bool,
+    /// Under the log: more nodes than copies, with hot-key caches.
+    #[arg(long, conflicts_with_all = ["week", "disks"])]
+    cache: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -121,6 +124,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
             Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
         }
@@ -135,6 +139,10 @@ fn main() -> ExitCode {
     let args = Args::parse();
     if args.disks && args.replication == Mode::Switch {
         eprintln!("--disks needs --replication leaderless or log");
+        return ExitCode::from(2);
+    }
+    if args.cache && args.replication != Mode::Log {
+        eprintln!("--cache needs --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -231,6 +239,9 @@ fn draw(seed: u64, args: &Args) -> Options {
 }
 
 fn draw_world(seed: u64, args: &Args) -> Options {
+    if args.cache {
+        return Options::of_log_with_cache(seed, args.seconds());
+    }
     if args.replication == Mode::Log && args.disks {
         return Options::of_log_on_disk(seed, args.seconds());
     }

@@ -61,7 +61,7 @@ fn numbers(core: &CoreRc) -> Option<(CoreNumbers, lag::CoreLogReport)> {
 }
 
 /// Every metric of a core.
-static NUMBERS: [Number<CoreNumbers>; 63] = [
+static NUMBERS: [Number<CoreNumbers>; 66] = [
     number!(Counter "cluster_operations_total" "Operations on replicated keys that were started.",
         machines.coordinator.begun),
     number!(Gauge "cluster_operations_under_way" "Operations that wait for replicas now.",
@@ -137,6 +137,10 @@ static NUMBERS: [Number<CoreNumbers>; 63] = [
     number!(Gauge "cluster_log_tail_bytes" "Bytes of records that wait for their commit, with their undo.",
         log.tail_bytes),
     number!(Gauge "cluster_log_backlog_bytes" "Bytes of records kept for replicas that catch up.", log.backlog_bytes),
+    number!(Counter "cluster_hot_key_cache_hits_total" "Reads of other nodes' keys that a cache answered.",
+        log.hot_hits),
+    number!(Counter "cluster_hot_key_cache_misses_total" "Reads that missed that cache.", log.hot_misses),
+    number!(Gauge "cluster_hot_key_cache_bytes" "Bytes of that cache.", log.hot_bytes),
     number!(Counter "cluster_log_mismatches_total" "Times that a replica differed from its primary at the same position.",
         log.mismatches),
     number!(Gauge "cluster_log_returning_shards" "Copies that are back from this node's disk, and have not caught up.",

@@ -102,6 +102,9 @@ pub struct Config {
     /// Bytes of recent changes that each core keeps, for replicas that catch up and for the change feed. With
     /// `max_memory`, at most a 32nd of the core's part, or 1 MiB. Default: 16 MiB.
     pub backlog_size: usize,
+    /// Bytes of each core's cache for hot keys of which this node has no copy. Reads at level `one` use it, and may
+    /// then miss the writes through other nodes of the last 500 ms. Default: 0, which turns it off.
+    pub hot_key_cache: usize,
     /// Whether scans in a cluster cover all its keys, or the copies on this node. Default: [`ScanScope::Auto`].
     pub scan_scope: ScanScope,
     /// Whether `max_memory` limits the whole process as the operating system sees it: other memory then reduces
@@ -414,6 +417,7 @@ impl Default for Config {
             memory_for_peers: None,
             eviction: EvictionPolicy::NoEviction,
             backlog_size: 16 << 20,
+            hot_key_cache: 0,
             scan_scope: ScanScope::Auto,
             is_whole_process: false,
             give_memory_back: || {},
@@ -513,6 +517,10 @@ impl Config {
         if !(64 << 10..=512 << 20).contains(&self.backlog_size) {
             let problem = format!("{} is not between 64kb and 512mb", format_size(self.backlog_size as u64));
             return Err(ConfigError::new("backlog_size", problem).into());
+        }
+        if self.hot_key_cache != 0 && !(64 << 10..=64 << 20).contains(&self.hot_key_cache) {
+            let problem = format!("{} is neither 0 nor between 64kb and 64mb", format_size(self.hot_key_cache as u64));
+            return Err(ConfigError::new("hot_key_cache", problem).into());
         }
         Ok(self.limits.validate()?)
     }

@@ -243,6 +243,13 @@ pub static SETTINGS: &[Setting] = &[
                [FEED](FEED.md#slow-readers).",
     },
     Setting {
+        name: "hot_key_cache",
+        group: DATA,
+        at: Node(|c| Size(&mut c.hot_key_cache)),
+        help: "Each core's cache for hot keys of other nodes, which reads at level `one` use; 0 turns it off",
+        more: "From `64kb` to `64mb`. See [CONSISTENCY](CONSISTENCY.md#cached-reads).",
+    },
+    Setting {
         name: "scan_scope",
         group: DATA,
         at: Running("scan-scope", |c| Scope(&mut c.scan_scope)),

@@ -5,17 +5,38 @@ use gridkv_engine::command;
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::Batch;
 
+use crate::cluster::part::ClusterPart;
 use crate::cores::Core;
 use crate::data::CoreState;
+use crate::data::lease::CachedLevels;
 
 impl Core {
-    /// Call this when the core begins or ceases to be solo, before it tells anybody. If other nodes hold copies, a
-    /// write may complete without this core; so all stamps are outdated then, and it gives no more.
+    /// Call this when the core begins or ceases to be solo, and after a new map, before it tells anybody. If other
+    /// nodes hold copies, a write may complete without this core. So its stamps then serve only reads that may be old,
+    /// and a leaderless core gives none.
     pub(crate) fn update_for_threads(&self) {
         let CoreState { store, solo, .. } = &mut *self.state.borrow_mut();
-        let table = self.topology.read_cache.as_ref().filter(|_| *solo).map(|cache| cache.table(self.id));
-        let gives_stamps = store.track_changes(table);
+        let part = self.cluster_part.borrow();
+        let levels = match part.as_ref().and_then(ClusterPart::log) {
+            _ if *solo => Some(CachedLevels::All),
+            Some(log) if log.may_default_be_old() => Some(CachedLevels::OneAndDefault),
+            Some(_) => Some(CachedLevels::One),
+            None => None,
+        };
+        let cache = self.topology.read_cache.as_ref().zip(levels);
+        let gives_stamps = store.track_changes(cache.map(|(cache, _)| cache.table(self.id)));
+        if let Some((cache, levels)) = cache {
+            cache.lease(self.id).set_levels(levels, || store.outdate(None));
+        }
         self.topology.inboxes[self.id.index()].set_hints(*solo && !store.is_tiered(), gives_stamps);
+    }
+
+    /// Tells the threads that this core runs, and whether its node is cut off.
+    #[inline]
+    pub(crate) fn renew_for_threads(&self, part: &ClusterPart) {
+        if let (Some(cache), Some(log)) = (&self.topology.read_cache, part.log()) {
+            cache.lease(self.id).renew(log.view().isolated);
+        }
     }
 
     /// Counts hits that a thread has reported, for eviction and hot keys.

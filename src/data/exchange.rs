@@ -24,7 +24,7 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::{KeyStamp, Store};
+use gridkv_engine::store::KeyStamp;
 use gridkv_net::frame::{Batch, FrameHead, Frames};
 
 use crate::data::buffers;
@@ -82,7 +82,7 @@ struct ExchangeLists {
     /// The keys whose replies a read cache wants to keep, as groups.
     watched: Batch,
     /// For each of them in order; empty if the core gives none.
-    stamps: Vec<KeyStamp>,
+    stamps: Vec<Option<KeyStamp>>,
 }
 
 impl ExchangeLists {
@@ -315,7 +315,7 @@ impl ReplyTicket {
         let watch = self.watches.clone().next();
         self.collect(|ExchangeState { cargo, seats, taken, lists, .. }, seat| {
             let ExchangeCargo::Replies(last) = cargo else { return None };
-            let stamp = watch.and_then(|at| lists.stamps.get(at).copied());
+            let stamp = watch.and_then(|at| *lists.stamps.get(at)?);
             if *seats == 1 {
                 return Some((last.reply(0), stamp));
             }
@@ -331,8 +331,8 @@ impl ReplyTicket {
         })
     }
 
-    /// The replies of an exchange that has no other caller, and the stamps of all watched keys or of none.
-    pub(crate) fn into_batch(self) -> Option<(Batch, Vec<KeyStamp>)> {
+    /// The replies of an exchange that has no other caller, and the stamps of the watched keys.
+    pub(crate) fn into_batch(self) -> Option<(Batch, Vec<Option<KeyStamp>>)> {
         self.collect(|state, _| match std::mem::take(&mut state.cargo) {
             ExchangeCargo::Replies(ReplyBuffer::Own(batch)) => Some((batch, state.lists.stamps.clone())),
             _ => None,
@@ -376,7 +376,7 @@ pub(crate) struct ReplyTo {
 impl ReplyTo {
     /// Takes the requests, so that nobody joins any more, and stamps the watched keys. Also returns whether there are
     /// several callers.
-    pub(crate) fn take_requests(&self, store: &mut Store) -> (Batch, bool) {
+    pub(crate) fn take_requests(&self, mut stamp: impl FnMut(KeyHash, &[u8]) -> Option<KeyStamp>) -> (Batch, bool) {
         let state = &mut *self.exchange.state();
         let ExchangeCargo::Requests(requests) = std::mem::take(&mut state.cargo) else {
             unreachable!("the requests are taken once")
@@ -386,7 +386,7 @@ impl ReplyTo {
             let ExchangeLists { watched, stamps, .. } = &mut *state.lists;
             for group in watched.frames() {
                 let keys = group.expect("batches inside a node are whole").keys(0).map_while(Result::ok);
-                stamps.extend(keys.map_while(|key| store.stamp(KeyHash(key.hash), key.bytes)));
+                stamps.extend(keys.map(|key| stamp(KeyHash(key.hash), key.bytes)));
             }
         }
         (requests, state.seats > 1)
@@ -415,8 +415,6 @@ impl Drop for ReplyTo {
 mod tests {
     use std::task::Wake;
 
-    use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
-    use gridkv_engine::store::StoreConfig;
     use gridkv_net::frame::{FrameKind, ReplyStatus};
 
     use super::*;
@@ -428,11 +426,6 @@ mod tests {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
-    }
-
-    fn store() -> Store {
-        let config = StoreConfig::default();
-        Store::new(config.clone(), Registry::default().make(DEFAULT_BACKEND, &config.backend()).unwrap())
     }
 
     fn get(boarding: Boarding<'_>) {
@@ -459,10 +452,10 @@ mod tests {
         let (exchange, _first, to) = opened();
         assert!(exchange.join(MOST_BYTES, get).is_none());
         assert_eq!(std::iter::from_fn(|| exchange.join(3, get)).count(), usize::from(MOST_CALLERS) - 1);
-        assert_eq!(to.take_requests(&mut store()).0.len(), usize::from(MOST_CALLERS));
+        assert_eq!(to.take_requests(|_, _| None).0.len(), usize::from(MOST_CALLERS));
 
         let (exchange, _first, to) = opened();
-        to.take_requests(&mut store());
+        to.take_requests(|_, _| None);
         assert!(exchange.join(3, get).is_none());
     }
 
@@ -473,7 +466,7 @@ mod tests {
         let [mut second, mut third, mut fourth] = [(); 3].map(|()| exchange.join(3, get).unwrap());
         assert!([&mut second, &mut third, &mut fourth].into_iter().all(|ticket| ticket.poll_over(&waker).is_pending()));
         drop((first, third));
-        assert!(to.take_requests(&mut store()).1 && second.poll_over(&waker).is_pending());
+        assert!(to.take_requests(|_, _| None).1 && second.poll_over(&waker).is_pending());
         to.add(replies(&[(0, b"a"), (3, b"d")], 0));
         to.send(replies(&[(2, b"c"), (1, b"b")], 0));
         assert_eq!(wakes.0.load(Ordering::Relaxed), 2);

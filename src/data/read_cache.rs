@@ -13,6 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use gridkv_engine::changes::ChangeTable;
 use gridkv_net::mesh::CoreId;
 
+use super::lease::CacheLease;
+
 /// The budget unless the application sets one, and the largest part of `max_memory` that it may then be.
 const DEFAULT_BYTES: u64 = 64 << 20;
 const PART_OF_MAX_MEMORY: u64 = 16;
@@ -102,6 +104,7 @@ pub(crate) struct ReadCache {
     /// The counters, and what threads were granted; at most `limit`.
     used: AtomicUsize,
     tables: Box<[ChangeTable]>,
+    leases: Box<[Arc<CacheLease>]>,
     /// Locked when a thread comes or goes, and for statistics.
     tallies: Mutex<ReadTallies>,
 }
@@ -114,7 +117,8 @@ impl ReadCache {
         let tables: Box<[_]> = (0..cores).map(|_| ChangeTable::new(counters)).collect();
         let used: usize = tables.iter().map(|table| table.bytes()).sum();
         let tallies = Mutex::new(ReadTallies { threads: Vec::new(), ended: vec![CachedReads::default(); cores] });
-        (used <= limit / 4).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, tallies })
+        let leases = (0..cores).map(|_| Arc::new(CacheLease::new())).collect();
+        (used <= limit / 4).then(|| ReadCache { limit, used: AtomicUsize::new(used), tables, leases, tallies })
     }
 
     pub(crate) fn limit(&self) -> usize {
@@ -128,6 +132,10 @@ impl ReadCache {
     #[inline(always)]
     pub(crate) fn table(&self, core: CoreId) -> &ChangeTable {
         &self.tables[core.index()]
+    }
+
+    pub(crate) fn lease(&self, core: CoreId) -> &Arc<CacheLease> {
+        &self.leases[core.index()]
     }
 
     /// Changes a thread's grant from `held` bytes to `wanted`, or to its share if that is less. Returns the new grant.

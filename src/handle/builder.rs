@@ -135,6 +135,13 @@ impl Builder {
         self
     }
 
+    /// Bytes of each core's cache for hot keys of which this node has no copy; off unless you set it. Reads at
+    /// [`Level::One`](crate::Level::One) use it, and may then miss the last second's writes through other nodes.
+    pub fn hot_key_cache(mut self, bytes: usize) -> Builder {
+        self.config.hot_key_cache = bytes;
+        self
+    }
+
     /// Whether [`GridKv::scan`], `SCAN` and their like cover the whole cluster, or the copies on this node.
     pub fn scan_scope(mut self, scope: crate::ScanScope) -> Builder {
         self.config.scan_scope = scope;
@@ -154,7 +161,8 @@ impl Builder {
     /// default is 64 MiB, or a sixteenth of [`Builder::max_memory`] if that is less; it comes on top of that limit.
     /// One thread uses half of it at most.
     ///
-    /// Nothing is cached while other nodes hold copies of the data, or with a backend of your own that does not
+    /// While other nodes hold copies of the data, only reads at [`Level::One`](crate::Level::One) use it.
+    /// Nothing is cached in a leaderless cluster, or with a backend of your own that does not
     /// [allow it](crate::backend::Backend::allows_read_cache). [`Stats::read_cache`](crate::Stats::read_cache) counts
     /// hits and bytes.
     pub fn read_cache(mut self, bytes: u64) -> Builder {

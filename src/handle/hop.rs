@@ -256,7 +256,10 @@ impl GridKv {
 
     /// Sends each part to its core and waits for the last reply, so the caller wakes up only once. Returns the replies
     /// and the stamps of each part.
-    pub(super) async fn hop_all(&self, parts: Vec<GroupPart<'_>>) -> Result<Vec<(Batch, Vec<KeyStamp>)>, Error> {
+    pub(super) async fn hop_all(
+        &self,
+        parts: Vec<GroupPart<'_>>,
+    ) -> Result<Vec<(Batch, Vec<Option<KeyStamp>>)>, Error> {
         parts.iter().for_each(|part| refuse_deadlock(&self.topology().inboxes[part.core.index()]));
         let (all, ended) = oneshot::channel();
         let (all, mut tickets) = (Arc::new(all), Vec::with_capacity(parts.len()));

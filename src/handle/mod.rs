@@ -266,7 +266,7 @@ impl GridKv {
     }
 
     /// Reads a key. If this thread has read it before and it has not changed, the value comes from the
-    /// [read cache](Builder::read_cache), without a hop or a copy.
+    /// [read cache](Builder::read_cache), without a hop or a copy. In a cluster that needs [`GridKv::get_with`].
     ///
     /// # Errors
     /// [`Error::Closed`] when the node has stopped; [`Error::KeyTooLong`]; [`Error::Reply`] when the request
@@ -276,7 +276,7 @@ impl GridKv {
         if waiting::must_yield(1) {
             futures_lite::future::yield_now().await;
         }
-        match self.cached_value(key) {
+        match self.cached_value(key, Level::Quorum) {
             CacheLookup::Hit(value) => Ok(value),
             CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, 0, keep)).await,
         }
@@ -321,7 +321,8 @@ impl GridKv {
     }
 
     /// Reads a key from as many replicas as `level` says; `docs/CONSISTENCY.md` explains what each level promises.
-    /// All levels are the same on a node that stands alone.
+    /// All levels are the same on a node that stands alone. In a cluster, [`Level::One`] uses the
+    /// [read cache](Builder::read_cache).
     ///
     /// # Errors
     /// As [`GridKv::get`].
@@ -330,8 +331,7 @@ impl GridKv {
         if waiting::must_yield(1) {
             futures_lite::future::yield_now().await;
         }
-        // A core whose answers are cached has the only copy, so all levels are the same.
-        match self.cached_value(key) {
+        match self.cached_value(key, level) {
             CacheLookup::Hit(value) => Ok(value),
             CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, level_word(level), keep)).await,
         }

@@ -69,13 +69,16 @@ impl Core {
 
     fn serve_exchange(&self, mut reply: ReplyTo) {
         let state = &mut *self.state.borrow_mut();
-        let (requests, is_joint) = reply.take_requests(&mut state.store);
-        state.metrics.record_foreign(requests.len());
         if !state.solo {
             let mut part = self.cluster_part.borrow_mut();
             let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
+            let (requests, _) =
+                reply.take_requests(|hash, key| part.log()?.stamp(part.now(), &mut state.store, hash, key));
+            state.metrics.record_foreign(requests.len());
             return part.begin_group(state, requests, reply);
         }
+        let (requests, is_joint) = reply.take_requests(|hash, key| state.store.stamp(hash, key));
+        state.metrics.record_foreign(requests.len());
         if state.store.is_tiered() && state.cold.must_any_wait(&mut state.store, &requests) {
             return state.cold.keep_all(&mut state.store, requests, ReplyWay::Thread(reply));
         }

@@ -3,6 +3,7 @@
 //! `read_cache_model.rs` checks the counters, and `following.rs` the changes of a primary.
 
 mod backend;
+mod cluster;
 mod history;
 mod stress;
 #[path = "../support/mod.rs"]
@@ -239,7 +240,7 @@ fn nothing_is_shown_before_it_is_synced() {
 }
 
 #[test]
-fn a_node_that_begins_to_share_its_data_stops_caching() {
+fn a_node_that_begins_to_share_its_data_stops_caching_linearizable_reads() {
     let node =
         || GridKv::builder().cores("2").unwrap().peer_listen(free_peer_address()).shutdown_timeout(Duration::ZERO);
     let first = node().start().unwrap();

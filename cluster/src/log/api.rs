@@ -33,6 +33,13 @@ pub enum RequestKind {
     Sync = 6,
 }
 
+impl RequestKind {
+    #[inline]
+    pub(super) fn may_change(self) -> bool {
+        matches!(self, RequestKind::Blind | RequestKind::Conditional | RequestKind::Clear)
+    }
+}
+
 /// A request for one shard. The writes that one core begins on a shard run in that order, each at most once.
 #[derive(Clone, Copy, Debug)]
 pub struct LogRequest<'a> {
@@ -44,7 +51,7 @@ pub struct LogRequest<'a> {
     pub kind: RequestKind,
     /// How many replicas it asks for.
     pub level: Level,
-    /// Parts whose concatenation is passed to the [`RequestRunner`].
+    /// Parts whose concatenation is passed to the [`RequestRunner`]. It must not begin with eight bytes of 255.
     pub bytes: &'a [&'a [u8]],
 }
 
@@ -136,6 +143,10 @@ pub struct LogLimits {
     pub check_ms: Millis,
     /// How long a promotion waits for an absent replica, if those that have answered may have lost their ends.
     pub patience_ms: Millis,
+    /// Bytes of the hot-key cache; 0 turns it off.
+    pub hot_bytes: usize,
+    /// Misses within a second that make a key hot.
+    pub hot_misses: u8,
 }
 
 impl Default for LogLimits {
@@ -153,6 +164,8 @@ impl Default for LogLimits {
             record_bytes: 256 << 20,
             check_ms: 10_000,
             patience_ms: 30_000,
+            hot_bytes: 0,
+            hot_misses: 4,
         }
     }
 }
@@ -211,6 +224,12 @@ pub struct ReplicationStats {
     pub tail_bytes: u64,
     /// Bytes of all records that are kept.
     pub backlog_bytes: u64,
+    /// Reads that the hot-key cache has answered.
+    pub hot_hits: u64,
+    /// Reads that it could have answered, had it had their keys.
+    pub hot_misses: u64,
+    /// Its bytes.
+    pub hot_bytes: u64,
 }
 
 /// How far another node is behind this core, over the shards whose primary is here.

@@ -9,6 +9,7 @@ use gridkv_engine::store::Store;
 
 use super::api::{LogLimits, ReplicationStats};
 use super::cold::ColdReads;
+use super::hot::HotKeyCache;
 use super::links::{CoreLinks, LinkIndex};
 use super::notes::NoteWriter;
 use super::wire::LogSection;
@@ -76,6 +77,7 @@ pub(super) struct LogCommons {
     /// The output of this turn must wait for a sync.
     pub(super) wants_sync: bool,
     pub(super) cold: ColdReads,
+    pub(super) hot: HotKeyCache,
     pub(super) spare: Vec<Vec<u8>>,
 }
 

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use super::api::{RequestKind, RequestRunner};
 use super::cold::is_at_hand;
@@ -14,6 +15,7 @@ use super::copy::{ShardCopy, meets_tail};
 use super::primary::Primary;
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::{LogPosition, NodeNo};
+use crate::view::View;
 
 #[derive(Clone, Debug)]
 struct IncomingRequest {
@@ -137,7 +139,10 @@ fn read_alone(
     request: &Forward<'_>,
 ) -> bool {
     let seen = LogPosition { term: incoming.term, index: request.after };
-    if request.kind != RequestKind::Read || request.demand == Demand::Commit || !can_read_alone(cx, copy, seen) {
+    if request.kind != RequestKind::Read
+        || request.demand == Demand::Commit
+        || !can_read_alone(cx.view, cx.shard, copy, seen)
+    {
         return false;
     }
     let link = cx.core.links.find(incoming.from, cx.shard).filter(|&link| cx.core.links.has_room_for_reply(link));
@@ -153,6 +158,8 @@ fn read_alone(
 
 /// Whether this copy may answer reads that may be old, for a core whose last write is at `seen`.
 #[inline]
-pub(super) fn can_read_alone(cx: &ShardContext<'_>, copy: &ShardCopy, seen: LogPosition) -> bool {
-    !cx.view.isolated && copy.shows(seen) && cx.placement().replicas.iter().any(|r| r.node == cx.view.me && !r.filling)
+pub(super) fn can_read_alone(view: &View, shard: ShardId, copy: &ShardCopy, seen: LogPosition) -> bool {
+    !view.isolated
+        && copy.shows(seen)
+        && view.map.placement(shard).replicas.iter().any(|r| r.node == view.me && !r.filling)
 }

@@ -17,6 +17,8 @@
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `notes`, `recovery`, `returning` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `hot` | which keys of other nodes are cached here, and for how long |
+//! | `internal` | nothing: keeps the log's own requests from the driver |
 //! | `cold` | when a request waits for a value on disk |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
 //! | `progress` | nothing: how far the full syncs are |
@@ -36,7 +38,9 @@ mod context;
 mod copy;
 mod feed;
 mod followers;
+mod hot;
 mod incoming;
+mod internal;
 mod links;
 mod memory;
 mod notes;
@@ -59,6 +63,7 @@ mod wire;
 
 pub use api::*;
 pub use feed::ShardRecords;
+pub use hot::{CacheableRead, MOST_AGE_MS};
 pub use recovery::LogRecovery;
 pub use shards::LogShards;
 pub use wire::{LogWireError, is_log_message};

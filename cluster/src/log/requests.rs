@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::num::NonZeroU64;
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 
 use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
@@ -31,6 +31,7 @@ use crate::map::majority;
 use crate::outbox::Failure;
 use crate::planted::Bug;
 use crate::quorum::Level;
+use crate::view::View;
 
 /// Bytes that a busy link moves in a millisecond, at least.
 const SENT_PER_MS: usize = 32_000;
@@ -101,7 +102,7 @@ pub(super) struct OwnRequests {
     /// Sorted by id.
     queue: VecDeque<OwnRequest>,
     /// The last write that was answered. Reads that may be old are not older.
-    seen: LogPosition,
+    pub(super) seen: LogPosition,
     /// The id of the last write that has begun.
     last_write: u64,
     /// The id and the copies of the last `Barrier` that was answered, and of the last `Sync`.
@@ -129,7 +130,7 @@ impl OwnRequests {
     #[inline]
     pub(super) fn begin(&mut self, core: &mut LogCommons, now: Millis, id: u64, request: &LogRequest<'_>) -> usize {
         let LogRequest { token, hash, kind, level, .. } = *request;
-        if matches!(kind, RequestKind::Blind | RequestKind::Conditional | RequestKind::Clear) {
+        if kind.may_change() {
             self.last_write = id;
         }
         let mut bytes = core.buffer();
@@ -234,6 +235,9 @@ impl OwnRequests {
                 Err(RequestError::Failed(_)) => cx.core.stats.failed += 1,
                 Err(_) => cx.core.stats.unknown += 1,
             }
+            if !cx.core.hot.is_empty() || cx.store.has_stamps() {
+                request.outdate_caches(cx, route.copy, runner, seen);
+            }
             runner.finish(request.token, result.map(|()| &request.reply[..]));
             ended = (ended.0 + 1, ended.1 + request.bytes.len());
             cx.core.recycle(std::mem::take(&mut request.bytes));
@@ -247,7 +251,49 @@ impl OwnRequests {
     }
 }
 
+/// Whether a read at this level may show an old state.
+#[inline]
+pub(super) fn may_be_old(view: &View, shard: ShardId, level: Level) -> bool {
+    match level {
+        Level::One | Level::Exactly(0 | 1) => true,
+        Level::Quorum => {
+            let copies = view.map.placement(shard).replicas.len();
+            let (w, r) = view.map.quorums.of(copies);
+            r + w <= copies
+        }
+        _ => false,
+    }
+}
+
 impl OwnRequest {
+    /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
+    fn outdate_caches(
+        &self,
+        cx: &mut ShardContext<'_>,
+        copy: &ShardCopy,
+        runner: &mut impl RequestRunner,
+        seen: LogPosition,
+    ) {
+        if !self.kind.may_change() || copy.shows(seen) || cx.core.planted.has(Bug::CacheMissesOwnWrite) {
+            return;
+        }
+        let mut outdate = |key: Option<&[u8]>| {
+            let hash = key.map(|key| cx.store.locate(key));
+            cx.core.hot.forget(cx.store, cx.shard, hash);
+            cx.store.outdate(hash);
+        };
+        let mut has_keys = false;
+        if self.kind != RequestKind::Clear {
+            runner.keys(&self.bytes, &mut |key| {
+                has_keys = true;
+                outdate(Some(key));
+            });
+        }
+        if !has_keys {
+            outdate(None);
+        }
+    }
+
     /// The error of a request that cannot go on.
     fn error(&self, failure: Failure) -> RequestError {
         match self.attempts > 0 && self.kind != RequestKind::Read {
@@ -339,13 +385,14 @@ impl OwnRequest {
     #[inline]
     fn demand(&self, cx: &ShardContext<'_>) -> (Demand, usize) {
         let copies = cx.placement().replicas.len();
-        let (commit, (w, r)) = ((Demand::Commit, majority(copies)), cx.view.map.quorums.of(copies));
+        let (commit, (w, _)) = ((Demand::Commit, majority(copies)), cx.view.map.quorums.of(copies));
         // A node that is cut off may have been replaced, and must not rely on few copies.
         let may_be_alone = !cx.view.isolated;
         let need = self.level.need(w, copies);
         match (self.kind, self.level) {
-            (RequestKind::Read, Level::One | Level::Exactly(0 | 1)) if may_be_alone => (Demand::Copies(1), 1),
-            (RequestKind::Read, Level::Quorum) if may_be_alone && r + w <= copies => (Demand::Copies(1), 1),
+            (RequestKind::Read, level) if may_be_alone && may_be_old(cx.view, cx.shard, level) => {
+                (Demand::Copies(1), 1)
+            }
             (RequestKind::Read | RequestKind::Check, _) => commit,
             (_, Level::All) => (Demand::Applied, copies),
             (RequestKind::Blind, _) if need < commit.1 && may_be_alone => (Demand::Copies(need as u8), need),
@@ -365,7 +412,7 @@ impl OwnRequest {
     ) {
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
         let may_be_old = is_read && demand != Demand::Commit;
-        if may_be_old && can_read_alone(cx, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
+        if may_be_old && can_read_alone(cx.view, cx.shard, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
             return self.read_here(cx, route.copy, runner);
         }
         if route.reachable < need && (is_read || self.attempts == 0) {
@@ -422,7 +469,6 @@ fn other_replica(cx: &ShardContext<'_>) -> Option<LinkIndex> {
 #[cfg(test)]
 mod tests {
     use gridkv_engine::evict::EvictionPolicy;
-    use gridkv_engine::hash::ShardId;
 
     use super::*;
     use crate::ids::NodeNo;

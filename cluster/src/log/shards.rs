@@ -7,20 +7,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::hash::ShardId;
-use gridkv_engine::store::{ShardRole, Store};
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::{KeyStamp, ShardRole, Store};
 
 use super::api::{
-    CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestError, RequestKind,
-    RequestRun, RequestRunner,
+    CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind, RequestRunner,
 };
 use super::cold::ColdReads;
 use super::context::{LogCommons, LogUsage, ShardContext, prefetch_whole};
+use super::hot::{CacheableRead, HotEntry, HotKeyCache};
+use super::incoming::can_read_alone;
+use super::internal::{CHECK_TOKEN, InternalRunner, REFRESH_TOKEN};
 use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
 use super::notes::{self, NoteWriter};
 use super::progress::SyncPace;
 use super::recovery::LogRecovery;
+use super::requests::may_be_old;
 use super::shard::LoggedShard;
 use super::tombstones::TombstoneRemoval;
 use super::wire::{BatchHead, LogSection, LogWireError};
@@ -40,8 +43,6 @@ const BACKLOG_PART: u64 = 32;
 const LEAST_BACKLOG: u64 = 1 << 20;
 /// Sections of a message whose cache misses overlap.
 const SECTIONS_AT_ONCE: usize = 8;
-/// The token of the requests that compare replicas.
-const CHECK_TOKEN: u64 = 1 << 63;
 
 /// The machines of one core.
 #[derive(Clone, Debug)]
@@ -91,6 +92,7 @@ impl LogShards {
             disk: None,
             wants_sync: false,
             cold: ColdReads::default(),
+            hot: HotKeyCache::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -221,6 +223,8 @@ impl LogShards {
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
         store.set_node(me.0);
         store.keep_tombstones(false);
+        // A copy that threads have read may get no further records.
+        store.outdate(None);
         self.core.links.on_map(now.mono, &self.view);
         self.limit_memory(now, store);
         for at in 0..self.shards.len() {
@@ -230,6 +234,9 @@ impl LogShards {
                 shard.on_new_life(&mut cx);
             }
             shard.on_map(&mut cx);
+            if cx.placement().names(me) {
+                cx.core.hot.forget(cx.store, shard.id, None);
+            }
             // A shard that is alone serves when this returns, so that the core can be solo.
             if cx.placement().replicas.len() == 1 {
                 shard.settle(&mut cx);
@@ -342,6 +349,11 @@ impl LogShards {
                 self.mark(at);
             }
         }
+        for (shard, question) in self.core.hot.on_tick(now.mono, store) {
+            let (hash, kind, level) = (store.keyspace().first_hash(shard), RequestKind::Read, Level::All);
+            self.begin(now, store, LogRequest { token: REFRESH_TOKEN, hash, kind, level, bytes: &[&question] });
+        }
+        self.is_busy |= !self.core.hot.is_empty();
         if self.view.map.switch.expired_until > 0 {
             self.is_busy |= self.tombstones.on_tick(store, &self.view, &self.core.limits);
         }
@@ -368,10 +380,15 @@ impl LogShards {
             }
             let Some(at) = self.due.pop_front() else { break };
             self.prefetch_next(store);
-            let runner = &mut CheckingRunner { runner, check: &mut self.check };
+            let runner = &mut InternalRunner { runner, check: &mut self.check, refreshed: None };
             let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);
             shard.is_due = false;
             let (requests, bytes) = shard.turn(&mut cx, runner);
+            if let Some(answer) = &runner.refreshed {
+                let answer = if cx.placement().names(cx.view.me) { &[] } else { &answer[..] };
+                let LogCommons { hot, limits, planted, .. } = cx.core;
+                hot.on_answer(cx.store, (limits, *planted), (shard.id, shard.requests.seen), answer);
+            }
             if let Some(key) = cx.core.cold.damaged.take() {
                 shard.on_damaged(&mut cx, &key);
                 shard.is_due = true;
@@ -490,6 +507,54 @@ impl LogShards {
     }
 }
 
+/// Caches, for reads that may be old.
+impl LogShards {
+    /// Whether [`LogShards::read_cached`] may ever have a reply.
+    #[inline]
+    pub fn has_hot_key_cache(&self) -> bool {
+        self.core.limits.hot_bytes > 0
+    }
+
+    /// The reply to a read from the hot-key cache. Without one the driver begins the read, and its key may become hot.
+    pub fn read_cached(&mut self, now: Now, level: Level, read: CacheableRead<'_>) -> Option<&[u8]> {
+        let shard = self.view.shard(read.hash);
+        let is_allowed = may_be_old(&self.view, shard, level) || self.core.planted.has(Bug::CacheForAllLevels);
+        if !is_allowed || self.view.isolated || self.view.map.placement(shard).names(self.view.me) {
+            return None;
+        }
+        if self.hot_entry(now, read.hash, read.key).is_none() {
+            self.core.stats.hot_misses += 1;
+            self.core.hot.on_miss(now.mono, &self.core.limits, shard, read);
+            return None;
+        }
+        self.core.stats.hot_hits += 1;
+        self.hot_entry(now, read.hash, read.key).map(|entry| &entry.reply[..])
+    }
+
+    fn hot_entry(&self, now: Now, hash: KeyHash, key: &[u8]) -> Option<&HotEntry> {
+        let entry = self.core.hot.get(now.mono, self.view.shard(hash), hash, key)?;
+        (entry.expires_at == 0 || now.wall < entry.expires_at).then_some(entry)
+    }
+
+    /// As [`Store::stamp`], if this core answers reads of the key that may be old by itself. The stamp is outdated when
+    /// that answer changes, and by this core's writes. It says nothing while the node is cut off.
+    pub fn stamp(&self, now: Now, store: &mut Store, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
+        let shard = &self.shards[self.place(self.view.shard(hash))?];
+        if can_read_alone(&self.view, shard.id, &shard.copy, shard.requests.seen) {
+            return store.stamp(hash, key);
+        }
+        let expires_at = self.hot_entry(now, hash, key)?.expires_at;
+        let mut stamp = store.stamp(hash, key)?;
+        stamp.expires_at = expires_at;
+        Some(stamp)
+    }
+
+    /// Whether reads at the cluster's default level may be old, in all shards of this core.
+    pub fn may_default_be_old(&self) -> bool {
+        self.shards.iter().all(|shard| may_be_old(&self.view, shard.id, Level::Quorum))
+    }
+}
+
 /// What the driver may look at.
 impl LogShards {
     /// What this core knows of the cluster.
@@ -563,6 +628,7 @@ impl LogShards {
             returning: self.shards.iter().filter(|shard| shard.copy.returned.is_some()).count() as u64,
             tail_bytes: self.core.usage.tail_bytes as u64,
             backlog_bytes: self.core.usage.backlog_bytes as u64,
+            hot_bytes: self.core.hot.bytes as u64,
             ..self.core.stats
         };
         self.pace.add_to(&mut stats, &self.view, &self.shards);
@@ -591,38 +657,7 @@ impl LogShards {
     /// Checks the invariants.
     pub fn invariants(&self) {
         self.shards.iter().for_each(LoggedShard::invariants);
+        self.core.hot.invariants(&self.core.limits);
         assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
-    }
-}
-
-/// Keeps the results of [`LogShards::check_now`] from the driver.
-struct CheckingRunner<'a, R> {
-    runner: &'a mut R,
-    check: &'a mut CheckProgress,
-}
-
-impl<R: RequestRunner> RequestRunner for CheckingRunner<'_, R> {
-    #[inline]
-    fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
-        self.runner.keys(request, each);
-    }
-
-    #[inline]
-    fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
-        self.runner.run(run, reply);
-    }
-
-    fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
-        self.runner.refuse_as_too_large(reply);
-    }
-
-    #[inline]
-    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
-        if token != CHECK_TOKEN {
-            return self.runner.finish(token, result);
-        }
-        self.check.done += 1;
-        self.check.differed += u64::from(matches!(result, Ok([1, _])));
-        self.check.incomplete += u64::from(!matches!(result, Ok([_, 0])));
     }
 }

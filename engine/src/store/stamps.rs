@@ -41,6 +41,20 @@ impl Store {
         Some(KeyStamp { change, expires_at })
     }
 
+    /// Whether any stamp may be current.
+    #[inline(always)]
+    pub fn has_stamps(&self) -> bool {
+        self.changes.as_ref().is_some_and(ChangeTracker::has_stamps)
+    }
+
+    /// Outdates the stamps of a key, or all stamps, for a change that this store does not show.
+    pub fn outdate(&mut self, hash: Option<KeyHash>) {
+        match hash {
+            Some(hash) => self.changed(hash),
+            None => self.changed_all(),
+        }
+    }
+
     #[inline(always)]
     pub(super) fn changed(&mut self, hash: KeyHash) {
         if let Some(changes) = &mut self.changes {
@@ -87,7 +101,7 @@ mod tests {
     #[test]
     fn every_way_to_change_a_key_outdates_its_stamp() {
         type Change = fn(&mut Store, KeyHash, ShardId);
-        let changes: [(&str, Millis, Change); 15] = [
+        let changes: [(&str, Millis, Change); 16] = [
             ("overwrite in place", 0, |store, hash, _| _ = store.set(hash, KEY, b"new", 0, NOW).unwrap()),
             ("write anew", 0, |store, hash, _| _ = store.set(hash, KEY, &[7; 500], 0, NOW).unwrap()),
             ("new expiry", 0, |store, hash, _| _ = store.set_expiry(hash, KEY, 5000, NOW).unwrap()),
@@ -111,6 +125,12 @@ mod tests {
             ("shed", 0, |store, _, shard| {
                 store.shed_below(shard, Version::MAX);
                 while store.shed(shard, 100).unwrap().more {}
+            }),
+            ("replay", 0, |store, _, shard| {
+                let (mut changes, mut meta) = (Vec::new(), store.describe(store.locate(KEY), KEY, NOW).unwrap().meta);
+                meta.version = store.mint(NOW);
+                crate::journal::JournalChange::Put { key: KEY, value: b"new", meta }.write(&mut changes);
+                store.replay(shard, &changes, None).unwrap();
             }),
             ("stop counting", 0, |store, _, _| assert!(!store.track_changes(None))),
             ("replace the store", 0, |store, _, _| *store = plain()),

@@ -167,6 +167,8 @@ pub struct CommandRun {
     pub term: u64,
     /// Whether that node's replica had left the set, without knowing it.
     pub is_dismissed: bool,
+    /// Whether it only repeats an earlier run, whose reply a hot-key cache has kept.
+    pub is_cached: bool,
     /// What it found. Those of its own keys that had expired by its clock are absent.
     pub before: ShardContents,
     /// What it left.

@@ -17,7 +17,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use gridkv_cluster::log::RequestKind;
+use gridkv_cluster::log::{MOST_AGE_MS, RequestKind};
 use gridkv_cluster::quorum::{Level, Quorums};
 
 use super::history::{LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
@@ -321,17 +321,18 @@ impl ShardJudge<'_> {
     }
 
     /// A read that may be old shows a state of the chain. It misses no finished write of its origin, and none at level
-    /// `all`, unless its replica has left the set: no write waits for that one.
+    /// `all`, unless its replica has left the set: no write waits for that one. A cached one misses no write of
+    /// its key that its origin has finished, or that is older than [`MOST_AGE_MS`].
     fn check_weak_reads(&self, gaps: &[Gap], clears: &[(&LogOp, usize)]) -> Result<(), Violation> {
         // Gaps and changes in one scale: the change at a place has rank 2 * place + 1.
         let changes = self.chain.iter().enumerate().filter(|(_, run)| self.op_of(**run).told == Told::Reply(**run));
         let changes = changes.map(|(place, &run)| (self.op_of(run), 2 * place + 1));
         let mut writes: Vec<_> = changes.chain(clears.iter().map(|&(op, gap)| (op, 2 * gaps[gap].at))).collect();
         writes.sort_by_key(|(op, _)| op.end);
-        let (mut writes, mut floors) = (writes.into_iter().peekable(), BTreeMap::<_, (usize, &LogOp)>::new());
+        let (mut ended, mut floors) = (writes.iter().copied().peekable(), BTreeMap::<_, (usize, &LogOp)>::new());
         let is_weak_read = |op: &LogOp| op.command.kind() == RequestKind::Read && op.is_weak(self.quorums);
         for (op, run) in self.replies().filter(|(op, _)| is_weak_read(op)) {
-            while let Some((write, rank)) = writes.next_if(|(write, _)| write.end < op.call) {
+            while let Some((write, rank)) = ended.next_if(|(write, _)| write.end < op.call) {
                 let floor = floors.entry((write.level != Level::All).then_some(write.origin)).or_insert((rank, write));
                 *floor = std::cmp::max_by_key(*floor, (rank, write), |floor| floor.0);
             }
@@ -344,6 +345,22 @@ impl ShardJudge<'_> {
             if let Some(key) = written.unexplained(seen) {
                 let what = format!("{} shows key {key} as it never was in that state", self.history.describe(run));
                 return self.broken(Rule::Committed, op.end, what);
+            }
+            if self.history.run(run).is_cached {
+                let is_due = |write: &LogOp| {
+                    write.end + if write.origin == op.origin { 0 } else { MOST_AGE_MS * 1000 } < op.call
+                };
+                let has_changed = |write: &LogOp| match write.told {
+                    Told::Reply(run) => self.history.run(run).has_changed(op.named_keys() & write.named_keys()),
+                    _ => true,
+                };
+                if let Some((write, _)) =
+                    writes.iter().find(|(write, at)| rank < *at && is_due(write) && has_changed(write))
+                {
+                    let what = format!("{} from a cache misses {write}", self.history.describe(run));
+                    return self.broken(Rule::OwnWrites, op.end, what);
+                }
+                continue;
             }
             let of_all = floors.get(&None).filter(|_| !self.history.run(run).is_dismissed);
             let floors = of_all.into_iter().chain(floors.get(&Some(op.origin)));

@@ -13,8 +13,9 @@ use crate::random::Random;
 
 /// Most keys of a shard.
 pub const MOST_KEYS: usize = 12;
-/// The random stream of these options.
+/// The random streams of these options.
 const LOG: u64 = 20;
+const CACHE: u64 = 40;
 /// Time in which a cluster usually has its first copies.
 const FOUNDING_MS: Millis = 2_500;
 const HOUR_MS: i64 = 3_600_000;
@@ -94,6 +95,20 @@ impl Options {
         };
         options.faults = faults(r, &options);
         if n >= 3 && r.chance(200) { options.with_short_terms(r) } else { options }
+    }
+
+    /// A world in which some nodes have no copy of a few keys, and cache them.
+    pub fn of_log_with_cache(seed: u64, seconds: u64) -> Options {
+        let (mut options, r) = (Options::of_log(seed, seconds), &mut Random::new(seed, CACHE));
+        options.nodes = options.nodes.max(usize::from(options.quorums.n) + 1);
+        (options.max_nodes, options.clients) = (options.max_nodes.max(options.nodes), 6);
+        options.think_ms = *r.pick(&[5, 10, 30]);
+        if let Some(log) = &mut options.log {
+            (log.limits.hot_bytes, log.limits.hot_misses) = (*r.pick(&[1500, 1 << 20]), *r.pick(&[1, 1, 2]));
+            (log.reads, log.other_levels, log.keys) = (*r.pick(&[700, 900, 970]), 700, log.keys.min(3));
+            log.shards.truncate(2);
+        }
+        options
     }
 
     /// The same world with a new primary many times a second, of which the cores hear at different times. Several terms

@@ -52,6 +52,7 @@ pub(super) fn log_limits(timeout_ms: Millis, config: &Config) -> LogLimits {
         // A full link would lose messages, which then have to be sent again.
         window_bytes: most.window_bytes.min(queue.min(LinkConfig::default().max_queued_bytes) / 2),
         message_bytes: MAX_MESSAGE,
+        hot_bytes: config.hot_key_cache,
         patience_ms: config.cluster.as_ref().map_or(most.patience_ms, |of| of.replace_after.as_millis() as Millis),
         ..most
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
-use gridkv_cluster::log::{LogRequest, RequestError, RequestKind};
+use gridkv_cluster::log::{CacheableRead, LogRequest, RequestError, RequestKind};
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Merge, Route, Spec};
@@ -23,7 +23,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::store::StoreError;
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
-use gridkv_net::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
+use gridkv_net::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -160,6 +160,8 @@ pub(crate) struct DirectRequests {
     orders: Slab<(ShardId, oneshot::Sender<OrderReply>)>,
     pub(super) load: RequestLoad,
     spare_payloads: Vec<Vec<u8>>,
+    /// A buffer for replies of the hot-key cache.
+    cached_reply: Vec<u8>,
 }
 
 /// Beginning.
@@ -179,6 +181,11 @@ impl DirectRequests {
             FrameKind::Get => {
                 lent.store.heat().note(hash, frame.payload, KeyUse::Read);
                 let is_client = origin.client_core(&frame.head, lent.room.here).is_some();
+                if lent.shards.log().is_some_and(|log| log.has_hot_key_cache())
+                    && self.answer_cached(lent, frame, origin)
+                {
+                    return Ok(());
+                }
                 let len = if is_client { room::length(lent.store, lent.now.wall, hash, frame.payload) } else { 0 };
                 plain(RequestKind::Read, level, MemoryNeed::of_value(len))
             }
@@ -202,6 +209,31 @@ impl DirectRequests {
         };
         self.enter(lent, frame, origin, entrance);
         Ok(())
+    }
+
+    /// Ends a `GET` with a reply of the hot-key cache, if that has one.
+    #[inline(never)]
+    fn answer_cached(&mut self, lent: &mut RequestContext<'_>, frame: &Frame<'_>, origin: Origin) -> bool {
+        let read = CacheableRead {
+            hash: KeyHash(frame.head.hash),
+            key: frame.payload,
+            bytes: &[&[encoding::GET], frame.payload],
+        };
+        // A followed server's reads see expired keys.
+        let log = lent.shards.log_mut().filter(|_| frame.head.level != OF_PRIMARY);
+        let Some(cached) = log.and_then(|log| log.read_cached(lent.now, level_of(frame.head.level), read)) else {
+            return false;
+        };
+        let mut reply = std::mem::take(&mut self.cached_reply);
+        cached.clone_into(&mut reply);
+        let request = self.request(lent, frame, origin, true);
+        self.load.add(origin, request.parts, request.bytes);
+        let (token, ending) = (self.requests.insert(request) as u64, &mut RequestEnding::of(lent));
+        self.finish(ending, token, Ok(&reply));
+        let (hits, misses) = ending.reads;
+        lent.store.count_reads(hits, misses);
+        self.cached_reply = reply;
+        true
     }
 
     fn begin_command(

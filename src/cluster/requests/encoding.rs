@@ -21,7 +21,7 @@ use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 use gridkv_net::session::RemoteAnswer;
 
-const GET: u8 = 1;
+pub(super) const GET: u8 = 1;
 const SET: u8 = 2;
 const EXPIRING_SET: u8 = 3;
 const DELETE: u8 = 4;

@@ -10,8 +10,9 @@
 //! before it reads, and counts each change before the write completes ([`gridkv_engine::changes`]). A thread keeps
 //! only what has come as a reply, so it shows nothing that the log does not have yet.
 //!
-//! A core that cannot count all changes gives no stamps: its shards are on other nodes too, or its backend may change
-//! by itself. To cache in a cluster, a core has to learn of changes elsewhere, and nothing here has to change.
+//! A core that cannot count all changes gives no stamps: its cluster is leaderless, or its backend may change by
+//! itself. Under the replicated log it counts them as they reach it, which serves only reads that may be old
+//! ([`crate::data::lease`]).
 
 mod entries;
 mod thread;
@@ -24,6 +25,7 @@ use gridkv_net::frame::{Batch, FrameHead, Frames, ReplyStatus};
 use gridkv_net::request::Request;
 
 use crate::clock::unix_ms;
+use crate::cluster::Level;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
@@ -46,6 +48,11 @@ fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
 impl GridKv {
     #[inline(always)]
     fn look<T>(&self, key: &[u8], need: ReadNeed, take: impl FnOnce(&CachedEntry) -> T) -> CacheLookup<T> {
+        self.look_at(key, (need, Level::Quorum), take)
+    }
+
+    #[inline(always)]
+    fn look_at<T>(&self, key: &[u8], need: (ReadNeed, Level), take: impl FnOnce(&CachedEntry) -> T) -> CacheLookup<T> {
         let found = thread::with(
             &self.running,
             #[inline(always)]
@@ -67,8 +74,8 @@ impl GridKv {
 
     /// The value of a key, if this thread has it. No future, so that a hit pays for none.
     #[inline]
-    pub(super) fn cached_value(&self, key: &[u8]) -> CacheLookup<Option<Bytes>> {
-        self.look(&inner(key), ReadNeed::Value, value_of)
+    pub(super) fn cached_value(&self, key: &[u8], level: Level) -> CacheLookup<Option<Bytes>> {
+        self.look_at(&inner(key), (ReadNeed::Value, level), value_of)
     }
 
     /// Asks for a value after a miss, at a consistency level in the encoding of a frame head.
@@ -124,7 +131,7 @@ impl GridKv {
         let mut next = || OwnedReply::copied(&frames.next().expect("each request is answered"));
         let (left, value) = (next().integer()?, next().value()?);
         buffers::keep(replies);
-        self.keep(key, stamps.first().copied(), knowledge(value.as_deref()));
+        self.keep(key, stamps.first().copied().flatten(), knowledge(value.as_deref()));
         // -1 means no expiry. A negative TTL otherwise means that the key was absent then; it may have been
         // written since.
         let left = if left == -1 { None } else { Some(Duration::from_millis(left.max(0) as u64)) };
@@ -178,7 +185,7 @@ impl GridKv {
         let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts).await?.into_iter().unzip();
         replies.into_iter().for_each(|replies| place_all(&mut values, replies));
         for (index, part, watch) in kept.into_iter().filter(|(index, ..)| !values.has_failed(*index)) {
-            self.keep(keys[index], stamps[part].get(watch).copied(), knowledge(values.get(index)));
+            self.keep(keys[index], stamps[part].get(watch).copied().flatten(), knowledge(values.get(index)));
         }
         let cache = self.topology().read_cache.as_ref();
         let is_current =

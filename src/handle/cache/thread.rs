@@ -16,8 +16,10 @@ use gridkv_net::mesh::CoreId;
 
 use super::entries::{CachedEntries, CachedEntry, KeyKnowledge, KeyRead, MOST_UNREPORTED, weight_of};
 use crate::clock::unix_ms;
+use crate::cluster::Level;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
+use crate::data::lease::CacheLease;
 use crate::data::read_cache::{ReadCache, ReadTally};
 use crate::node::RunningNode;
 
@@ -90,6 +92,7 @@ pub(super) fn holds(stamp: KeyStamp, current: ChangeStamp) -> bool {
 #[derive(Debug)]
 struct CachedCore {
     table: ChangeTable,
+    lease: Arc<CacheLease>,
     /// Hits that were not sent yet, as groups of keys; the `index` of a key is its number of hits.
     reports: Batch,
     /// The core's eviction round when the last ones were sent.
@@ -138,7 +141,12 @@ pub(super) struct ThreadCache {
 impl ThreadCache {
     fn new(node: &Arc<RunningNode>, shared: &Arc<ReadCache>) -> ThreadCache {
         let (owners, keyspace) = (&node.topology.owners, node.topology.owners.keyspace());
-        let core = |core| CachedCore { table: shared.table(core).clone(), reports: Batch::new(), round: 0 };
+        let core = |core| CachedCore {
+            table: shared.table(core).clone(),
+            lease: shared.lease(core).clone(),
+            reports: Batch::new(),
+            round: 0,
+        };
         ThreadCache {
             node: Arc::downgrade(node),
             keyspace,
@@ -170,12 +178,16 @@ impl ThreadCache {
         &mut self,
         node: &RunningNode,
         key: &[u8],
-        need: ReadNeed,
+        (need, level): (ReadNeed, Level),
         take: impl FnOnce(&CachedEntry) -> T,
     ) -> CacheLookup<T> {
         let hash = self.keyspace.locate(key);
         let core = self.owners[self.keyspace.shard(hash).index()];
-        let table = &self.cores[core.index()].table;
+        let CachedCore { table, lease, .. } = &self.cores[core.index()];
+        if !lease.serves(level) {
+            self.follow_node(node, core);
+            return CacheLookup::Miss { keep: false };
+        }
         // First, so that its cache miss overlaps those of the entry.
         let current = table.current(hash);
         let Some(entry) = self.entries.get(hash, key) else {
@@ -199,10 +211,7 @@ impl ThreadCache {
     /// Counts a miss. Returns whether to keep the answer. A key without an entry gives its hash and its length.
     #[inline(never)]
     fn on_miss(&mut self, node: &RunningNode, core: CoreId, new: Option<(KeyHash, usize)>) -> bool {
-        // A node takes the seed of a cluster that it joins. That outdates all entries.
-        self.keyspace = node.topology.owners.keyspace();
-        if !node.topology.inboxes[core.index()].gives_stamps() {
-            self.give_back(node);
+        if !self.follow_node(node, core) {
             return false;
         }
         self.tally[core.index()].missed.add_one();
@@ -210,7 +219,19 @@ impl ThreadCache {
         new.is_none_or(|(hash, len)| len <= LONGEST_KEY && (is_eager || self.entries.was_seen(hash)))
     }
 
-    /// Frees the entries if no core gives stamps any more: the node has stopped, or shares its data.
+    /// Learns what has become of the node. Returns whether that core gives stamps.
+    #[inline(never)]
+    fn follow_node(&mut self, node: &RunningNode, core: CoreId) -> bool {
+        // A node takes the seed of a cluster that it joins. That outdates all entries.
+        self.keyspace = node.topology.owners.keyspace();
+        let gives_stamps = node.topology.inboxes[core.index()].gives_stamps();
+        if !gives_stamps {
+            self.give_back(node);
+        }
+        gives_stamps
+    }
+
+    /// Frees the entries if no core gives stamps any more: the node has stopped, or shares its data without a log.
     fn give_back(&mut self, node: &RunningNode) {
         if self.granted > 0 && !node.topology.inboxes.iter().any(CoreInbox::gives_stamps) {
             self.entries = CachedEntries::default();

@@ -1,15 +1,18 @@
 //! The clients of a world with the log: which requests they begin, and what their ends mean.
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::{LogRequest, RequestError, RequestKind, RequestRun, RequestRunner, ShardHistory};
+use gridkv_cluster::log::{
+    CacheableRead, LogRequest, RequestError, RequestKind, RequestRun, RequestRunner, ShardHistory,
+};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::hash::ShardId;
 
 use super::{CoreOutput, LogEvent};
 use crate::history::Rule;
 use crate::log::commands::{CommandRunner, request_of};
-use crate::log::history::{LogCommand, LogOp, RunNo, Told};
+use crate::log::history::{CommandRun, LogCommand, LogOp, RunNo, Told};
 use crate::node::Core;
+use crate::values::value_of;
 use crate::world::week::Attempt;
 use crate::world::{LAST, MS, What, World};
 
@@ -138,13 +141,22 @@ impl World {
             self.trace.note(self.time, node, Some(shard), text);
             let Core { shards, store, driver, .. } = &mut self.nodes[node].cores[core];
             driver.requests.push(number);
-            let (kind, hash) = (op.command.kind(), self.log.keys[usize::from(shard)].key(op.keys[0]).0);
+            let (kind, (hash, key)) = (op.command.kind(), self.log.keys[usize::from(shard)].key(op.keys[0]));
             let bytes =
                 if kind == RequestKind::Clear { Vec::new() } else { request_of(number, self.options.value_bytes) };
             match shards.log_mut() {
                 None => self.end_request(number, Told::Failed, None),
                 Some(_) if is_solo => self.run_solo(node, core, number, &bytes),
                 Some(log) => {
+                    if op.command == LogCommand::Get
+                        && log.has_hot_key_cache()
+                        && let Some(reply) =
+                            log.read_cached(now, op.level, CacheableRead { hash, key, bytes: &[&bytes] })
+                    {
+                        let run = value_of(&reply[..8]) as RunNo;
+                        self.answer_cached(node, core, number, run);
+                        continue;
+                    }
                     let (head, rest) = bytes.split_at(bytes.len() / 3);
                     let request =
                         LogRequest { token: number as u64, hash, kind, level: op.level, bytes: &[head, rest] };
@@ -153,6 +165,15 @@ impl World {
             }
         }
         self.drain(node, core);
+    }
+
+    fn answer_cached(&mut self, node: usize, core: usize, op: usize, run: RunNo) {
+        let history = &mut self.log.history;
+        let [asked, kept] = [op, history.run(run).op].map(|op| (history.ops[op].shard, history.ops[op].keys[0]));
+        assert_eq!(asked, kept, "request {op} got the reply for another key");
+        history.runs.push(CommandRun { op, is_cached: true, ..*history.run(run) });
+        let told = Told::Reply(history.runs.len());
+        self.emit(node, core, CoreOutput::End(op, told, None));
     }
 
     fn run_solo(&mut self, node: usize, core: usize, op: usize, request: &[u8]) {

@@ -1,0 +1,52 @@
+//! The requests that the log begins itself: comparisons of replicas, and refreshes of the hot-key cache. The driver
+//! sees neither.
+
+use super::api::{CheckProgress, RequestError, RequestRun, RequestRunner};
+use super::hot::refresh::RefreshQuestion;
+
+/// Their tokens. Those of the driver are lower.
+pub(super) const CHECK_TOKEN: u64 = 1 << 63;
+pub(super) const REFRESH_TOKEN: u64 = CHECK_TOKEN + 1;
+
+/// The driver's runner for one turn of one shard, with those requests taken out.
+pub(super) struct InternalRunner<'a, R> {
+    pub(super) runner: &'a mut R,
+    pub(super) check: &'a mut CheckProgress,
+    /// The answer to a refresh that has ended; empty if it has failed.
+    pub(super) refreshed: Option<Vec<u8>>,
+}
+
+impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
+    #[inline]
+    fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        match RefreshQuestion::read(request) {
+            None => self.runner.keys(request, each),
+            Some(question) => question.reads().for_each(|read| self.runner.keys(read, each)),
+        }
+    }
+
+    #[inline]
+    fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        match RefreshQuestion::read(run.request) {
+            None => self.runner.run(run, reply),
+            Some(question) => question.answer(run, self.runner, reply),
+        }
+    }
+
+    fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
+        self.runner.refuse_as_too_large(reply);
+    }
+
+    #[inline]
+    fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+        match token {
+            ..CHECK_TOKEN => self.runner.finish(token, result),
+            CHECK_TOKEN => {
+                self.check.done += 1;
+                self.check.differed += u64::from(matches!(result, Ok([1, _])));
+                self.check.incomplete += u64::from(!matches!(result, Ok([_, 0])));
+            }
+            REFRESH_TOKEN.. => self.refreshed = Some(result.unwrap_or_default().to_vec()),
+        }
+    }
+}
