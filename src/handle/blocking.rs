@@ -12,7 +12,7 @@ use parking::Parker;
 
 use crate::cores::inbox::CoreInbox;
 use crate::cores::{ON_CORE, on_core};
-use crate::{CoreHandle, Error, GridKv, LoadOptions, SetOptions, SetOutcome, Stats, Values};
+use crate::{CoreHandle, Error, GridKv, Level, LoadOptions, SetOptions, SetOutcome, Stats, Values};
 
 /// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
 #[derive(Clone, Debug)]
@@ -36,6 +36,11 @@ impl Blocking {
         /// # Errors
         /// The same.
         get(key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error>;
+        /// See [`GridKv::get_with`].
+        ///
+        /// # Errors
+        /// The same.
+        get_with(key: impl AsRef<[u8]>, level: Level) -> Result<Option<Bytes>, Error>;
         /// See [`GridKv::set`].
         ///
         /// # Errors

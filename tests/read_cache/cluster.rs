@@ -39,7 +39,7 @@ fn hits(node: &GridKv) -> u64 {
 }
 
 fn one(node: &GridKv, key: &str) -> Option<Bytes> {
-    block_on(node.get_with(key, Level::One)).unwrap()
+    node.blocking().get_with(key, Level::One).unwrap()
 }
 
 fn set(node: &GridKv, key: &str, value: &str, level: Level) {
@@ -85,7 +85,7 @@ fn threads_cache_the_copies_of_their_node() {
         nodes.iter().for_each(|node| cache_has(node, "k", Some(&value)));
     }
     let last = nodes.into_iter().next_back().unwrap();
-    until("a node that is cut off refuses", || block_on(last.get_with("k", Level::One)).err());
+    until("a node that is cut off refuses", || last.blocking().get_with("k", Level::One).err());
 }
 
 #[test]
