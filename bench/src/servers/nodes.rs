@@ -575,6 +575,7 @@ mod tests {
             places: Vec::new(),
             running: vec![Some(child.expect("there is a program that sleeps"))],
             keep: false,
+            serves_http: false,
         }
     }
 
