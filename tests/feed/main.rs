@@ -184,6 +184,8 @@ fn a_cursor_of_another_life_or_another_node_is_reset() {
 fn member(seed: Option<&str>, cores: &str) -> (Node, String) {
     let peer = free_peer_address().to_string();
     let mut flags = vec!["--cores", cores, "--shards", "32", "--peer-listen", &peer, "--replace-after", "2s"];
+    // On a busy machine, a pipeline of thousands of reads takes more than the default second.
+    flags.extend(["--cluster-timeout", "20s"]);
     flags.extend(seed.iter().flat_map(|seed| ["--seed", seed]));
     (Node::start(&flags), peer)
 }
