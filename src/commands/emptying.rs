@@ -85,8 +85,7 @@ pub(crate) async fn delete(core: &CoreRc, choice: Option<KeyChoice>, level: Leve
     if !all_logged(core).await {
         result = Err(STOPPING.to_owned());
     }
-    result
-        .map_err(|why| format!("UNKNOWN some keys may be left: repeat the command. A shard failed with: {why}").into())
+    result.map_err(|why| format!("UNKNOWN some keys may be left: repeat the command when this is over: {why}").into())
 }
 
 /// Does it in the shards of this core's range, until the first fails.

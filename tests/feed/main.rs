@@ -2,6 +2,7 @@
 
 mod embedded;
 mod mirror;
+mod pace;
 #[path = "../support/mod.rs"]
 mod support;
 

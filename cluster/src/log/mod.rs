@@ -17,6 +17,7 @@
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `notes`, `recovery`, `returning` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
 //! | `internal` | nothing: keeps the log's own requests from the driver |
 //! | `cold` | when a request waits for a value on disk |
@@ -47,6 +48,7 @@ mod notes;
 mod primary;
 mod progress;
 mod promotion;
+mod recent;
 mod record;
 mod recovery;
 mod replica;

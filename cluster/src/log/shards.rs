@@ -22,6 +22,7 @@ use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
 use super::notes::{self, NoteWriter};
 use super::progress::SyncPace;
+use super::recent::RecentRecords;
 use super::recovery::LogRecovery;
 use super::requests::may_be_old;
 use super::shard::LoggedShard;
@@ -64,6 +65,7 @@ pub struct LogShards {
     check: CheckProgress,
     memory: SharedMemory,
     pace: SyncPace,
+    recent: RecentRecords,
     tombstones: TombstoneRemoval,
 }
 
@@ -109,6 +111,7 @@ impl LogShards {
             check: CheckProgress::default(),
             memory: SharedMemory::default(),
             pace: SyncPace::default(),
+            recent: RecentRecords::default(),
             tombstones: TombstoneRemoval::default(),
         }
     }
@@ -432,13 +435,19 @@ impl LogShards {
         self.is_busy |= self.memory.limit(now.mono, store, &mut self.core.links, (&self.view, &self.shards));
     }
 
-    /// Keeps the backlog within its bound. Records that a replica in reach still needs go last.
+    /// Keeps the backlog within its bound. Records that a replica in reach still needs go last, and recent ones
+    /// before them.
     #[inline]
     fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
         // Under a small memory limit a whole backlog would take the room of the data.
         let allowed = Some(store.max_memory() / BACKLOG_PART).filter(|&part| part > 0).unwrap_or(u64::MAX);
         let limit = (self.core.limits.backlog_bytes as u64).min(allowed.max(LEAST_BACKLOG)) as usize;
-        while self.core.usage.backlog_bytes > limit {
+        loop {
+            let last = self.shards.iter().map(|shard| shard.copy.log.last().index);
+            self.recent.on_size(self.core.usage.backlog_bytes, limit / 3, last);
+            if self.core.usage.backlog_bytes <= limit {
+                return;
+            }
             let applied = |shard: &LoggedShard| shard.copy.applied.min(shard.copy.log.commit());
             let spare = |shard: &LoggedShard| {
                 let needed = shard.as_primary().map(|primary| primary.followers.spare(|node| self.view.is_alive(node)));
@@ -455,7 +464,9 @@ impl LogShards {
                 let next = |s: &LoggedShard| s.copy.log.bytes_until(spare(s) + 1) - s.copy.log.bytes_until(spare(s));
                 self.core.usage.backlog_bytes - self.shards.iter().map(next).max().unwrap_or(0) > 2 * limit
             };
-            let Some((_, at, index)) = largest(&spare).or_else(|| must().then(|| largest(&applied)).flatten()) else {
+            let old = |s: &LoggedShard| spare(s).min(self.recent.last_old(usize::from(s.id.0 - self.view.owned.start)));
+            let unneeded = largest(&old).or_else(|| largest(&spare));
+            let Some((_, at, index)) = unneeded.or_else(|| must().then(|| largest(&applied)).flatten()) else {
                 return;
             };
             let (shard, mut cx) = lend!(self, at, now, store, out);

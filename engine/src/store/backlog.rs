@@ -21,14 +21,15 @@ const LONG: usize = 64 << 10;
 const MEMORY_PART: u64 = 32;
 const LEAST_BYTES: u64 = 1 << 20;
 /// What a record costs besides its changes.
-const RECORD_OVERHEAD: usize = 48;
+const RECORD_OVERHEAD: usize = 56;
 
 /// The recent records of one shard.
 #[derive(Debug, Default)]
 pub struct ShardBacklog {
     /// The index of the record that was dropped last. The first one has the index 1.
     base: u64,
-    records: VecDeque<Vec<u8>>,
+    /// Each with [`SoloBacklog::written`] at its beginning.
+    records: VecDeque<(u64, Vec<u8>)>,
     /// Whether the last record takes further changes.
     is_open: bool,
     bytes: usize,
@@ -42,7 +43,7 @@ impl ShardBacklog {
 
     /// The changes of a record that is kept.
     pub fn changes(&self, index: u64) -> Option<&[u8]> {
-        self.records.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(Vec::as_slice)
+        self.records.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).map(|(_, record)| &record[..])
     }
 }
 
@@ -53,6 +54,8 @@ pub(super) struct SoloBacklog {
     term: u64,
     shards: Vec<ShardBacklog>,
     bytes: usize,
+    /// All bytes by which it has ever grown.
+    written: u64,
     /// The shard that was trimmed last.
     hand: usize,
     read_at: Millis,
@@ -71,10 +74,10 @@ impl SoloBacklog {
         let shard = &mut self.shards[at];
         let before = shard.bytes;
         if !std::mem::replace(&mut shard.is_open, true) {
-            shard.records.push_back(Vec::new());
+            shard.records.push_back((self.written, Vec::new()));
             shard.bytes += RECORD_OVERHEAD;
         }
-        let record = shard.records.back_mut().expect("an open record is kept");
+        let (_, record) = shard.records.back_mut().expect("an open record is kept");
         let (start, capacity) = (record.len(), record.capacity());
         change.write(record);
         cause.mark(&mut record[start..]);
@@ -84,17 +87,20 @@ impl SoloBacklog {
         }
         shard.bytes = shard.bytes + record.capacity() - capacity;
         self.bytes = self.bytes + shard.bytes - before;
+        self.written += shard.bytes.saturating_sub(before) as u64;
         self.trim(limit);
     }
 
-    /// Drops the oldest records of shards that have their share or more.
+    /// Drops the oldest records of shards that have half of their share or more, but none of the newest half of the
+    /// backlog. The rest is more than half, so some shard has such a record.
     fn trim(&mut self, limit: usize) {
         while self.bytes > limit {
             let share = self.bytes / self.shards.len();
             self.hand = (self.hand + 1) % self.shards.len();
             let shard = &mut self.shards[self.hand];
-            if shard.bytes >= share
-                && let Some(record) = shard.records.pop_front()
+            if shard.bytes >= share / 2
+                && shard.records.front().is_some_and(|(begun, _)| self.written - begun > limit as u64 / 2)
+                && let Some((_, record)) = shard.records.pop_front()
             {
                 let bytes = record.capacity() + RECORD_OVERHEAD;
                 (shard.base, shard.bytes, self.bytes) = (shard.base + 1, shard.bytes - bytes, self.bytes - bytes);
@@ -146,7 +152,7 @@ impl Store {
         self.recordings.logged += usize::from(self.recordings.backlog.is_none());
         let mut backlog = self.recordings.backlog.take().unwrap_or_else(|| {
             let shards = std::iter::repeat_with(ShardBacklog::default).take(shards).collect();
-            Box::new(SoloBacklog { term: fresh, shards, bytes: 0, hand: 0, read_at: now })
+            Box::new(SoloBacklog { term: fresh, shards, bytes: 0, written: 0, hand: 0, read_at: now })
         });
         (backlog.read_at, backlog.shards[at].is_open) = (now, false);
         let found = read(self, backlog.term, &backlog.shards[at]);

@@ -46,6 +46,9 @@ const LEAST_BYTES: usize = 1 << 10;
 const COPIES: usize = 4;
 /// Most reads that one core has under way.
 const MOST_READS: usize = 128;
+/// After so long a read ends if it waits on a full core, as its client may be gone; or if a shard has failed, as each
+/// further one may take a whole timeout.
+const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// The pause between two looks doubles from the first to the second, which holds for each 1024 shards.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
 
@@ -92,7 +95,8 @@ pub(crate) async fn read(
     loop {
         look(core, &mut plan, bytes, reserved.as_deref_mut(), !pause.is_zero()).await?;
         let left = until.saturating_duration_since(Instant::now());
-        if !plan.is_quiet() || left.is_zero() || core.stopping() {
+        let gives_way = patience - left >= SHORT_WAIT && core.state.borrow().feed.under_way >= MOST_READS;
+        if !plan.is_quiet() || left.is_zero() || gives_way || core.stopping() {
             break;
         }
         reserved.iter_mut().for_each(|reserved| **reserved = Reservation::default());
@@ -134,6 +138,7 @@ async fn look(
         bytes = Some(bytes / 2).filter(|half| *half >= LEAST_BYTES).ok_or(refusal)?;
     }
     plan.look(bytes, clock::random_seed());
+    let begun = Instant::now();
     loop {
         let mut refusal = None;
         let round =
@@ -144,6 +149,9 @@ async fn look(
         }
         for (shard, answer) in ask(core, round, is_waiting).await? {
             plan.on_answer(shard, answer.await);
+        }
+        if plan.has_failed() && begun.elapsed() >= SHORT_WAIT {
+            return Ok(());
         }
         match plan.awaits_disk {
             true => executor::sleep(PAUSES.0).await,

@@ -129,6 +129,10 @@ impl FeedPlan {
         self.failure.get_or_insert(why);
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.failure.is_some()
+    }
+
     fn take(&mut self, shard: ShardId, bytes: &Bytes) -> Option<()> {
         let (FeedAnswer { changes, mark, progress }, slots) =
             (FeedAnswer::read(bytes)?, slots_of(self.keyspace, shard));
