@@ -190,7 +190,7 @@ impl Store {
         self.may_record() && (self.is_open(shard) || self.has_backlog())
     }
 
-    /// Whether it keeps a [backlog](super::backlog).
+    /// Whether it keeps a backlog for the change feed.
     #[inline]
     pub fn has_backlog(&self) -> bool {
         self.recordings.backlog.is_some()
