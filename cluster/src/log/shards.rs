@@ -39,9 +39,6 @@ use crate::view::View;
 const BUSY_TICK_MS: Millis = 20;
 /// How often a doubt is repeated.
 const DOUBT_MS: Millis = 50;
-/// The backlog takes at most this part of a core's memory limit, as a divisor, or so many bytes.
-const BACKLOG_PART: u64 = 32;
-const LEAST_BACKLOG: u64 = 1 << 20;
 /// Sections of a message whose cache misses overlap.
 const SECTIONS_AT_ONCE: usize = 8;
 
@@ -439,9 +436,7 @@ impl LogShards {
     /// before them.
     #[inline]
     fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
-        // Under a small memory limit a whole backlog would take the room of the data.
-        let allowed = Some(store.max_memory() / BACKLOG_PART).filter(|&part| part > 0).unwrap_or(u64::MAX);
-        let limit = (self.core.limits.backlog_bytes as u64).min(allowed.max(LEAST_BACKLOG)) as usize;
+        let limit = store.backlog_within(self.core.limits.backlog_bytes);
         loop {
             let last = self.shards.iter().map(|shard| shard.copy.log.last().index);
             self.recent.on_size(self.core.usage.backlog_bytes, limit / 3, last);
