@@ -143,11 +143,15 @@ fn limit_memory(core: &CoreRc) -> bool {
     taken > 0
 }
 
-/// Resident memory of this process; 0 if it cannot be read.
+/// The most that counts of the program's own pages. A debug build has so many that they would take the room of data.
+const MOST_PROGRAM_BYTES: u64 = 16 << 20;
+
+/// Resident memory of this process, as far as it counts; 0 if it cannot be read.
 fn resident_bytes() -> u64 {
     let sizes = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = sizes.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok());
-    pages.unwrap_or(0) * rustix::param::page_size() as u64
+    let pages = |nth| sizes.split(' ').nth(nth).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
+    let [all, of_files] = [1, 2].map(|nth| pages(nth) * rustix::param::page_size() as u64);
+    all.saturating_sub(of_files.saturating_sub(MOST_PROGRAM_BYTES))
 }
 
 /// Logs that writes are refused for lack of memory, once for as long as it goes on. `before` are those already seen.
