@@ -1,6 +1,7 @@
 //! A node in a control group of 256 MiB, as in a container: it finds the limit, and is never killed for exceeding it.
 //!
-//! Each test makes a group below its own. Where it cannot, it says that it is skipped, and why.
+//! Each test makes a group below its own. Where it cannot, it says that it is skipped, and why. While a node
+//! runs, a thread watches its group: an eighth must stay free of memory that the kernel cannot drop.
 
 mod support;
 
@@ -11,6 +12,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use support::resp::{Client, Reply, encode};
 
@@ -21,6 +25,7 @@ const GROUP: usize = 256 * MIB;
 struct MemoryGroup {
     path: PathBuf,
     dir: PathBuf,
+    limit: usize,
 }
 
 impl MemoryGroup {
@@ -42,7 +47,7 @@ impl MemoryGroup {
         };
         let (path, dir) = (Path::new(&parent).join(&name), Path::new(env!("CARGO_TARGET_TMPDIR")).join(&name));
         fs::create_dir(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        let group = MemoryGroup { path, dir };
+        let group = MemoryGroup { path, dir, limit: bytes };
         fs::write(group.path.join(limit), bytes.to_string()).map_err(|error| format!("{limit}: {error}"))?;
         // Absent where there is no swap.
         let _ = fs::write(group.path.join(swap), "0");
@@ -65,7 +70,7 @@ impl MemoryGroup {
         let peer = if flags.contains("--peer-listen") { "" } else { &peer };
         let mut command = self.command(&format!("--listen {resp} --http none {peer} {flags}"));
         let child = command.stderr(fs::File::create(&log).expect("a log")).spawn().expect("a shell starts");
-        let mut node = Contained { child, resp, log };
+        let mut node = Contained { child, resp, log, margin: Some(MarginWatch::start(self)) };
         support::until("the node is ready", || {
             node.assert_alive();
             (node.output().contains("ready:") && TcpStream::connect(resp).is_ok()).then_some(())
@@ -81,11 +86,50 @@ impl Drop for MemoryGroup {
     }
 }
 
+/// What a group is charged for, without the pages of files, in either version of control groups. Unlike the resident
+/// size, the kernel's lists have all of a huge page that is mapped in part.
+fn charged(group: &Path) -> usize {
+    let read = |name| fs::read_to_string(group.join(name)).unwrap_or_default();
+    let stat = read("memory.stat") + "kernel " + &read("memory.kmem.usage_in_bytes");
+    let counts = |name| ["active_anon", "inactive_anon", "unevictable", "kernel", "sock"].contains(&name);
+    let lines = stat.lines().filter_map(|line| line.split_once(' '));
+    lines.filter(|(name, _)| counts(*name)).filter_map(|(_, bytes)| bytes.parse::<usize>().ok()).sum()
+}
+
+/// Samples [`charged`]. The kernel's own peak includes the page cache, which fills any group.
+struct MarginWatch {
+    limit: usize,
+    stop: mpsc::Sender<()>,
+    peak: JoinHandle<usize>,
+}
+
+impl MarginWatch {
+    fn start(group: &MemoryGroup) -> MarginWatch {
+        let (path, (stop, stopped)) = (group.path.clone(), mpsc::channel());
+        let peak = std::thread::spawn(move || {
+            let mut peak = 0;
+            while stopped.recv_timeout(Duration::from_millis(5)) == Err(RecvTimeoutError::Timeout) {
+                peak = charged(&path).max(peak);
+            }
+            peak
+        });
+        MarginWatch { limit: group.limit, stop, peak }
+    }
+
+    fn assert_kept(self) {
+        drop(self.stop);
+        let peak = self.peak.join().expect("it only reads");
+        println!("{}: {} of {} MiB", std::thread::current().name().unwrap_or_default(), peak / MIB, self.limit / MIB);
+        assert!(peak <= self.limit / 8 * 7, "a peak of {} MiB leaves no eighth free", peak / MIB);
+    }
+}
+
 /// A node in such a group.
 struct Contained {
     child: Child,
     resp: SocketAddr,
     log: PathBuf,
+    margin: Option<MarginWatch>,
 }
 
 impl Contained {
@@ -149,6 +193,8 @@ impl Drop for Contained {
         let status = self.child.wait();
         if std::thread::panicking() {
             eprintln!("--- output of the node ({status:?}) ---\n{}", self.output());
+        } else if let Some(margin) = self.margin.take() {
+            margin.assert_kept();
         }
     }
 }
@@ -204,6 +250,17 @@ fn a_full_node_refuses() {
 #[test]
 fn a_full_cache_evicts() {
     is_written_to_without_end(2, "--backend cache");
+}
+
+/// The group is large enough for huge pages. Short values fill them, and then most of them give way to long ones.
+#[test]
+fn memory_that_a_node_returns_leaves_its_group() {
+    let Some(group) = MemoryGroup::new(4 * GROUP) else { return };
+    let mut node = group.start("--cores 1 --peer-listen none --maxmemory 128mb --maxmemory-policy allkeys-random");
+    node.flood(1, 4000, 128 * MIB);
+    node.flood(1, 100_000, 96 * MIB);
+    let (charged, resident) = (charged(&group.path) / MIB, node.peak_of_own_memory() / MIB);
+    assert!((resident / 2..resident + 16).contains(&charged), "{charged} MiB are charged for {resident} MiB");
 }
 
 #[test]

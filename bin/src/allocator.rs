@@ -3,6 +3,9 @@
 //! mimalloc keeps the memory that a thread has freed until that thread allocates again. A quiet core may not do so
 //! for long. With large buffers that is several times what is in use, which a small control group has no room for. So
 //! there each large block is a mapping of its own, and gone when it is freed.
+//!
+//! mimalloc also asks for huge pages. Their untouched and returned parts take about 10 MiB a core, so a process in a
+//! small group gets none.
 
 #![allow(unsafe_code)]
 
@@ -19,6 +22,9 @@ const PART_OF_GROUP: u64 = 512;
 const LEAST_MAPPED: usize = 512 << 10;
 /// No system has smaller pages, so a mapping is aligned to this.
 const MAPPING_ALIGN: usize = 4096;
+/// The smallest control group that has room for huge pages.
+#[cfg(target_os = "linux")]
+const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
 
 /// mimalloc, except for large blocks.
 pub(crate) struct NodeAllocator {
@@ -35,6 +41,10 @@ pub(crate) fn start() {
         let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
         // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
         ALLOCATOR.large.store(large.max(LEAST_MAPPED), Ordering::Relaxed);
+        #[cfg(target_os = "linux")]
+        if group < LEAST_FOR_HUGE_PAGES {
+            let _ = rustix::thread::disable_transparent_huge_pages(true);
+        }
     }
 }
 

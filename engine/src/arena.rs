@@ -599,10 +599,13 @@ impl ArenaState {
                 unmap(NonNull::new_unchecked(region), (*region).len);
                 return;
             }
-            give_back(memory_of(slab), held);
-            if (*region).is_huge && !(*region).shrunk {
-                advise_huge(region.cast(), REGION, false);
+            if (*region).is_huge {
+                if !(*region).shrunk {
+                    advise_huge(region.cast(), REGION, false);
+                }
+                system::split_huge(memory_of(slab));
             }
+            give_back(memory_of(slab), held);
             (*region).shrunk = true;
             slab.write(Slab { next: null_mut(), before: null_mut(), free: 0, made: 0, pages: 0, used: 0, class: 0 });
             self.regions[place].room = vacant as usize;

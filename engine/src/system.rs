@@ -70,6 +70,13 @@ mod calls {
         unsafe { libc::madvise(at.cast(), len, MADV_COLLAPSE) };
     }
 
+    /// Has the system replace the huge page around this page by small ones now. Until then it keeps all of a huge page
+    /// of which parts were discarded, and charges it to the control group.
+    pub(crate) fn split_huge(at: *mut u8) {
+        // SAFETY: this changes no byte, wherever it is. To mark a part of a huge page as cold, Linux splits it.
+        let _ = unsafe { madvise(at.cast(), super::page_size(), Advice::LinuxCold) };
+    }
+
     /// Some of the machine's CPUs; none if the system does not tell.
     #[derive(Clone, Copy, Debug)]
     pub(crate) struct Cpus(CpuSet);
@@ -155,6 +162,8 @@ mod calls {
     pub(crate) fn advise_huge(_: *mut u8, _: usize, _: bool) {}
 
     pub(crate) fn collapse(_: *mut u8, _: usize) {}
+
+    pub(crate) fn split_huge(_: *mut u8) {}
 
     pub(crate) fn copy_attributes(_: &std::path::Path, _: &File) {}
 

@@ -149,8 +149,13 @@ const MOST_PROGRAM_BYTES: u64 = 16 << 20;
 /// Resident memory of this process, as far as it counts; 0 if it cannot be read.
 fn resident_bytes() -> u64 {
     let sizes = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    counted_bytes(&sizes, rustix::param::page_size() as u64)
+}
+
+/// The same from the text of `statm`, whose numbers are pages of `page` bytes.
+fn counted_bytes(sizes: &str, page: u64) -> u64 {
     let pages = |nth| sizes.split(' ').nth(nth).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-    let [all, of_files] = [1, 2].map(|nth| pages(nth) * rustix::param::page_size() as u64);
+    let [all, of_files] = [1, 2].map(|nth| pages(nth) * page);
     all.saturating_sub(of_files.saturating_sub(MOST_PROGRAM_BYTES))
 }
 
@@ -185,5 +190,16 @@ fn close_clients(core: &CoreRc) {
             | connections.close_strangers(unix_ms(), need_login)
     {
         core.kick();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_anonymous_memory_counts_but_only_16_mib_of_the_program() {
+        let mib = |sizes| counted_bytes(sizes, 1 << 20) >> 20;
+        assert_eq!(["900 110 10 5 0", "900 116 16 5 0", "900 140 40 5 0", ""].map(mib), [110, 116, 116, 0]);
     }
 }
