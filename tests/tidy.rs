@@ -239,6 +239,7 @@ fn few_files_name_an_operating_system() {
         "net/src/sleeper/mod.rs",
         "net/src/system.rs",
         "net/tests/ring_in_executor.rs",
+        "bin/src/system.rs",
         "bin/src/systemd.rs",
     ];
     assert_eq!(named, meant, "put what differs into the `system.rs` of the crate");

@@ -23,7 +23,6 @@ const LEAST_MAPPED: usize = 512 << 10;
 /// No system has smaller pages, so a mapping is aligned to this.
 const MAPPING_ALIGN: usize = 4096;
 /// The smallest control group that has room for huge pages.
-#[cfg(target_os = "linux")]
 const LEAST_FOR_HUGE_PAGES: u64 = 1 << 30;
 
 /// mimalloc, except for large blocks.
@@ -41,9 +40,8 @@ pub(crate) fn start() {
         let large = usize::try_from(group / PART_OF_GROUP).unwrap_or(usize::MAX);
         // No other thread runs yet, and no large block is in use: none is freed otherwise than it was made.
         ALLOCATOR.large.store(large.max(LEAST_MAPPED), Ordering::Relaxed);
-        #[cfg(target_os = "linux")]
         if group < LEAST_FOR_HUGE_PAGES {
-            let _ = rustix::thread::disable_transparent_huge_pages(true);
+            crate::system::forbid_huge_pages();
         }
     }
 }

@@ -28,6 +28,7 @@ mod secret;
 mod settings;
 mod settings_file;
 mod switch;
+mod system;
 mod systemd;
 
 use std::cmp::Ordering;
