@@ -209,6 +209,13 @@ ensure_node_packages() {
 ensure_node_client() { ensure_node_packages tests/clients/node "node-redis and ioredis" 18; }
 ensure_eslint() { ensure_node_packages tests/eslint eslint 18.18; }
 
+# Ubuntu has Chromium only as a snap, so there the step is skipped unless CHROMIUM names a browser.
+ensure_chromium() {
+    [ -z "${CHROMIUM:-}" ] || return 0
+    have chromium || grep -qsx ID=debian /etc/os-release || skip "there is no chromium; install one, and set CHROMIUM to its path"
+    need chromium "shows the web page" chromium fonts-dejavu-core
+}
+
 # Compiling cargo-deny takes many minutes, so this takes the build of conda-forge, or skips the step.
 ensure_cargo_deny() {
     local own=$TARGET/tools/cargo-deny by_hand="install it with 'cargo install --locked cargo-deny'"

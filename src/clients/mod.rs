@@ -59,6 +59,8 @@ pub(crate) enum About {
     RefusedLogin(&'static str),
     /// An HTTP page.
     Page(http::HttpRequest),
+    /// A call of the web page.
+    Web(Box<http::connection::WebQuestion>),
 }
 
 /// The sender of a command.

@@ -89,24 +89,7 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
         [what, order @ ..] if word(what, "cost") => {
             out.bulk(json!({ "cost": cost_of(view, order)? }).to_string().as_bytes());
         }
-        [what] if word(what, "status") => {
-            let mut status = status(view);
-            lag::add_to_status(core, view, &mut status).await;
-            let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
-            if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
-                (status["state"], status["to_do"]) = ("full".into(), disk_full(&view.map).into());
-            }
-            let full = view::full_members(core).await;
-            status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
-            add_own_steps(core, view, &mut status);
-            status["transport"] = super::transports::gather(core).await.map(|used| used.status()).into();
-            if view.secret.is_some() {
-                status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
-                let peers = core.state.borrow().settings.config.peers;
-                status["secret"]["accepts_plain"] = (peers == LinkProtection::Either).into();
-            }
-            out.bulk(status.to_string().as_bytes());
-        }
+        [what] if word(what, "status") => out.bulk(whole_status(core, view).await.to_string().as_bytes()),
         [what, reset] if word(what, "links") && word(reset, "reset") => {
             if view.secret.as_ref().is_some_and(|secret| secret.stage != SecretStage::Only) {
                 return Err(
@@ -161,6 +144,26 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
         _ => return Err(USAGE.into()),
     }
     Ok(())
+}
+
+/// The JSON of `admin status`.
+pub(super) async fn whole_status(core: &CoreRc, view: &NodeView) -> Value {
+    let mut status = status(view);
+    lag::add_to_status(core, view, &mut status).await;
+    let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
+    if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
+        (status["state"], status["to_do"]) = ("full".into(), disk_full(&view.map).into());
+    }
+    let full = view::full_members(core).await;
+    status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
+    add_own_steps(core, view, &mut status);
+    status["transport"] = super::transports::gather(core).await.map(|used| used.status()).into();
+    if view.secret.is_some() {
+        status["secret"]["outdated_links"] = view::outdated_links(core, false).await.into();
+        let peers = core.state.borrow().settings.config.peers;
+        status["secret"]["accepts_plain"] = (peers == LinkProtection::Either).into();
+    }
+    status
 }
 
 /// Adds the steps that the view does not tell: about this node's damaged files, and its link to a primary.
@@ -445,7 +448,7 @@ fn number(no: NodeNo) -> Option<u16> {
     (no.0 > 0).then_some(no.0)
 }
 
-fn members(view: &NodeView) -> Value {
+pub(super) fn members(view: &NodeView) -> Value {
     let map = &view.map;
     let of = |member: &Member| {
         let (no, about) = (member.no, &member.about);

@@ -43,7 +43,7 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[
     Ok(())
 }
 
-fn described(hot: &HotKey) -> Value {
+pub(super) fn described(hot: &HotKey) -> Value {
     let whole = |rate: f64| rate.round() as u64;
     json!({
         "key": escaped(&hot.key),
@@ -57,7 +57,7 @@ fn described(hot: &HotKey) -> Value {
 }
 
 /// A key as redis-cli reads it between double quotes. Text stays, unless it could steer a terminal.
-fn escaped(key: &[u8]) -> String {
+pub(super) fn escaped(key: &[u8]) -> String {
     let in_hex = |bytes: &[u8], text: &mut String| {
         bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a String takes everything"));
     };

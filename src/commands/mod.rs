@@ -13,6 +13,7 @@
 //! | file | contains |
 //! |---|---|
 //! | `pages` | the tasks that answer questions of connections; the metrics page |
+//! | `web` | the content of the web page, and its login |
 //! | `config` | `CONFIG` |
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
@@ -71,6 +72,7 @@ mod switch;
 mod transports;
 pub(crate) mod view;
 mod waiting;
+mod web;
 
 use std::borrow::Cow;
 use std::fmt;

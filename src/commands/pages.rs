@@ -11,14 +11,14 @@ use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
 use crate::clients::{About, Question};
-use crate::commands::{self, readiness, restart};
+use crate::commands::{self, readiness, restart, web};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::error::PANIC_REPLY;
 use crate::executor;
 use crate::metrics::NodeMetrics;
 
-const AFTER_REFUSED_LOGIN: Duration = Duration::from_millis(100);
+pub(super) const AFTER_REFUSED_LOGIN: Duration = Duration::from_millis(100);
 
 /// Starts the task that answers a question.
 pub(crate) fn answer(core: &CoreRc, question: Question) {
@@ -29,6 +29,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
         }
         About::RefusedLogin(text) => answer_later(core, conn, slot, refused_login(text)),
         About::Page(request) => answer_later(core, conn, slot, page(core.clone(), request)),
+        About::Web(question) => answer_later(core, conn, slot, web::answer(core.clone(), *question)),
     }
 }
 

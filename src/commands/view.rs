@@ -18,9 +18,14 @@ pub(crate) async fn gather(core: &CoreRc) -> Option<NodeView> {
     core.cluster_part.borrow().as_ref()?;
     let stats = each_core(core, |core| core.cluster_part.borrow().as_ref().map(ClusterPart::stats)).await;
     let view = on_core(core, 0, seen).await??;
-    let has_refused = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
-    let memory_full = has_refused && each_core(core, is_nearly_full).await.contains(&true);
+    let memory_full = is_memory_full(core).await;
     Some(NodeView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
+}
+
+/// Whether this node refuses writes for lack of memory.
+pub(super) async fn is_memory_full(core: &CoreRc) -> bool {
+    let has_refused = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
+    has_refused && each_core(core, is_nearly_full).await.contains(&true)
 }
 
 /// False as soon as the limit was raised or keys were deleted. A core that hovers at its limit stays full.

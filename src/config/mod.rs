@@ -52,8 +52,8 @@ pub(crate) const PATIENCE_MS: Millis = 10_000;
 pub struct Config {
     /// Listening address for RESP clients; port 0 picks a free port, `None` disables them. Default: 127.0.0.1:7379.
     pub listen: Option<SocketAddr>,
-    /// Listening address for `/metrics`, `/healthz` and `/readyz`; port 0 picks a free port, `None` disables them.
-    /// Default: 127.0.0.1:9379.
+    /// Listening address for the web page, `/metrics`, `/healthz` and `/readyz`; port 0 picks a free port, `None`
+    /// disables them. Default: 127.0.0.1:9379.
     pub http: Option<SocketAddr>,
     /// Path of a Unix socket for RESP clients on this machine. They speak no TLS. Default: `None`.
     pub unixsocket: Option<PathBuf>,

@@ -163,8 +163,8 @@ pub static SETTINGS: &[Setting] = &[
         name: "http",
         group: ADDRESSES,
         at: Node(|c| Address(&mut c.http)),
-        help: "Address for /metrics, /healthz, /readyz and /safe-to-restart: address:port, or `none`",
-        more: "They need no password. See [MONITORING](MONITORING.md).",
+        help: "Address for the web page, /metrics and the health checks: address:port, or `none`",
+        more: "Only keys, commands and clients on the page need a login. See [MONITORING](MONITORING.md).",
     },
     Setting {
         name: "cores",

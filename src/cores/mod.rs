@@ -37,6 +37,7 @@ use crate::data::keep::CoreLog;
 use crate::data::owners::KeysByOwner;
 use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
+use crate::metrics::timeline::CoreTotals;
 use crate::{Error, executor};
 
 const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
@@ -129,6 +130,20 @@ impl Core {
         }
         self.kick();
         async move { told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())) }
+    }
+
+    /// Does this core's part for the graphs of the web page, if the node has one.
+    pub(crate) fn attend_timeline(&self) {
+        let state = &mut *self.state.borrow_mut();
+        if state.settings.config.http.is_none() {
+            return;
+        }
+        let uptime = state.settings.facts.started.elapsed();
+        self.topology.web.timeline.attend(self.id.index(), uptime, || {
+            state.attend_heat();
+            state.metrics.count_in_place();
+            CoreTotals::new(uptime, &state.metrics, state.store.stats(), state.store.max_memory())
+        });
     }
 
     /// A copy of the metrics, with the present sizes filled in.

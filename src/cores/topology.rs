@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use gridkv_engine::hash::Keyspace;
 
+use crate::clients::http::shared::WebShared;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::data::flush::Flushes;
@@ -23,6 +24,7 @@ pub(crate) struct Topology {
     pub(crate) following_orders: FollowingOrders,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
+    pub(crate) web: Box<WebShared>,
 }
 
 impl Topology {
@@ -31,6 +33,7 @@ impl Topology {
         Topology {
             owners: Owners::new(keyspace, inboxes.len()),
             lifecycle: Lifecycle::new(signals, !clustered),
+            web: Box::new(WebShared::new(inboxes.len())),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: FollowingOrders::new(),

@@ -195,7 +195,7 @@ impl Builder {
         self
     }
 
-    /// Serves `/metrics`, `/healthz` and `/readyz` at this address; port 0 picks a free port.
+    /// Serves the web page, `/metrics`, `/healthz` and `/readyz` at this address; port 0 picks a free port.
     pub fn http(mut self, addr: SocketAddr) -> Builder {
         self.config.http = Some(addr);
         self

@@ -25,6 +25,7 @@ mod read_cache;
 mod report;
 pub(crate) mod seldom;
 pub(crate) mod slowlog;
+pub(crate) mod timeline;
 
 use std::fmt::{Display, Write};
 use std::time::{Duration, Instant};

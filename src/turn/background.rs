@@ -55,6 +55,7 @@ pub(crate) fn start(core: &CoreRc) {
                     return;
                 }
                 snapshots::attend(&core, queue);
+                core.attend_timeline();
                 {
                     let state = &mut *core.state.borrow_mut();
                     state.metrics.note_traffic(Instant::now());

@@ -649,15 +649,21 @@ impl LogShards {
     /// How far each other node is behind.
     pub fn lags(&self, now: Now) -> BTreeMap<NodeNo, ReplicaLag> {
         let mut lags: BTreeMap<NodeNo, ReplicaLag> = BTreeMap::new();
+        self.each_lag(now, |_, node, lag| {
+            let sum = lags.entry(node).or_default();
+            (sum.records, sum.syncing) = (sum.records + lag.records, sum.syncing + lag.syncing);
+            sum.ms = sum.ms.max(lag.ms);
+        });
+        lags
+    }
+
+    /// Tells how far each replica of this core's primaries is behind.
+    pub fn each_lag(&self, now: Now, mut tell: impl FnMut(ShardId, NodeNo, ReplicaLag)) {
         for shard in &self.shards {
             let Some(primary) = shard.as_primary() else { continue };
-            primary.followers.add_lags(now.mono, shard.copy.log.last().index, |node, lag| {
-                let sum = lags.entry(node).or_default();
-                (sum.records, sum.syncing) = (sum.records + lag.records, sum.syncing + lag.syncing);
-                sum.ms = sum.ms.max(lag.ms);
-            });
+            let last = shard.copy.log.last().index;
+            primary.followers.add_lags(now.mono, last, |node, lag| tell(shard.id, node, lag));
         }
-        lags
     }
 
     /// Checks the invariants.

@@ -104,6 +104,11 @@ impl Connections {
         Ok(())
     }
 
+    /// Notes a login at the web page without TLS.
+    pub(crate) fn note_plain_login(&self, client: &ClientAddress) {
+        self.table.clients.note_plain_login(client);
+    }
+
     /// Takes the connection over which the changes of the node's primary arrive.
     pub(crate) fn take_primary(&mut self, core: &CoreParts<'_>, fd: OwnedFd) -> Result<(), Error> {
         let Connections { ring, table, .. } = self;
@@ -334,7 +339,7 @@ impl ConnectionTable {
     fn close_a_page(&mut self, port: &mut RingPort<'_>) -> bool {
         let conns = self.conns.iter_mut().flatten();
         let pages = conns.filter_map(|conn| match &mut conn.kind {
-            ConnectionKind::Http(page) if !page.busy && !page.last && conn.out.is_empty() => {
+            ConnectionKind::Http(page) if page.can_give_way() && conn.out.is_empty() => {
                 Some((conn.client.last_active, conn.id, page))
             }
             _ => None,

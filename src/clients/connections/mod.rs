@@ -563,6 +563,23 @@ impl Connections {
 
     /// The RESP clients of this core.
     pub(crate) fn views(&self, core: usize) -> Vec<ClientView> {
+        Self::views_of(self.table.conns.iter().flatten(), core)
+    }
+
+    /// The same for the `most` clients that have sent most commands, in any order.
+    pub(crate) fn busiest(&self, core: usize, most: usize) -> Vec<ClientView> {
+        let counted = self.table.conns.iter().flatten().filter_map(|conn| match &conn.kind {
+            ConnectionKind::Resp(session) => Some((session.client().commands, conn)),
+            _ => None,
+        });
+        let mut counted: Vec<_> = counted.collect();
+        if counted.len() > most {
+            counted.select_nth_unstable_by_key(most, |(commands, _)| std::cmp::Reverse(*commands));
+        }
+        Self::views_of(counted.into_iter().take(most).map(|(_, conn)| conn), core)
+    }
+
+    fn views_of<'a>(conns: impl Iterator<Item = &'a ClientConnection>, core: usize) -> Vec<ClientView> {
         let view = |conn: &ClientConnection| {
             let ConnectionKind::Resp(session) = &conn.kind else { return None };
             let client = session.client();
@@ -590,7 +607,7 @@ impl Connections {
                 database: client.database,
             })
         };
-        self.table.conns.iter().flatten().filter_map(view).collect()
+        conns.filter_map(view).collect()
     }
 
     /// Closes those clients of this core after their present replies are sent, or at once if they do not read them.
@@ -664,7 +681,7 @@ impl ConnectionTable {
                 conn.taken += conn.sending as u64;
                 (conn.sending, conn.sending_held) = (0, 0);
                 if let ConnectionKind::Http(page) = &mut conn.kind {
-                    next_page(core, &mut self.questions, conn.id, page, &mut conn.out);
+                    next_page(core, &mut self.questions, conn.id, &conn.client.addr, page, &mut conn.out);
                 }
                 settle(&mut self.held, conn);
                 mark(&mut self.marked, conn);
@@ -745,14 +762,15 @@ impl ConnectionTable {
                 self.times.note(conn, begun, open);
             }
             ConnectionKind::Http(page) => {
-                page.open = self.pages_need_tls && !port.is_encrypted(id);
+                page.is_encrypted = port.is_encrypted(id);
+                page.open = self.pages_need_tls && !page.is_encrypted;
                 if page.input.len() + bytes.len() <= 2 * http::MAX_HEAD {
                     page.input.extend_from_slice(bytes);
                 } else {
                     page.last = true;
                 }
                 conn.client.last_active = state.now;
-                next_page(core, &mut self.questions, id, page, &mut conn.out);
+                next_page(core, &mut self.questions, id, &conn.client.addr, page, &mut conn.out);
             }
             ConnectionKind::Surplus => conn.refuse(),
             ConnectionKind::Refused => {}
@@ -869,7 +887,7 @@ impl ConnectionTable {
             ConnectionKind::Http(page) => {
                 conn.out.extend_from_slice(&bytes);
                 page.busy = false;
-                next_page(core, &mut self.questions, id, page, &mut conn.out);
+                next_page(core, &mut self.questions, id, &conn.client.addr, page, &mut conn.out);
             }
             ConnectionKind::Surplus | ConnectionKind::Refused => {}
         }

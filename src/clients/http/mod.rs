@@ -10,9 +10,14 @@
 //! is a [`HttpRequest`] too, for an error page, and always closes the connection, because its end is unknown. The
 //! same holds for requests with a body: no page needs one, so none is ever read.
 //!
-//! A head has at most [`MAX_HEAD`] bytes and 64 headers. There is no compression and no path below `/`.
+//! A head has at most [`MAX_HEAD`] bytes and 64 headers. There is no compression.
+//!
+//! Not here: the web page ([`web`]), which takes over `/` and has the paths below `/ui/`.
 
 pub(crate) mod connection;
+pub(crate) mod logins;
+pub(crate) mod shared;
+pub(crate) mod web;
 
 use httparse::Status;
 
@@ -24,7 +29,7 @@ const MAX_HEADERS: usize = 64;
 /// The requested page, or an error page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Page {
-    /// `/`: a list of the pages.
+    /// `/`: a list of the pages, for a server without the web page.
     Index,
     /// `/metrics`, in Prometheus's text format.
     Metrics,
@@ -163,9 +168,14 @@ pub(crate) fn respond(request: &HttpRequest, content: Content<'_>, out: &mut Vec
         Page::TooLarge => ("431 Request Header Fields Too Large", TEXT, "the headers of the request are too large\n"),
     };
     let allow = if request.page == Page::MethodNotAllowed { "Allow: GET, HEAD\r\n" } else { "" };
+    write(request, status, kind, allow, body, out);
+}
+
+/// Appends a reply. `headers` are whole lines.
+fn write(request: &HttpRequest, status: &str, kind: &str, headers: &str, body: &str, out: &mut Vec<u8>) {
     let connection = if request.keep_alive { "keep-alive" } else { "close" };
     let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{allow}\
+        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nCache-Control: no-store\r\n{headers}\
          Connection: {connection}\r\n\r\n",
         body.len()
     );

@@ -1,0 +1,110 @@
+// The JSON that src/commands/web/ makes. Only this program's own page reads it, so any release may change it.
+
+export interface State {
+  overview: Overview;
+  points: Point[];
+  /** Whether this browser gets the details without a login. */
+  is_open: boolean;
+}
+
+export type Overview = {
+  version: string;
+  /** Changes when the node restarts. */
+  run: string;
+  listen: string | null;
+  cores: number;
+} & ({ cluster: null; status: Verdict } | { cluster: Cluster; status: Status });
+
+export interface Verdict {
+  state: string;
+  to_do: string | null;
+  possible_loss?: string | null;
+}
+
+/** A part of `admin status --json`. */
+export interface Status extends Verdict {
+  replication: string;
+  replicas: number;
+  failures_tolerated: number;
+  members: { present: number; alive: number };
+  lag: { replicas: { no: number; seconds: number; syncing: number }[] } | null;
+}
+
+export interface Cluster {
+  members: Member[];
+  layouts: Layout[];
+  /** For each shard the index of its layout. */
+  shards: number[];
+  behind: [shard: number, member: number, ms: number][];
+}
+
+/** A part of a row of `admin members --json`. */
+export interface Member {
+  no: number;
+  peer: string;
+  client: string;
+  cores: number;
+  zone: string;
+  standing: "up" | "draining" | "away" | "lost";
+  alive: boolean;
+  me: boolean;
+  leader: boolean;
+  voter: boolean;
+  shards: number;
+  filling: number;
+  orders: number;
+}
+
+export interface Layout {
+  primary: number | null;
+  copies: number[];
+  filling: number[];
+  joining: number | null;
+  leaving: number | null;
+  state: "ok" | "moving" | "degraded" | "blocked";
+}
+
+/** The second `at` since the node's start. Rates are per second, latencies in nanoseconds. */
+export interface Point {
+  at: number;
+  commands: number;
+  errors: number;
+  hits: number;
+  misses: number;
+  p50: number | null;
+  p99: number | null;
+  memory: number;
+  memory_limit: number;
+  keys: number;
+  clients: number;
+  commands_total: number;
+  errors_total: number;
+}
+
+/** A list is null if the user has no right to it. Ages are in seconds, `took` in nanoseconds. */
+export interface Details {
+  user: string;
+  slow: { age: number; took: number; words: string[]; truncated: boolean; client: string }[] | null;
+  hot_keys: HotKey[] | null;
+  clients: Client[] | null;
+}
+
+export interface HotKey {
+  key: string;
+  truncated: boolean;
+  database: number;
+  reads_per_second: number;
+  writes_per_second: number;
+}
+
+export interface Client {
+  address: string;
+  name: string;
+  user: string;
+  library: string;
+  age: number;
+  idle: number;
+  commands: number;
+  last: string | null;
+  buffers: number;
+}

@@ -1,0 +1,108 @@
+//! What the web page shows to anybody: the verdict of `admin status`, the members and the shards. Never users' data.
+
+use std::collections::BTreeMap;
+
+use gridkv_cluster::map::Placement;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::cluster::NodeView;
+use crate::cluster::view::{is_blocked, serving};
+use crate::commands::{admin, view};
+use crate::cores::CoreRc;
+use crate::cores::gather::each_core;
+
+/// The fields of `admin status` that need no login.
+const PUBLIC: [&str; 8] =
+    ["state", "to_do", "possible_loss", "replication", "replicas", "members", "failures_tolerated", "lag"];
+/// Under load some record is always on its way. A copy counts as behind from this lag on.
+const BEHIND_MS: u64 = 500;
+
+/// The overview as JSON.
+pub(super) async fn gather(core: &CoreRc) -> String {
+    let facts = core.state.borrow().settings.facts.clone();
+    let mut overview = json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "run": facts.run_id[..8],
+        "listen": facts.listen.map(|addr| addr.to_string()),
+        "cores": facts.cores,
+        "cluster": null,
+    });
+    match view::gather(core).await {
+        Some(view) => {
+            let mut status = admin::whole_status(core, &view).await;
+            overview["status"] = PUBLIC.into_iter().map(|field| (field, status[field].take())).collect();
+            overview["cluster"] = shards(&view);
+            overview["cluster"]["members"] = admin::members(&view);
+            overview["cluster"]["behind"] = json!(each_core(core, behind).await.concat());
+        }
+        None => overview["status"] = status_alone(core).await,
+    }
+    overview.to_string()
+}
+
+/// The verdict on a node that has no view of a cluster.
+async fn status_alone(core: &CoreRc) -> Value {
+    let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
+    let (state, to_do) = if core.clustered {
+        ("joining", Some("wait, or see this node's log"))
+    } else if is_disk_full {
+        ("full", Some("this node's disk is nearly full, and it refuses writes: free space on it"))
+    } else if view::is_memory_full(core).await {
+        ("full", Some("this node refuses writes: raise `maxmemory`, delete keys, or set `maxmemory-policy`"))
+    } else {
+        ("ok", None)
+    };
+    json!({ "state": state, "to_do": to_do })
+}
+
+/// Where the copies of a shard are, by the numbers of members. Many shards have the same layout.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct ShardLayout {
+    primary: Option<u16>,
+    copies: Vec<u16>,
+    filling: Vec<u16>,
+    joining: Option<u16>,
+    leaving: Option<u16>,
+    state: &'static str,
+}
+
+/// Each layout once, and for each shard the index of its layout.
+fn shards(view: &NodeView) -> Value {
+    let wanted = usize::from(view.map.quorums.n).min(view.map.present().count());
+    let layout_of = |placement: &Placement| ShardLayout {
+        primary: placement.orderer().map(|no| no.0),
+        copies: placement.written().map(|no| no.0).collect(),
+        filling: placement.written().filter(|&no| placement.is_filling(no)).map(|no| no.0).collect(),
+        joining: placement.joining.map(|no| no.0),
+        leaving: placement.leaving.map(|no| no.0),
+        state: match () {
+            () if is_blocked(placement, view) => "blocked",
+            () if serving(placement, view) < wanted => "degraded",
+            () if placement.joining.or(placement.leaving).is_some() => "moving",
+            () => "ok",
+        },
+    };
+    let (mut layouts, mut known) = (Vec::new(), BTreeMap::new());
+    let index_of = |layout: ShardLayout| {
+        *known.entry(layout).or_insert_with_key(|layout| {
+            layouts.push(layout.clone());
+            layouts.len() - 1
+        })
+    };
+    let shards: Vec<usize> = view.map.placements.iter().map(layout_of).map(index_of).collect();
+    json!({ "layouts": layouts, "shards": shards })
+}
+
+/// The copies that are behind this core's primaries: shard, member, milliseconds.
+fn behind(core: &CoreRc) -> Vec<(u16, u16, u64)> {
+    let mut found = Vec::new();
+    if let Some(part) = &*core.cluster_part.borrow()
+        && let Some(log) = part.log()
+    {
+        log.each_lag(part.now(), |shard, node, lag| {
+            found.extend((lag.ms >= BEHIND_MS).then_some((shard.0, node.0, lag.ms)));
+        });
+    }
+    found
+}
