@@ -167,7 +167,7 @@ async fn keep_map(core: Weak<Core>, kept: KeptLink, by: NodeId) {
         } else if link.copy.unpublished().is_none() {
             continue;
         }
-        let _turn = core.topology.following_orders.turn().await;
+        let _turn = core.topology.following_orders.take().await;
         match (in_map(&core), link.copy.unpublished()) {
             _ if !is_present(&core) => return,
             (None, _) => {

@@ -30,7 +30,7 @@ const LONGEST_HOST: usize = 255;
 /// `REPLICAOF host port` and `REPLICAOF NO ONE`.
 pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let is_sentinel = sentinel::is_name(&clients::names(core, caller.client).1);
-    let _turn = core.topology.following_orders.turn().await;
+    let _turn = core.topology.following_orders.take().await;
     let old = core.state.borrow().following.link().cloned();
     let is_for_cluster = following::is_for_cluster(core);
     if is_sentinel && let Some(why) = sentinel::refusal(args, old.is_some()) {

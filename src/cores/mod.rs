@@ -30,7 +30,7 @@ use crate::cluster::control::ControlDriver;
 use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cluster::{ClusterPart, Level};
 use crate::cores::inbox::CoreMessage;
-use crate::cores::permits::RoundPermits;
+use crate::cores::permits::TaskPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
@@ -66,7 +66,7 @@ pub(crate) struct Core {
     pub(crate) asleep: Cell<bool>,
     /// Tasks that may want to run at any time: application code, answers that are made, background work.
     pub(crate) tasks: Cell<usize>,
-    pub(crate) rounds: RoundPermits,
+    pub(crate) rounds: TaskPermits,
     pub(crate) stopping: Cell<bool>,
     pub(crate) spin: Duration,
 }

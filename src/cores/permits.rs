@@ -1,29 +1,45 @@
-//! Limits the rounds of scans and deletions that a core has under way. Each round has a bounded size, so this bounds
-//! their memory and their work in one turn, however many clients ask. The others wait in the order of their arrival.
+//! Limits how many tasks do something at a time. The others wait in the order of their arrival, on any core.
+//!
+//! The semaphore of tokio needs no runtime. That of async-lock would let a task in a loop overtake those that wait.
 
-const ROUNDS: usize = 8;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// A channel that holds one item for each permit in use.
-pub(crate) struct RoundPermits(flume::Sender<()>, flume::Receiver<()>);
+/// Rounds of scans and deletions that a core has under way. Each has a bounded size, so this bounds their memory and
+/// their work in one turn, however many clients ask.
+pub(crate) const ROUNDS: usize = 8;
 
-/// Allows one round, until it is dropped.
-pub(crate) struct RoundPermit<'a>(&'a RoundPermits);
+#[derive(Debug)]
+pub(crate) struct TaskPermits(Semaphore);
 
-impl RoundPermits {
-    pub(crate) fn new() -> RoundPermits {
-        let (sender, receiver) = flume::bounded(ROUNDS);
-        RoundPermits(sender, receiver)
+// `GridKv` promises this. The semaphore lacks it if the application turns on tokio's feature `parking_lot`.
+impl std::panic::RefUnwindSafe for TaskPermits {}
+
+impl TaskPermits {
+    pub(crate) fn new(count: usize) -> TaskPermits {
+        TaskPermits(Semaphore::new(count))
     }
 
-    /// Only for tasks that run to their end: a waiter that is dropped may have got its permit.
-    pub(crate) async fn take(&self) -> RoundPermit<'_> {
-        self.0.send_async(()).await.expect("the receiver is here");
-        RoundPermit(self)
+    /// Waits for a permit, which returns when it is dropped.
+    pub(crate) async fn take(&self) -> SemaphorePermit<'_> {
+        self.0.acquire().await.expect("nobody closes it")
     }
 }
 
-impl Drop for RoundPermit<'_> {
-    fn drop(&mut self) {
-        let _ = self.0.1.try_recv();
+#[cfg(test)]
+mod tests {
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    #[test]
+    fn a_waiter_that_is_dropped_passes_its_permit_on_and_nobody_overtakes() {
+        let permits = TaskPermits::new(1);
+        let held = block_on(permits.take());
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(permits.take()));
+        assert!(block_on(poll_once(&mut first)).is_none() && block_on(poll_once(&mut second)).is_none());
+        drop(held);
+        drop(first);
+        assert!(block_on(poll_once(permits.take())).is_none());
+        assert!(block_on(poll_once(second)).is_some());
     }
 }

@@ -7,12 +7,12 @@ use gridkv_engine::hash::Keyspace;
 use crate::clients::http::shared::WebShared;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
+use crate::cores::permits::TaskPermits;
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
 use crate::data::read_cache::ReadCache;
 use crate::executor;
-use crate::follow::FollowingOrders;
 
 /// The cores of a running node, shared by all of them.
 pub(crate) struct Topology {
@@ -21,7 +21,8 @@ pub(crate) struct Topology {
     pub(crate) inboxes: Box<[CoreInbox]>,
     /// Whether FLUSHALL may run.
     pub(crate) flushes: Arc<Flushes>,
-    pub(crate) following_orders: FollowingOrders,
+    /// Lets one order about following run at a time, whichever cores they come to.
+    pub(crate) following_orders: TaskPermits,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
     pub(crate) web: Box<WebShared>,
@@ -36,7 +37,7 @@ impl Topology {
             web: Box::new(WebShared::new(inboxes.len())),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
-            following_orders: FollowingOrders::new(),
+            following_orders: TaskPermits::new(1),
             read_cache: None,
         }
     }

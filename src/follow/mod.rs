@@ -357,31 +357,6 @@ impl Following {
     }
 }
 
-/// Lets one order about following run at a time, whichever cores they come to.
-#[derive(Debug)]
-pub(crate) struct FollowingOrders(flume::Sender<()>, flume::Receiver<()>);
-
-/// The next order may run when this is dropped.
-pub(crate) struct FollowingTurn<'a>(&'a FollowingOrders);
-
-impl FollowingOrders {
-    pub(crate) fn new() -> FollowingOrders {
-        let (enter, leave) = flume::bounded(1);
-        FollowingOrders(enter, leave)
-    }
-
-    pub(crate) async fn turn(&self) -> FollowingTurn<'_> {
-        self.0.send_async(()).await.expect("both ends live as long");
-        FollowingTurn(self)
-    }
-}
-
-impl Drop for FollowingTurn<'_> {
-    fn drop(&mut self) {
-        let _ = self.0.1.try_recv();
-    }
-}
-
 impl LinkStart {
     pub(crate) fn new(link: Arc<PrimaryLink>, alive: flume::Sender<()>, listens: u16) -> LinkStart {
         LinkStart { link, listens, _alive: alive }

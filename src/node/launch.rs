@@ -31,7 +31,7 @@ use crate::config::settings::{Facts, Settings};
 use crate::config::{Config, Fsync, SCRATCH_BACKEND};
 use crate::cores::Core;
 use crate::cores::inbox::CoreMessage;
-use crate::cores::permits::RoundPermits;
+use crate::cores::permits::{ROUNDS, TaskPermits};
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::cold::ColdRequests;
@@ -255,7 +255,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         sleeper: CoreSleep::new(woken_by),
         asleep: Cell::new(false),
         tasks: Cell::new(0),
-        rounds: RoundPermits::new(),
+        rounds: TaskPermits::new(ROUNDS),
         stopping: Cell::new(false),
         spin: start.config.spin,
     }))
