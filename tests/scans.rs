@@ -173,9 +173,19 @@ fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
     let Members { nodes, .. } = &Members::start(5, true, "--cluster-timeout 20s");
     check_all_commands(nodes);
     check_core_ports(&nodes[0], 300);
+    let (mut wide, mut narrow, clients) = (Walk::default(), Walk::default(), &mut [nodes[0].connect()]);
+    assert_eq!(wide.step(&mut clients[0], "COUNT 50"), Ok(false));
     set_scope(nodes, "node");
+    assert!(wide.step(&mut clients[0], "COUNT 50").unwrap_err().contains("scan_scope"));
     until_sum(nodes, 900);
     check_core_ports(&nodes[1], 300);
+
+    let own = listed(&mut clients[0], "KEYS *");
+    assert_eq!(narrow.step(&mut clients[0], "COUNT 50"), Ok(false));
+    set_scope(nodes, "cluster");
+    assert_eq!(wide.finish(clients, "COUNT 50").len(), 300);
+    let widened = narrow.finish(clients, "COUNT 50");
+    assert!(own.iter().all(|key| widened.contains(key)));
 }
 
 #[test]
@@ -207,6 +217,8 @@ fn a_standalone_node_answers_the_same_and_deletes_only_what_its_user_may_write()
         ["DELPREFIX key:011", "DELPREFIX key:01", "DBSIZE"].map(|line| ask(client, line).integer()),
         [10, 90, 200]
     );
+    let is_audit = |line: &str| line.contains("DELPREFIX key:011") && line.contains("user=\"app\"");
+    until("the audit log has it", || nodes[0].output().lines().any(is_audit).then_some(()));
 }
 
 fn check_moves_and_kills(mode: &str) {
@@ -282,6 +294,12 @@ fn an_application_scans_and_deletes_in_its_whole_cluster() {
         assert_eq!(sorted(pairs.map(|(key, _)| word(&key))), keys);
         until("the cluster is at rest", || members.is_at_rest(5).then_some(()));
         assert_eq!(node.command("DBSIZE").wait().unwrap().as_i64(), Some(1300));
+        let (mut begun, set_scope) =
+            (db.scan("key:"), |to| node.command("CONFIG").arg("SET").arg("scan-scope").arg(to).wait());
+        begun.next().unwrap().unwrap();
+        set_scope("node").unwrap();
+        assert_eq!(begun.flatten().count(), 1199, "a scan keeps its scope");
+        set_scope("cluster").unwrap();
         assert_eq!(db.delete_prefix("key:"), Ok(1200));
         assert_eq!(ask(client, &format!("EXISTS other:0000 {}", keys.join(" "))).integer(), 1);
         assert_eq!(db.scan_keys("").count(), 100);

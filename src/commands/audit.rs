@@ -24,6 +24,7 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
         "config|resetstat",
         "config|rewrite",
         "config|set",
+        "delprefix",
         "latency|reset",
         "memory|purge",
         "replicaof",

@@ -7,7 +7,7 @@
 //! **Promise**: a key that exists during a whole walk is returned at least once. A client that came to the port of one
 //! core walks each core by itself, and gets only the keys of this one.
 
-use gridkv_engine::command::scan::{Only, ScanOptions, cursor, parse_cursor, scan_while};
+use gridkv_engine::command::scan::{Only, ScanOptions, cursor, scan_while};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::Entry;
@@ -20,8 +20,8 @@ use crate::commands::{Answered, Refused};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::cores::topology::Topology;
-use crate::data::CoreState;
 use crate::data::owners::shards_of;
+use crate::data::{CoreState, scan_cursor};
 
 /// Error text if a core no longer answers.
 const STOPPING: &str = "ERR this node is stopping";
@@ -44,7 +44,7 @@ struct FoundKeys {
 /// One call examines about `count` keys of a core. If the core has no more and too few were found, it continues
 /// with the next core, each at most once. It ends earlier when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let from = parse_cursor(args[1])?;
+    let from = scan_cursor::read(args[1], !caller.is_at_core && !core.topology.flushes.is_shared())?;
     let options = ScanOptions::parse(&args[2..])?;
     let (next, FoundKeys { keys, reserved: _reserved, .. }) = match options.only {
         Some(Only::Others) => (None, FoundKeys::default()),

@@ -18,6 +18,7 @@ pub(crate) mod replies;
 pub(crate) mod room;
 pub(crate) mod run;
 pub(crate) mod scan;
+pub(crate) mod scan_cursor;
 pub(crate) mod serve;
 mod space;
 pub(crate) mod transaction;

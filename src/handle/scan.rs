@@ -2,7 +2,8 @@
 //!
 //! Each page is one call to the core that owns the cursor's shard. The cursor is a position in hash space, so
 //! table growth between two pages neither loses nor repeats a key (`engine/src/table.rs`). It means the same in a
-//! scan of the cluster, so a node that is joined by others in the middle of a scan goes on with that.
+//! scan of the cluster, so a node that is joined by others in the middle of a scan goes on with that. A scan
+//! that has covered the cluster keeps doing so, even if the node's scope changes.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -33,6 +34,7 @@ struct ScanPage {
     next: Option<KeyHash>,
     /// The values are to be asked for, because some are only on disk or on other nodes.
     lacks_values: bool,
+    is_of_cluster: bool,
 }
 
 type Fetch = Pin<Box<dyn Future<Output = Result<ScanPage, Error>> + Send>>;
@@ -44,6 +46,7 @@ pub struct Scan {
     db: GridKv,
     prefix: Bytes,
     values: bool,
+    is_of_cluster: bool,
     from: Option<KeyHash>,
     page: VecDeque<(Bytes, Bytes)>,
     fetch: Option<Fetch>,
@@ -61,6 +64,7 @@ impl Scan {
             db,
             prefix: Bytes::copy_from_slice(prefix),
             values: true,
+            is_of_cluster: false,
             from: Some(KeyHash(0)),
             page: VecDeque::new(),
             fetch: None,
@@ -69,9 +73,12 @@ impl Scan {
 
     fn fetch(&self, from: KeyHash) -> Fetch {
         let (db, prefix, values) = (self.db.clone(), self.prefix.clone(), self.values);
+        let is_of_cluster = self.is_of_cluster;
         Box::pin(async move {
             let (core, same) = (db.topology().owners.owner_of(from).index(), prefix.clone());
-            let own = move |core: &CoreHandle| (!covers_cluster(core.core())).then(|| page(core, from, &same, values));
+            let own = move |core: &CoreHandle| {
+                (!is_of_cluster && !covers_cluster(core.core())).then(|| page(core, from, &same, values))
+            };
             let page = match db.call(core, own).await? {
                 Some(page) => page,
                 None => db.on_core(core, move |core| page_of_cluster(core, from, prefix, values)).await??,
@@ -92,7 +99,7 @@ fn page(core: &CoreHandle, from: KeyHash, prefix: &[u8], values: bool) -> ScanPa
         }
     });
     let next = next.or_else(|| first_position(&core.core().topology, core.core().id.index() + 1));
-    ScanPage { pairs, next, lacks_values }
+    ScanPage { pairs, next, lacks_values, is_of_cluster: false }
 }
 
 async fn page_of_cluster(core: CoreHandle, from: KeyHash, prefix: Bytes, values: bool) -> Result<ScanPage, Error> {
@@ -105,7 +112,12 @@ async fn page_of_cluster(core: CoreHandle, from: KeyHash, prefix: Bytes, values:
     };
     let count = if values { PAGE_KEYS } else { REMOTE_KEYS };
     let next = ShardScan::new(core.core(), &choice, Level::Quorum).step(from, count, take).await;
-    Ok(ScanPage { pairs, next: next.map_err(|why| Error::from_reply(why.as_bytes()))?, lacks_values: values })
+    Ok(ScanPage {
+        pairs,
+        next: next.map_err(|why| Error::from_reply(why.as_bytes()))?,
+        lacks_values: values,
+        is_of_cluster: true,
+    })
 }
 
 /// Asks for the values of a page. Keys that are gone meanwhile are left out.
@@ -137,6 +149,7 @@ impl Stream for Scan {
                 Ok(page) => {
                     self.page = page.pairs;
                     self.from = page.next;
+                    self.is_of_cluster = page.is_of_cluster;
                 }
                 Err(error) => {
                     self.from = None;

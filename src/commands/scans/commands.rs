@@ -4,7 +4,7 @@
 //! all ports gets each key once.
 
 use gridkv_engine::command::glob;
-use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions, cursor, parse_cursor};
+use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions, cursor};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -20,6 +20,7 @@ use crate::commands::{Answered, Refused, cluster};
 use crate::cores::CoreRc;
 use crate::data::choice::KeyChoice;
 use crate::data::scan::KeyPage;
+use crate::data::scan_cursor;
 
 /// Neighbouring keys among which `RANDOMKEY` chooses. The first one behind a position would favour those behind gaps.
 const RANDOM_WINDOW: usize = 32;
@@ -78,14 +79,15 @@ async fn of_port<'a>(core: &'a CoreRc, caller: &Caller, pattern: Option<&[u8]>) 
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. It ends early when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let (from, options) = (parse_cursor(args[1])?, ScanOptions::parse(&args[2..])?);
+    let (from, options) = (scan_cursor::read(args[1], !caller.is_at_core)?, ScanOptions::parse(&args[2..])?);
     let (mut found, mut next) = (ListedKeys::default(), None);
     if options.only != Some(Only::Others) {
         let scan = of_port(core, caller, options.pattern).await?;
         next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
     }
+    let next = if caller.is_at_core { cursor(next) } else { scan_cursor::of_cluster(next) };
     out.array(2);
-    out.bulk(cursor(next).to_string().as_bytes());
+    out.bulk(next.to_string().as_bytes());
     found.write(out);
     Ok(())
 }
