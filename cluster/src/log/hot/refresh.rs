@@ -144,7 +144,27 @@ impl RefreshAnswer<'_> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn any_counts_and_lengths_are_read_within_their_bounds_or_refused(
+            words in prop::collection::vec(prop_oneof![30 => Just(0), 4 => 0..24u64, 1 => u64::MAX - 9..], 0..80),
+        ) {
+            let mut bytes = MARK.to_le_bytes().to_vec();
+            put(&mut bytes, &words);
+            if let Some(asked) = RefreshQuestion::read(&bytes) {
+                prop_assert!(asked.reads().count() <= MOST_WANTED);
+                prop_assert!(bytes.starts_with(&question(asked.since, asked.reads())));
+            }
+            if let Some(RefreshAnswer { changed, replies, .. }) = RefreshAnswer::read(&bytes) {
+                prop_assert_eq!(changed.map_or(ALL, |hashes| hashes.len() as u64), words[2]);
+                prop_assert!(replies.len() <= MOST_WANTED);
+            }
+        }
+    }
 
     #[test]
     fn the_bytes_between_nodes_stay_as_they_are_and_cut_ones_hide_no_change() {
