@@ -72,8 +72,10 @@ impl Core {
         if !state.solo {
             let mut part = self.cluster_part.borrow_mut();
             let part = part.as_mut().expect("a core that is not solo has a part in a cluster");
-            let (requests, _) =
-                reply.take_requests(|hash, key| part.log()?.stamp(part.now(), &mut state.store, hash, key));
+            let mut now = None;
+            let (requests, _) = reply.take_requests(|hash, key| {
+                part.log()?.stamp(*now.get_or_insert_with(|| part.now()), &mut state.store, hash, key)
+            });
             state.metrics.record_foreign(requests.len());
             return part.begin_group(state, requests, reply);
         }

@@ -160,7 +160,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         }
         let state = &mut *core.state.borrow_mut();
         work |= part.pump(state, clock_due);
-        if clock_due {
+        if clock_due && !state.solo {
             core.renew_for_threads(part);
         }
         (part.take_ended(state), part.become_solo(state))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
-use gridkv::{Builder, Error, GridKv, Level};
+use gridkv::{Blocking, Builder, Error, GridKv, Level};
 
 use super::draws;
 use super::stores::CalledStore;
@@ -20,9 +20,9 @@ const LAST_KEYS: usize = 4096;
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(5);
 
-/// A node that is read at level `one`. If it `BLOCKS`, each call blocks its thread.
+/// A node that is read at level `one`, through either handle.
 #[derive(Clone)]
-pub(super) struct ReadAtOne<const BLOCKS: bool>(pub(super) GridKv);
+pub(super) struct ReadAtOne<H>(pub(super) H);
 
 /// Starts the nodes, and waits until all are ready and all copies are complete.
 pub(super) fn start(builders: Vec<Builder>) -> Result<Vec<GridKv>, RunFailure> {
@@ -54,16 +54,26 @@ pub(super) fn wait_for_keys(nodes: &[GridKv], keys: u32) -> Result<(), RunFailur
     Ok(())
 }
 
-impl<const BLOCKS: bool> CalledStore for ReadAtOne<BLOCKS> {
+impl CalledStore for ReadAtOne<GridKv> {
     type Value = Bytes;
 
     async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
-        let read = self.0.get_with(key, Level::One);
-        if BLOCKS { block_on(read) } else { read.await }
+        self.0.get_with(key, Level::One).await
     }
 
     async fn write(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
-        let write = self.0.set(key, value);
-        if BLOCKS { block_on(write) } else { write.await }
+        self.0.set(key, value).await
+    }
+}
+
+impl CalledStore for ReadAtOne<Blocking> {
+    type Value = Bytes;
+
+    async fn read(&self, key: &Key) -> Result<Option<Bytes>, Error> {
+        self.0.get_with(key, Level::One)
+    }
+
+    async fn write(&self, key: &Key, value: &[u8]) -> Result<(), Error> {
+        self.0.set(key, value)
     }
 }

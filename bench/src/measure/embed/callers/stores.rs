@@ -117,11 +117,9 @@ impl LoadedStore {
         match (self, load.caller) {
             (LoadedStore::Node(db), CallerKind::Tasks(_)) => crew.run(db, load, span),
             (LoadedStore::Node(db), CallerKind::Threads(_)) => crew.run(&db.blocking(), load, span),
-            (LoadedStore::Cluster(nodes), CallerKind::Tasks(_)) => {
-                crew.run(&ReadAtOne::<false>(nodes[0].clone()), load, span)
-            }
+            (LoadedStore::Cluster(nodes), CallerKind::Tasks(_)) => crew.run(&ReadAtOne(nodes[0].clone()), load, span),
             (LoadedStore::Cluster(nodes), CallerKind::Threads(_)) => {
-                crew.run(&ReadAtOne::<true>(nodes[0].clone()), load, span)
+                crew.run(&ReadAtOne(nodes[0].blocking()), load, span)
             }
             (LoadedStore::Dashmap(map), _) => crew.run(map, load, span),
             (LoadedStore::Moka(cache), _) => crew.run(cache, load, span),
