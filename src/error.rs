@@ -349,6 +349,12 @@ pub enum StartError {
         /// The kernel's error.
         cause: String,
     },
+    /// Another socket has one of the UDP ports of QUIC.
+    #[error("cannot listen on {addr} for QUIC: this UDP port of `quic_ports` is already in use")]
+    QuicPortInUse {
+        /// The address of one core.
+        addr: SocketAddr,
+    },
 }
 
 impl From<DiskError> for Error {
@@ -372,6 +378,7 @@ impl StartError {
         matches!(
             self,
             StartError::AddressInUse { .. }
+                | StartError::QuicPortInUse { .. }
                 | StartError::DirectoryInUse { .. }
                 | StartError::UnixSocket { is_in_use: true, .. }
         )
@@ -418,6 +425,11 @@ impl StartError {
                 )
                 .into()
             }
+            StartError::QuicPortInUse { addr } => format!(
+                "`ss -lunp 'sport = :{}'` shows which process uses it; stop that process, or give --quic-ports the \
+                 first of one free port for each core",
+                addr.port()
+            ).into(),
             StartError::Listen { .. } => {
                 "choose an address of this machine; ports below 1024 need privileges".into()
             }

@@ -213,16 +213,26 @@ fn a_choice_that_cannot_work_is_refused_with_a_way_out() {
     let (secured, peer) = (Secured::new("refused"), free_peer_address());
     let on_gossip =
         ["--peer-transport", "quic", "--secret-file", &secured.file, "--quic-ports", &peer.port().to_string()];
+    let busy = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let busy_port = busy.local_addr().unwrap().port().to_string();
+    let on_busy = [&on_gossip[..5], &[&busy_port]].concat();
     let place = ["--cores", "1", "--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", &peer.to_string()];
     for (flags, way_out) in [
         (&["--peer-transport", "quic"][..], "gridkv-node secret"),
         (&["--peer-transport", "udp"], "the transports are quic"),
         (&["--peer-tcp-min-rto", "1s"], "between 2ms and 200ms"),
         (&on_gossip, "free UDP ports"),
+        (&on_busy, "UDP port of `quic_ports`"),
     ] {
         let refusal = refused(&[&place, flags].concat());
         assert!(!refusal.status.success() && refusal.output.contains(way_out), "{}", refusal.output);
     }
+}
+
+#[test]
+fn ports_for_quic_on_a_node_without_it_get_a_warning() {
+    let node = Node::start(&["--cores", "1", "--quic-ports", "7500"]);
+    until("the warning", || node.output().contains("`quic_ports` has no effect").then_some(()));
 }
 
 /// A transport with this name that claims no protection.

@@ -9,7 +9,7 @@ use gridkv_engine::reply::Reply;
 use crate::commands::{Answered, Refused, acl};
 use crate::config::SystemMemory;
 use crate::config::settings::{Parameter, SettingChange, Settings, advice};
-use crate::config::table::SETTINGS;
+use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
@@ -72,10 +72,15 @@ fn changes(settings: &Settings, args: &[&[u8]]) -> Result<Vec<SettingChange>, Re
     let failed = |name: &str, why: &str| -> Refused {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}").into()
     };
+    let immutable = |name: &str| failed(name, &format!("can't set immutable config; {}", advice(name)));
     let mut changes: Vec<SettingChange> = Vec::with_capacity(pairs.len());
     for [name, value] in pairs {
         let Some(parameter) = Parameter::find(name) else {
             let name = String::from_utf8_lossy(name);
+            let own = name.to_ascii_lowercase().replace('-', "_");
+            if SETTINGS.iter().any(|it| it.name == own && !matches!(it.at, SettingPlace::Running(..))) {
+                return Err(immutable(&name));
+            }
             let advice = advice(&name);
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'; {advice}").into());
         };
@@ -87,7 +92,7 @@ fn changes(settings: &Settings, args: &[&[u8]]) -> Result<Vec<SettingChange>, Re
             }
             Parameter::Changeable(place) => changes.push((place, value.to_owned())),
             Parameter::Fixed(_) if parameter.get(settings).eq_ignore_ascii_case(value) => {}
-            Parameter::Fixed(_) => return Err(failed(name, &format!("can't set immutable config; {}", advice(name)))),
+            Parameter::Fixed(_) => return Err(immutable(name)),
         }
     }
     settings.check(&changes).map_err(|(name, why)| failed(name, &why))?;
@@ -143,7 +148,11 @@ mod tests {
             ("save 60", fixed, "'save') - can't set immutable config; start the node with another `backend`"),
             ("maxmemory 1 maxmemroy 2", unknown, "'maxmemroy'; did you mean 'maxmemory'?"),
             ("max_value 2mb", unknown, "'max_value'; did you mean 'proto-max-bulk-len'?"),
-            ("spin 1ms", unknown, "'spin'; start the node with another `spin`"),
+            (
+                "hot-key-cache 1mb",
+                fixed,
+                "'hot-key-cache') - can't set immutable config; start the node with another `hot_key_cache`",
+            ),
             ("no-such 1", unknown, "'no-such'; CONFIG GET * lists the settings"),
         ] {
             assert_eq!(asked(line), Err(format!("{begin}{advice}")), "{line}");

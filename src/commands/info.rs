@@ -111,6 +111,28 @@ pub(crate) struct Host {
     /// The core whose own port was asked. Its clients take it for a node of a Redis Cluster.
     pub(crate) at_core: Option<usize>,
     pub(crate) transports: Option<TransportUse>,
+    readers: Vec<CoreReaders>,
+}
+
+/// A core's readers of the change feed, and its hot-key cache.
+#[derive(Clone, Debug)]
+struct CoreReaders {
+    of_feed: usize,
+    blocked: usize,
+    /// Hits, misses and bytes.
+    hot: [u64; 3],
+}
+
+impl CoreReaders {
+    fn of(core: &CoreRc) -> CoreReaders {
+        let log = core.cluster_part.borrow().as_ref().and_then(|part| Some(part.log()?.stats())).unwrap_or_default();
+        let feed = &core.state.borrow().feed;
+        CoreReaders {
+            of_feed: feed.under_way,
+            blocked: feed.blocked,
+            hot: [log.hot_hits, log.hot_misses, log.hot_bytes],
+        }
+    }
 }
 
 impl Host {
@@ -145,12 +167,13 @@ static SECTIONS: [(&str, bool, Write); 14] = [
 pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let wanted = wanted(&args[1..]);
     let settings = core.state.borrow().settings.clone();
-    let cores = each_core(core, |core| core.metrics()).await;
+    let (cores, readers) = each_core(core, |core| (core.metrics(), CoreReaders::of(core))).await.into_iter().unzip();
     let node = NodeMetrics { cores, uptime: settings.facts.started.elapsed() };
     let transports = transports::gather(core).await;
     let host = Host {
         settings,
         transports,
+        readers,
         process: Process::read(),
         machine: Machine::read(),
         now_us: crate::commands::unix_us(),
@@ -260,7 +283,8 @@ fn clients(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetri
     to.line("connected_clients", total.connections);
     to.line("maxclients", host.settings.config.limits.max_connections);
     to.line("client_output_bytes", total.output_bytes);
-    to.none(&["cluster_connections", "blocked_clients", "tracking_clients", "clients_in_timeout_table"]);
+    to.line("blocked_clients", host.readers.iter().map(|core| core.blocked).sum::<usize>());
+    to.none(&["cluster_connections", "tracking_clients", "clients_in_timeout_table"]);
 }
 
 fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetrics) {
@@ -338,7 +362,7 @@ fn persistence(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &Co
     }
 }
 
-fn stats(to: &mut Section<'_>, _: &Host, node: &NodeMetrics, total: &CoreMetrics) {
+fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
     let now = node.per_second();
     to.line("total_connections_received", total.connections_total);
     to.line("total_commands_processed", total.operations());
@@ -367,6 +391,15 @@ fn stats(to: &mut Section<'_>, _: &Host, node: &NodeMetrics, total: &CoreMetrics
     to.line("total_error_replies", total.errors().map(|(_, count)| count).sum::<u64>());
     to.line("total_writes", total.store.writes);
     to.line("panics", total.panics);
+    to.line("feed_readers", host.readers.iter().map(|core| core.of_feed).sum::<usize>());
+    to.line("feed_changes", total.feed_changes);
+    to.line("feed_resets", total.feed_resets);
+    to.line("read_cache_hits", total.read_cache.hits);
+    to.line("read_cache_misses", total.read_cache.misses);
+    to.line("read_cache_bytes", total.read_cache.bytes);
+    for (nth, name) in ["hot_key_cache_hits", "hot_key_cache_misses", "hot_key_cache_bytes"].iter().enumerate() {
+        to.line(name, host.readers.iter().map(|core| core.hot[nth]).sum::<u64>());
+    }
 }
 
 /// Copies on other nodes are not replicas in Redis's sense; see `CLUSTER GRIDKV STATUS` for them.
@@ -550,6 +583,7 @@ mod tests {
             is_read_only: false,
             at_core: None,
             transports: None,
+            readers: vec![CoreReaders { of_feed: 2, blocked: 1, hot: [3, 4, 5] }; 2],
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
@@ -565,6 +599,9 @@ mod tests {
             "uptime_in_days:1",
             "tcp_port:7379",
             "connected_clients:4",
+            "blocked_clients:2",
+            "feed_readers:4",
+            "hot_key_cache_misses:8",
             "used_memory:6291456",
             "used_memory_human:6.00M",
             "role:master",

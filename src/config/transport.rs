@@ -24,6 +24,11 @@ impl Config {
         self.secret_file.is_some() && self.chosen_transport().is_some_and(|it| it.security() == TransportSecurity::Open)
     }
 
+    /// That is no error: a node may go back to TCP by one flag, and keep its file.
+    pub(crate) fn ignores_quic_ports(&self) -> bool {
+        self.quic_ports != 0 && self.chosen_transport().is_none_or(|chosen| !QUIC.contains(&chosen.name()))
+    }
+
     pub(super) fn validate_transport(&self) -> Result<(), ConfigError> {
         let name = &self.peer_transport;
         let wrong =

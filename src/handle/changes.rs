@@ -49,6 +49,8 @@ impl GridKv {
     ///
     /// It begins with a [`Change::Reset`](crate::Change::Reset), and may name a key again or remove it. It is of no
     /// single moment, but has every write that was acknowledged before it began.
+    ///
+    /// An error does not end it, so stop at one that lasts: a leaderless cluster has no feed.
     pub fn snapshot(&self) -> ChangeFeed {
         ChangeFeed { ends_with_copy: true, ..self.changes(ChangeCursor::start()) }
     }

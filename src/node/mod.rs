@@ -143,6 +143,9 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
             "nodes without the secret are accepted, too: when all nodes have it, start them again without `peers`"
         );
     }
+    if config.ignores_quic_ports() {
+        tracing::warn!("`quic_ports` has no effect: it needs a node of a cluster whose `peer_transport` is `quic`");
+    }
     if config.is_transport_open() {
         tracing::warn!("insecure: the transport `{}` neither authenticates nor encrypts", config.peer_transport);
     }

@@ -127,12 +127,12 @@ impl Patience {
     /// Waits until no other process has this UDP port. Other problems show when it is used.
     ///
     /// # Errors
-    /// [`StartError::AddressInUse`].
+    /// [`StartError::QuicPortInUse`].
     pub(crate) fn udp_port(&self, addr: SocketAddr) -> Result<(), Error> {
         let is_taken =
             || std::net::UdpSocket::bind(addr).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse);
         self.wait_for(|| {
-            if addr.port() != 0 && is_taken() { Err(StartError::AddressInUse { addr }.into()) } else { Ok(()) }
+            if addr.port() != 0 && is_taken() { Err(StartError::QuicPortInUse { addr }.into()) } else { Ok(()) }
         })
     }
 

@@ -1,8 +1,8 @@
 //! Bursts of writers, and readers that are gone, cost a reader that keeps up nothing.
 
 use crate::mirror::keys;
-use crate::support::resp::{Reply, encode};
-use crate::support::{Cluster, Node, until};
+use crate::support::resp::{Reply, ask, encode, text};
+use crate::support::{Cluster, Node, free_peer_address, until};
 use crate::{changes, error};
 
 #[test]
@@ -34,4 +34,47 @@ fn readers_that_wait_give_way_on_a_full_core() {
         }
         _ => Some(()),
     });
+}
+
+#[test]
+fn a_reader_that_waits_is_a_blocked_client() {
+    let node = Node::start(&["--cores", "1"]);
+    let (mut reader, mut other) = (node.connect(), node.connect());
+    let shows = |line| text(&ask(&mut node.connect(), "INFO")).lines().any(|shown| shown == line);
+    reader.send_raw(&encode(&["CHANGES", "$", "BLOCK", "0"]));
+    until("it waits", || (shows("blocked_clients:1") && shows("feed_readers:1")).then_some(()));
+    ask(&mut other, "SET k v");
+    reader.receive();
+    assert_eq!(["blocked_clients:0", "feed_readers:0", "feed_changes:1"].map(shows), [true; 3]);
+}
+
+/// The smallest batch asks four shards at a time, and a third of the 256 have their only copy on a frozen node.
+#[test]
+fn the_timeouts_of_shards_that_do_not_answer_do_not_add_up() {
+    let peers = [(); 3].map(|()| free_peer_address());
+    let nodes = peers.map(|peer| {
+        let seed = if peer == peers[0] { String::new() } else { format!("--seed {}", peers[0]) };
+        let flags = format!("--cores 1 --replicas 1 --cluster-timeout 1100ms --peer-listen {peer} {seed}");
+        Node::start(&flags.split_whitespace().collect::<Vec<_>>())
+    });
+    until("the last node has its shards", || {
+        let status = ask(&mut nodes[2].connect(), "CLUSTER GRIDKV STATUS");
+        let status: serde_json::Value = serde_json::from_slice(status.bytes()).expect("JSON");
+        (status["here"]["copies"].as_u64()? >= 80 && status["shards"]["moving"] == 0).then_some(())
+    });
+    let mut client = nodes[0].connect();
+    let first = until("a cursor", || Some(ask(&mut client, "CHANGES $")).filter(|reply| !reply.is_error()));
+    nodes[2].signal(libc::SIGSTOP);
+    until("it is frozen", || nodes[2].stands_still().then_some(()));
+    let failed = || {
+        let page = nodes[0].http_get("/metrics").expect("a page").1;
+        let count = page.lines().find_map(|line| line.strip_prefix("gridkv_cluster_operations_failed_total "));
+        count.expect("the metric").parse::<u64>().expect("a number")
+    };
+    let before = failed();
+    let reply = client.call(&["CHANGES", &text(&first.elements()[0]), "BYTES", "1024"]);
+    let shards = failed() - before;
+    nodes[2].signal(libc::SIGCONT);
+    // On a slow machine the node may already count as dead. Then nothing waits for it.
+    assert!(error(reply).starts_with("CLUSTERDOWN") || (1..=4).contains(&shards), "{shards} shards have failed");
 }

@@ -68,11 +68,16 @@ pub(crate) struct FeedRead {
 }
 
 /// Counts as a read under way until it is dropped.
-struct CountedRead<'a>(&'a CoreRc);
+struct CountedRead<'a> {
+    core: &'a CoreRc,
+    is_blocked: bool,
+}
 
 impl Drop for CountedRead<'_> {
     fn drop(&mut self) {
-        self.0.state.borrow_mut().feed.under_way -= 1;
+        let feed = &mut self.core.state.borrow_mut().feed;
+        feed.under_way -= 1;
+        feed.blocked -= usize::from(self.is_blocked);
     }
 }
 
@@ -89,7 +94,8 @@ pub(crate) async fn read(
         return Err(TOO_MANY.to_owned());
     }
     core.state.borrow_mut().feed.under_way += 1;
-    let (_counted, keyspace, until) = (CountedRead(core), core.topology.owners.keyspace(), Instant::now() + patience);
+    let mut counted = CountedRead { core, is_blocked: false };
+    let (keyspace, until) = (core.topology.owners.keyspace(), Instant::now() + patience);
     let mut plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {
@@ -98,6 +104,9 @@ pub(crate) async fn read(
         let gives_way = patience - left >= SHORT_WAIT && core.state.borrow().feed.under_way >= MOST_READS;
         if !plan.is_quiet() || left.is_zero() || gives_way || core.stopping() {
             break;
+        }
+        if reserved.is_some() && !std::mem::replace(&mut counted.is_blocked, true) {
+            core.state.borrow_mut().feed.blocked += 1;
         }
         reserved.iter_mut().for_each(|reserved| **reserved = Reservation::default());
         pause = (2 * pause).clamp(PAUSES.0, longest);

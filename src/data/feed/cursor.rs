@@ -66,6 +66,8 @@ impl ChangeCursor {
     }
 
     /// Behind all data, at the moment of the first read. Its text is `$`.
+    ///
+    /// A stream reads only when it is polled: take its first batch before the writes that it must show.
     pub fn now() -> ChangeCursor {
         ChangeCursor(FeedPlace::Now)
     }

@@ -86,6 +86,8 @@ pub(crate) fn run_order(
 pub(crate) struct FeedReaders {
     /// Reads that have begun on this core, and not ended.
     pub(crate) under_way: usize,
+    /// Those of them that are clients', and wait for a change.
+    pub(crate) blocked: usize,
     released_at: Millis,
 }
 
