@@ -21,6 +21,7 @@ mod client;
 mod health;
 mod import;
 mod logging;
+mod manual;
 mod offline;
 mod refusal;
 mod reload;

@@ -29,6 +29,7 @@ use crate::admin;
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
+use crate::manual;
 use crate::offline::{self, DirectoryOrder};
 use crate::refusal::Refusal;
 use crate::secret;
@@ -114,6 +115,9 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
     if let Some(("secret", below)) = matches.subcommand() {
         return Ok(Order::Secret(secret::request(below)));
     }
+    if let Some(text) = manual::run(&matches, command) {
+        return text.map(Order::Print);
+    }
     let environment: HashMap<String, OsString> =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
     from(&matches, &environment, SystemMemory::read())
@@ -156,7 +160,7 @@ fn misunderstood(error: &clap::Error) -> ! {
 }
 
 /// Defines the command line.
-fn command() -> Command {
+pub(crate) fn command() -> Command {
     let mut command = Command::new("gridkv-node")
         .version(env!("CARGO_PKG_VERSION"))
         .about("An in-memory key-value server that speaks Redis's protocol: one thread per CPU core, nothing shared.")
@@ -185,6 +189,7 @@ fn command() -> Command {
         .subcommand(import::command())
         .subcommands(offline::commands())
         .subcommand(secret::command())
+        .subcommands(manual::commands())
         .disable_help_subcommand(true)
         .args_conflicts_with_subcommands(true);
     let defaults = defaults();
