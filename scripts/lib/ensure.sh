@@ -299,6 +299,18 @@ ensure_go_client() {
     say "  installed go-redis in $into"
 }
 
+# ensure_debian_root FOLDER SUITE PACKAGES: a small Debian for containers. Commas separate the packages.
+ensure_debian_root() {
+    [ "$(id -u)" = 0 ] || skip "debootstrap needs root"
+    if [ -d "$1" ]; then return; fi
+    (need debootstrap "makes a Debian root" debootstrap) || skip "debootstrap is missing, and could not be installed"
+    mkdir -p "$(dirname "$1")"
+    rm -rf "$1.new"
+    unshare --mount debootstrap --variant=minbase --include="$3" "$2" "$1.new" >/dev/null ||
+        skip "debootstrap could not make a root of Debian $2"
+    mv "$1.new" "$1"
+}
+
 # private_apt DIR: sets `apt` to an apt-get that keeps all it knows under DIR, which it empties. Its sources are the files in
 # DIR/apt/sources; nothing of the system's apt is changed.
 private_apt() {

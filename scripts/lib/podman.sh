@@ -85,6 +85,15 @@ show_logs_after_failure() {
 
 run() { podman run --pull never --cgroup-parent "$CGROUP" "$@"; }
 
+# expect WHAT WANTED COMMAND...: the command prints what is wanted.
+expect() {
+    local what=$1 wanted=$2 got
+    shift 2
+    got=$("$@" 2>&1) || true
+    [[ $got == *"$wanted"* ]] || die "$what: wanted '$wanted', got '$got'"
+    say "  ok  $what"
+}
+
 # Lets Docker's clients talk to this podman, and to no other engine.
 serve_docker_api() {
     local deadline=$((SECONDS + 30))

@@ -1,0 +1,105 @@
+# docs/KUBERNETES.md explains the chart.
+
+# The number of pods. Three survive one failure. With volumes, drain a pod before you lower it.
+nodes: 3
+
+image:
+  # No image is published: name the registry to which you have pushed it.
+  repository: localhost/gridkv
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The threads of each node. Request as many CPUs.
+cores: 1
+resources:
+  requests: {cpu: 1}
+  # The node derives `maxmemory` from this limit.
+  limits: {memory: 1Gi}
+
+# Further settings of docs/CONFIGURATION.md, such as `maxmemory_policy: allkeys-lfu`.
+settings: {}
+
+# How long a stopping pod waits while others need its copies. The grace period follows from it.
+shutdownTimeoutSeconds: 60
+
+# A volume for each pod, with the backend `file` unless `settings` names another. It cannot change after the install.
+persistence:
+  enabled: false
+  size: 8Gi
+  # Empty: the default class.
+  storageClass: ""
+
+auth:
+  # A Secret with the keys `password` and `cluster.secret`. Empty: the chart makes one at the install, and keeps it.
+  # Argo CD and `helm template` need this, because they would make a new one each time.
+  existingSecret: ""
+  # The password of Redis clients in the chart's own Secret. Empty: a random one.
+  password: ""
+  # A Secret with the key `users.acl`: docs/USERS.md.
+  usersSecret: ""
+
+# TLS for clients. Traffic between nodes is always encrypted.
+tls:
+  # Whether clients without TLS are refused.
+  required: false
+  # A Secret with `tls.crt` and `tls.key`. Empty: each node makes a certificate from the cluster's secret.
+  existingSecret: ""
+  # Names for that certificate, besides those of the Services.
+  names: []
+
+# The Service for clients.
+service:
+  type: ClusterIP
+  port: 7379
+  annotations: {}
+
+# Lets one pod be evicted at a time.
+podDisruptionBudget:
+  enabled: true
+
+# What happens to a pod that cannot be placed evenly: ScheduleAnyway or DoNotSchedule.
+spread:
+  zones: ScheduleAnyway
+  machines: ScheduleAnyway
+
+# These two need the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+  # With `tls.required`: whom to trust, such as `ca: {secret: {name: gridkv-tls, key: ca.crt}}`.
+  tlsConfig: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+
+# Both meet the Pod Security Standard "restricted".
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+
+# For pods whose first address is IPv6.
+ipv6: false
+clusterDomain: cluster.local
+fullnameOverride: ""
+
+podLabels: {}
+podAnnotations: {}
+nodeSelector: {}
+affinity: {}
+tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
