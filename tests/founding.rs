@@ -283,8 +283,8 @@ fn instances_on_all_addresses_find_their_own_and_the_health_check_waits_for_them
     };
     let health = |node: &Node| refused(&["health", "--http", &node.http.to_string()]);
     let mut nodes = vec![begin(&peers[0])];
-    let alone = health(&nodes[0]);
-    assert!(alone.status.code() == Some(1) && alone.output.contains("once it is a member"), "{}", alone.output);
+    let alone = until("it says why", || Some(health(&nodes[0])).filter(|said| said.output.contains("not a member")));
+    assert_eq!(alone.status.code(), Some(1), "{}", alone.output);
     nodes.extend(peers[1..].iter().map(begin));
     for (node, peer) in nodes.iter_mut().zip(peers) {
         node.until_ready();

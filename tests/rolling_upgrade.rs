@@ -335,3 +335,23 @@ fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_rea
     old.signal(libc::SIGCONT);
     assert_refused(old, TOO_OLD);
 }
+
+#[test]
+#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+fn a_shutdown_names_the_nodes_of_the_release_which_it_cannot_stop() {
+    let Some(released) = released() else { return };
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let new = |n: usize| Machine::new(&peers[n], 1, &["--seed", &peers[0]]).start(node_binary());
+    let mut nodes = [Machine::new(&peers[0], 1, &[]).start(&released), new(1), new(2)];
+    until_whole(&nodes);
+    for node in &nodes {
+        let said = admin(node, &["shutdown", "--yes"]).unwrap_err();
+        assert!(said.contains("older program"), "{said}");
+    }
+    let said = admin(&nodes[1], &["shutdown", "--force"]).unwrap();
+    assert!(said.contains(&format!("these may still run: {} (older program)", peers[0])), "{said}");
+    assert!(nodes[1].wait().success() && nodes[2].wait().success());
+    nodes[0].assert_well();
+    assert_eq!(nodes[0].connect().try_call(&["SHUTDOWN", "NOW"]), None);
+    assert!(nodes[0].wait().success());
+}

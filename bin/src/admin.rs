@@ -3,6 +3,8 @@
 //! It sends `CLUSTER GRIDKV …` over RESP like any client, and waits for the reply. The node decides what an order
 //! means and whether it is allowed. Replies are JSON; the tool prints them as tables, or unchanged with `--json`.
 
+mod shutdown;
+
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
@@ -14,6 +16,7 @@ use serde_json::{Value, json};
 use crate::client::{self, GIVE_PASSWORD, NodeAccess};
 use crate::refusal::Refusal;
 use crate::switch;
+use shutdown::ShutdownFlags;
 
 /// Long-running orders: the tool starts them, then asks for their progress.
 const REPAIR: &str = "repair";
@@ -28,13 +31,14 @@ const HOTKEYS: &str = "hotkeys";
 const TAKEOVER: &str = "takeover";
 const UPGRADE: &str = "upgrade";
 const REPLICAS: &str = "replicas";
+const SHUTDOWN: &str = "shutdown";
 /// Orders that may cost copies or data. The node is asked for that first.
-const COSTLY: [&str; 5] = ["drain", "remove", "accept-loss", TAKEOVER, REPLICAS];
+const COSTLY: [&str; 6] = ["drain", "remove", "accept-loss", TAKEOVER, REPLICAS, SHUTDOWN];
 const DRY_RUN: &str = "dry-run";
 const LOCAL: &str = "local";
 
 /// The orders: name, argument if any, and help text.
-const WORDS: [(&str, Option<&str>, &str); 15] = [
+const WORDS: [(&str, Option<&str>, &str); 16] = [
     ("status", None, "Show the state of the cluster, as this node sees it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
@@ -76,6 +80,7 @@ const WORDS: [(&str, Option<&str>, &str); 15] = [
         "Make a backup of the data on disk, in data/backups/NAME of the --dir; under the replicated log, of the whole \
          cluster, with a part on each node",
     ),
+    (SHUTDOWN, None, "Stop all nodes of the cluster at once; first says what would be lost, and asks if anything is"),
 ];
 
 /// The request from the command line.
@@ -85,6 +90,7 @@ pub(crate) struct Request {
     json: bool,
     is_dry_run: bool,
     is_local: bool,
+    consent: ShutdownFlags,
     word: String,
     about: Option<String>,
 }
@@ -105,6 +111,7 @@ pub(crate) fn command() -> Command {
         let sub = Command::new(word).about(help).args(COSTLY.contains(&word).then_some(dry_run));
         let sub = sub.args((word == BACKUP).then_some(local));
         command.subcommand(match about {
+            None if word == SHUTDOWN => sub.args(ShutdownFlags::options()),
             Some(name) => sub.arg(Arg::new("about").value_name(name).required(true)),
             None if word == REPAIR => sub.arg(
                 Arg::new("about")
@@ -131,6 +138,7 @@ pub(crate) fn request(matches: &ArgMatches) -> Request {
         json: below.get_flag("json"),
         is_dry_run: COSTLY.contains(&word) && below.get_flag(DRY_RUN),
         is_local: word == BACKUP && below.get_flag(LOCAL),
+        consent: if word == SHUTDOWN { ShutdownFlags::from(below) } else { ShutdownFlags::default() },
         word: word.to_owned(),
         about: below.try_get_one::<String>("about").ok().flatten().cloned(),
     }
@@ -153,6 +161,9 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 "give a user with the right `+cluster|gridkv`; for `status`, `members` and `shards`, `+cluster|info` is \
                  enough"
             }
+            () if request.word == SHUTDOWN && text.contains("cluster support disabled") => {
+                "the node stands alone: stop it with SIGTERM, or with `redis-cli shutdown`"
+            }
             () if text.contains("cluster support disabled") => {
                 "the node stands alone: it runs with `--peer-listen none`; `redis-cli info` shows its state"
             }
@@ -161,6 +172,18 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         };
         refusal.with_hint(hint)
     };
+    if request.word == SHUTDOWN {
+        let ask = |words: &[&str]| match ask(&[&["CLUSTER", "GRIDKV"], words].concat())? {
+            FeedReply::Error(text) if text.contains("unknown word") => {
+                Err(Refusal::new(format!("{} runs an older program, which cannot stop its cluster", access.node))
+                    .with_hint("ask a node with the new program, or send SHUTDOWN NOW to each node"))
+            }
+            FeedReply::Error(text) => Err(refused(text)),
+            FeedReply::Value(Some(text)) => from_json(&text, access),
+            _ => from_json(&[], access),
+        };
+        return shutdown::run(request.consent, request.is_dry_run, request.json, ask);
+    }
     let mut words = vec!["CLUSTER", "GRIDKV", &request.word];
     words.extend(request.about.as_deref());
     words.extend(request.is_local.then_some(LOCAL));
@@ -241,9 +264,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
         FeedReply::Error(text) => Err(refused(text)),
         FeedReply::Value(text) => {
-            let text = text.unwrap_or_default();
-            let value = serde_json::from_slice(&text)
-                .map_err(|error| Refusal::new(format!("{} did not answer with JSON: {error}", access.node)))?;
+            let value = from_json(&text.unwrap_or_default(), access)?;
             Ok(match request.word.as_str() {
                 _ if request.json => as_json(&value),
                 "status" => status(&with_access(value, access)),
@@ -282,6 +303,11 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
             Ok(format!("done: {count} shards continue with the copies that are left\n{warning}"))
         }
     }
+}
+
+fn from_json(text: &[u8], access: &NodeAccess) -> Result<Value, Refusal> {
+    serde_json::from_slice(text)
+        .map_err(|error| Refusal::new(format!("{} did not answer with JSON: {error}", access.node)))
 }
 
 /// One line of JSON.
@@ -672,6 +698,7 @@ mod tests {
             json: true,
             is_dry_run: false,
             is_local: false,
+            consent: ShutdownFlags::default(),
             word: "drain".into(),
             about: Some("3".into()),
         };

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use gridkv_net::line::OneLine;
 
 use crate::refusal::Refusal;
 
@@ -14,6 +15,8 @@ use crate::refusal::Refusal;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// No status line of a node is longer.
 const MAX_STATUS: u64 = 256;
+/// Most bytes that are read after it, for the reason.
+const MAX_REASON: u64 = 8 << 10;
 
 /// The question from the command line.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,14 +53,15 @@ pub(crate) fn run(check: &HealthCheck) -> Result<String, Refusal> {
         let refusal = Refusal::new("the node has no HTTP port to ask: `http` is `none`");
         return Err(refusal.with_hint("set GRIDKV_HTTP to an address such as 127.0.0.1:9379"));
     }
-    let status = status(&check.http, page).map_err(|error| {
-        Refusal::new(format!("no answer from {}: {error}", check.http)).with_hint(
-            "a node of a cluster answers once it is a member; if its `http` is another address, give it with --http \
-             or GRIDKV_HTTP",
-        )
+    let (status, body) = status(&check.http, page).map_err(|error| {
+        Refusal::new(format!("no answer from {}: {error}", check.http))
+            .with_hint("is the node running? If its `http` is another address, give it with --http or GRIDKV_HTTP")
     })?;
     match status.split_whitespace().collect::<Vec<_>>()[..] {
         ["HTTP/1.1", "200", ..] => Ok(format!("{state}\n")),
+        ["HTTP/1.1", "503", ..] if body.starts_with("not ready: ") => {
+            Err(Refusal::new(format!("the node is {}", OneLine(body.trim_end()))).with_hint("its log says more"))
+        }
         ["HTTP/1.1", "503", ..] => Err(Refusal::new(format!("the node is not {state}"))
             .with_hint("its log and `gridkv-node admin status` say why")),
         _ => Err(Refusal::new(format!("{} answers {:?} for {page}", check.http, status.trim_end()))
@@ -65,8 +69,8 @@ pub(crate) fn run(check: &HealthCheck) -> Result<String, Refusal> {
     }
 }
 
-/// The status line of a page, from the first address of `http` that answers.
-fn status(http: &str, page: &str) -> io::Result<String> {
+/// The status line of a page and the body of a 503, from the first address of `http` that answers.
+fn status(http: &str, page: &str) -> io::Result<(String, String)> {
     let mut stream = Err(io::Error::other("the name has no address"));
     for address in http.to_socket_addrs()? {
         stream = stream.or_else(|_| TcpStream::connect_timeout(&reachable(address), PATIENCE));
@@ -74,10 +78,14 @@ fn status(http: &str, page: &str) -> io::Result<String> {
     let mut stream = stream?;
     stream.set_read_timeout(Some(PATIENCE))?;
     stream.write_all(format!("GET {page} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n").as_bytes())?;
-    let mut line = Vec::new();
-    match BufReader::new(stream.take(MAX_STATUS)).read_until(b'\n', &mut line) {
+    let (mut line, mut reply) = (Vec::new(), BufReader::new(stream));
+    match reply.by_ref().take(MAX_STATUS).read_until(b'\n', &mut line) {
         Ok(0) => Err(io::Error::other("it closed the connection")),
-        Ok(_) => Ok(String::from_utf8_lossy(&line).into_owned()),
+        Ok(_) => {
+            let rest = reply.take(if line.starts_with(b"HTTP/1.1 503") { MAX_REASON } else { 0 }).lines();
+            let body = rest.map_while(Result::ok).skip_while(|header| !header.is_empty()).nth(1);
+            Ok((String::from_utf8_lossy(&line).into_owned(), body.unwrap_or_default()))
+        }
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
         Err(error) => Err(error),
     }

@@ -30,9 +30,10 @@ use gridkv_net::gossip::{Gossip, GossipCounters};
 use gridkv_net::line::OneLine;
 use gridkv_net::peer::{LinkEvent, Links, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
+use serde::Serialize;
 
 use crate::clock::unix_ms;
-use crate::cluster::backup_calls::{BackupCall, BackupMail, CallEffect};
+use crate::cluster::backup_calls::{BackupMail, CallEffect};
 use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
@@ -40,6 +41,8 @@ use crate::cluster::holdings::Holdings;
 use crate::cluster::mode::{ModeChoice, SwitchWatch};
 use crate::cluster::part::is_alone;
 use crate::cluster::seeds::Seeds;
+use crate::cluster::shutdown_calls::{ShutdownCall, ShutdownEffect, ShutdownMail};
+use crate::cluster::start_stage::StartStage;
 use crate::cluster::view::serves_nothing;
 use crate::cluster::{ClusterPart, NodeView, SecretView};
 use crate::data::flush::Flushes;
@@ -72,6 +75,8 @@ pub(crate) struct Opening {
     pub(crate) seed: u64,
     /// Gets one message: that the node is a member, or why it cannot be.
     pub(crate) verdict: flume::Sender<Result<(), Error>>,
+    /// Learns what the node waits for until then.
+    pub(crate) stage: Arc<StartStage>,
     /// Events for applications.
     pub(crate) events: flume::Sender<ClusterEvent>,
     /// Whether the node has a directory, and so keeps its identity over restarts.
@@ -134,6 +139,8 @@ pub(crate) struct ControlOrders {
     pub(crate) stop_if_empty: bool,
     /// A backup in which the node must take part: its conductor and its id.
     pub(crate) backup: Option<(NodeNo, u64)>,
+    /// A member wants to know what a shutdown would end here.
+    pub(crate) shutdown_report: bool,
 }
 
 /// State of a node that was told to stop while others still need it.
@@ -190,6 +197,7 @@ pub(crate) struct ControlDriver {
     /// Whether there was input since the last turn.
     touched: bool,
     verdict: Option<flume::Sender<Result<(), Error>>>,
+    stage: Arc<StartStage>,
     /// When the node first became a member.
     admitted: Option<Instant>,
     events: flume::Sender<ClusterEvent>,
@@ -199,6 +207,7 @@ pub(crate) struct ControlDriver {
     shutdown_timeout: Duration,
     stopping: Option<Stopping>,
     pub(crate) backups: BackupMail,
+    pub(crate) shutdown: ShutdownMail,
 }
 
 /// The map of a node that has none yet: with the right number of shards, but no holders.
@@ -248,6 +257,7 @@ impl ControlDriver {
             out: ControlOutput::default(),
             touched: true,
             verdict: Some(opening.verdict),
+            stage: opening.stage,
             admitted: None,
             events: opening.events,
             proposals: BTreeMap::new(),
@@ -256,6 +266,7 @@ impl ControlDriver {
             shutdown_timeout: opening.shutdown_timeout,
             stopping: None,
             backups: BackupMail::default(),
+            shutdown: ShutdownMail::default(),
         }
     }
 
@@ -329,7 +340,10 @@ impl ControlDriver {
                 let _ = verdict.send(Err(StartError::refused(&why).into()));
                 self.verdict = None;
             }
-            None => self.door.tell(now.mono, &asked, waits_for),
+            None => {
+                self.stage.set_obstacle(Some(self.door.obstacle(&asked, waits_for.as_deref())));
+                self.door.tell(now.mono, &asked, waits_for);
+            }
         }
     }
 
@@ -384,6 +398,10 @@ impl ControlDriver {
 
     /// A stopping node logs what it waits for, and stops when its time is over.
     fn look_whether_to_end(&mut self, part: &ClusterPart, lifecycle: &Lifecycle, orders: &mut ControlOrders) {
+        let mono = self.now().mono;
+        if self.shutdown.is_due(mono) {
+            return lifecycle.stop();
+        }
         let Some(stopping) = &mut self.stopping else { return };
         let now = Instant::now();
         let is_last = self.control.map().is_some_and(|map| map.present().all(|m| m.no == self.control.me()));
@@ -401,7 +419,10 @@ impl ControlDriver {
             }
             let seconds_left = (stopping.until - now).as_secs();
             let why = match is_last {
-                true => "no other node runs that could take its data; start one, or lose the data with a second signal",
+                true => {
+                    "no other node runs that could take its data; start one, or lose the data with a second signal or \
+                     `gridkv-node admin shutdown`"
+                }
                 false => "others still need its copies of these shards; `gridkv-node admin status` says what to do",
             };
             return tracing::warn!(shards, seconds_left, "this node waits before it stops: {why}");
@@ -484,6 +505,10 @@ impl ControlDriver {
             }
         }
         for (from, bytes) in out.calls {
+            if let Ok(call) = serde_json::from_slice(&bytes) {
+                self.on_shutdown_call(from, call, lifecycle, orders);
+                continue;
+            }
             // A later program may know other calls.
             match serde_json::from_slice(&bytes).ok().and_then(|call| self.backups.on_call(from, call)) {
                 Some(CallEffect::Begin(id)) => orders.backup = Some((from, id)),
@@ -496,7 +521,9 @@ impl ControlDriver {
             let node = member.map_or_else(|| format!("member {no}"), |member| member.about.peer.to_string());
             tracing::info!(shards, "failover: other replicas take over from {node}, which is silent or far behind");
         }
-        for event in &out.events {
+        // That the other nodes go is no fault when all do.
+        let events = if self.shutdown.is_ordered() { Vec::new() } else { out.events };
+        for event in &events {
             if matches!(event, ClusterEvent::Orphaned(voter) if self.door.refusing_node(&[*voter]).is_some()) {
                 // The voter runs, and the log has the reason for its refusal.
                 continue;
@@ -539,8 +566,28 @@ impl ControlDriver {
         again
     }
 
+    fn on_shutdown_call(
+        &mut self,
+        from: NodeNo,
+        call: ShutdownCall,
+        lifecycle: &Lifecycle,
+        orders: &mut ControlOrders,
+    ) {
+        let was_ordered = self.shutdown.is_ordered();
+        match self.shutdown.on_call(self.control.me(), from, call) {
+            Some(ShutdownEffect::Report) => orders.shutdown_report = true,
+            Some(ShutdownEffect::Confirm(answer)) => self.call(from, &answer),
+            None => {}
+        }
+        if self.shutdown.is_ordered() && !was_ordered {
+            let at = self.control.map().and_then(|map| map.member(from)).map(|member| member.about.peer.to_string());
+            tracing::info!(ordered_at = at, "an operator shuts the cluster down: this node stops without a hand-over");
+            self.tell_trouble(lifecycle);
+        }
+    }
+
     /// Sends a call to a member, which may be this node. It leaves with the next turn, and no gate holds it.
-    pub(crate) fn call(&mut self, to: NodeNo, call: &BackupCall) {
+    pub(crate) fn call(&mut self, to: NodeNo, call: &impl Serialize) {
         let mut out = ControlOutput::default();
         self.control.call(to, serde_json::to_vec(call).expect("a call is plain data"), &mut out);
         out.messages.into_iter().for_each(|(to, bytes)| self.say(to, bytes));
@@ -563,6 +610,7 @@ impl ControlDriver {
                     self.mode.tell(map, map.cluster == self.new.cluster);
                 }
                 self.admitted.get_or_insert_with(Instant::now);
+                self.stage.set_obstacle(None);
                 let own = self.new.quorums;
                 if let Some(cluster) = self.control.map().map(|map| map.quorums).filter(|of| *of != own) {
                     tracing::warn!("the cluster was founded with {cluster}; this node's setting, {own}, has no effect");
@@ -605,7 +653,7 @@ impl ControlDriver {
     /// Updates whether `/readyz` should send clients elsewhere.
     fn tell_trouble(&self, lifecycle: &Lifecycle) {
         let is_useless = self.view().is_some_and(|view| view.quarantined || serves_nothing(&view));
-        lifecycle.set_in_trouble(self.stopping.is_some() || is_useless);
+        lifecycle.set_in_trouble(self.stopping.is_some() || self.shutdown.is_ordered() || is_useless);
     }
 
     /// Admits no node while this one follows a primary: the clients of the new one could change the copy.

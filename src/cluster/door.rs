@@ -169,15 +169,28 @@ impl JoinDoor {
             return;
         }
         self.tell_at = now + TELL_MS;
-        let failure = |at: &SocketAddr| Some(format!("{at}: {}", self.answers.get(at)?.why));
-        let failed: Vec<String> = asked.iter().filter_map(failure).take(8).collect();
-        let waits_for = waits_for.unwrap_or_else(|| match asked.is_empty() {
-            true => "the address of another node. If every seed is this node itself, start it without --seed to found \
-                     a cluster, or with --expect-nodes on all nodes"
-                .to_owned(),
-            false => "a member of the cluster that admits it".to_owned(),
-        });
+        let (waits_for, failed) = self.awaited(asked, waits_for.as_deref());
         tracing::warn!(waits_for, ?asked, ?failed, "this node is not a member of a cluster yet");
+    }
+
+    /// The same as a sentence.
+    pub(crate) fn obstacle(&self, asked: &[SocketAddr], waits_for: Option<&str>) -> String {
+        let (awaited, failed) = self.awaited(asked, waits_for);
+        let sentence = waits_for.map_or_else(|| format!("it waits for {awaited}"), str::to_owned);
+        if failed.is_empty() { sentence } else { format!("{sentence} ({})", failed.join("; ")) }
+    }
+
+    /// What the node waits for, and why some of its links have failed.
+    fn awaited<'a>(&self, asked: &[SocketAddr], waits_for: Option<&'a str>) -> (&'a str, Vec<String>) {
+        let failure = |at: &SocketAddr| Some(format!("{at}: {}", self.answers.get(at)?.why));
+        let awaited = waits_for.unwrap_or(match asked.is_empty() {
+            true => {
+                "the address of another node. If every seed is this node itself, start it without --seed to found \
+                 a cluster, or with --expect-nodes on all nodes"
+            }
+            false => "a member of the cluster that admits it",
+        });
+        (awaited, asked.iter().filter_map(failure).take(8).collect())
     }
 }
 

@@ -20,6 +20,8 @@
 //! | `paused` | requests that wait while the cluster switches to the replicated log |
 //! | `control` | input and output of the control plane |
 //! | `backup_calls` | what nodes say to each other during a backup |
+//! | `shutdown_calls` | the same when the whole cluster is shut down |
+//! | `start_stage` | what a node that is starting waits for |
 //! | `history` | what the log says about new maps |
 //! | `directory` | a node's own files: its identity, its votes and the map |
 //! | `holdings` | which shards a data directory has |
@@ -50,7 +52,9 @@ pub(crate) mod requests;
 mod routes;
 pub(crate) mod seeds;
 mod sharing;
+pub(crate) mod shutdown_calls;
 mod standstill;
+pub(crate) mod start_stage;
 mod unlogged;
 pub(crate) mod view;
 

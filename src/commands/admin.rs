@@ -13,6 +13,7 @@
 //! | `TAKEOVER` | `OK`: this node votes alone, and the cluster goes on without the members that it cannot reach |
 //! | `REPLICATION LOG`, `REPLICATION-STATUS` | JSON: this node begins the switch to the log; how far that is |
 //! | `REPLICAS n` | `OK` when the map has that number of copies; the moves follow |
+//! | `SHUTDOWN [YES] [FORCE]` | JSON: which members stop; see `shutdown` |
 //! | `UPGRADE` | the cluster version, once it is this program's highest; older programs are then refused |
 //!
 //! An `id` is the number of a member, one of its two addresses, or the id of a node in 32 or 40 digits.
@@ -42,7 +43,7 @@ use crate::commands::advice::{
     advice, disk_full, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
 };
 use crate::commands::cluster::node_id;
-use crate::commands::{Answered, Refused, cost, lag, switch, view, word};
+use crate::commands::{Answered, Refused, cost, lag, shutdown, switch, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -56,7 +57,7 @@ const NEEDS_LOG: &str = "ERR only the replicated log can change the number of co
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
                      TAKEOVER | REPLICAS n | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | \
-                     COST order | HOTKEYS [count]";
+                     SHUTDOWN [YES] [FORCE] | COST order | HOTKEYS [count]";
 
 /// Runs `CLUSTER GRIDKV word …`; `args` begins with that word.
 pub(crate) async fn answer(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -86,6 +87,12 @@ fn cost_of(view: &NodeView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
 
 async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     match args {
+        [what, order] if word(what, "cost") && word(order, "shutdown") => {
+            out.bulk(shutdown::cost(core).await?.to_string().as_bytes());
+        }
+        [what, consent @ ..] if word(what, "shutdown") => {
+            out.bulk(shutdown::order(core, consent).await?.to_string().as_bytes());
+        }
         [what, order @ ..] if word(what, "cost") => {
             out.bulk(json!({ "cost": cost_of(view, order)? }).to_string().as_bytes());
         }

@@ -15,7 +15,7 @@ use gridkv_net::peer::{LinkCounters, Priority};
 use crate::cluster::NodeView;
 use crate::cluster::control::Gossiped;
 use crate::cluster::view::shard_counts;
-use crate::commands::{lag, saving, transports};
+use crate::commands::{lag, process_metrics, saving, transports};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page};
@@ -39,6 +39,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         "1 if the I/O driver is io_uring, 0 if it is poll.",
         u8::from(has_uring),
     );
+    process_metrics::write(&mut page, node.uptime).await;
     saving::write_metrics(core, &mut page).await;
     if core.cluster_part.borrow().is_some() {
         let (cores, logs): (Vec<_>, Vec<_>) = each_core(core, numbers).await.into_iter().flatten().unzip();

@@ -59,6 +59,10 @@ pub(crate) struct Process {
     pub(crate) id: u32,
     pub(crate) rss_bytes: u64,
     pub(crate) rss_peak_bytes: u64,
+    pub(crate) virtual_bytes: u64,
+    pub(crate) threads: u64,
+    /// In seconds, as the times below.
+    pub(crate) started_after_boot: f64,
     pub(crate) cpu_user: f64,
     pub(crate) cpu_system: f64,
     pub(crate) cpu_user_children: f64,
@@ -87,6 +91,9 @@ impl Process {
             id,
             rss_bytes: kilobytes("VmRSS:"),
             rss_peak_bytes: kilobytes("VmHWM:"),
+            virtual_bytes: kilobytes("VmSize:"),
+            threads: fields.get(20 - 3).and_then(|count| count.parse().ok()).unwrap_or(0),
+            started_after_boot: seconds(22),
             cpu_user: seconds(14),
             cpu_system: seconds(15),
             cpu_user_children: seconds(16),
@@ -706,6 +713,7 @@ mod tests {
         let process = Process::parse(77, status, stat);
         assert_eq!((process.rss_bytes, process.rss_peak_bytes), (1 << 20, 2 << 20));
         assert_eq!((process.cpu_user, process.cpu_system), (2.5, 1.5));
+        assert_eq!((process.threads, process.started_after_boot), (3, 10.0));
         assert_eq!((process.cpu_user_children, process.cpu_system_children), (0.05, 0.06));
         assert_eq!(Process::parse(1, "", ""), Process { id: 1, ..Process::default() });
         assert!(Process::read().rss_bytes > 0);

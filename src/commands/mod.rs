@@ -37,6 +37,7 @@
 //! | `saving`, `cluster_backup`, `backup_part` | snapshots; backups of a node, and of a cluster |
 //! | `lag` | how far replicas are behind, in the status and the metrics |
 //! | `switch` | `CLUSTER GRIDKV REPLICATION`: the switch to the replicated log |
+//! | `shutdown` | `CLUSTER GRIDKV SHUTDOWN`: stops the whole cluster |
 //! | `hot_keys` | `CLUSTER GRIDKV HOTKEYS` |
 //! | `cost` | what such a command costs in copies and data |
 
@@ -62,11 +63,13 @@ pub(crate) mod keys;
 pub(crate) mod lag;
 pub(crate) mod memory;
 pub(crate) mod pages;
+mod process_metrics;
 pub(crate) mod readiness;
 mod replication;
 mod restart;
 pub(crate) mod saving;
 pub(crate) mod scans;
+pub(crate) mod shutdown;
 pub(crate) mod slow;
 mod switch;
 mod transports;

@@ -7,13 +7,15 @@ use gridkv_net::signal::Signal;
 
 use crate::follow::CopyMark;
 
-/// Each fact is set once and never reset, except `in_trouble`, `keys_unusable` and `copy`. A count only grows.
+/// Each fact is set once and never reset, except `opening`, `in_trouble`, `keys_unusable` and `copy`. A count only
+/// grows.
 pub(crate) struct Lifecycle {
     /// One per core; a core checks this struct after its signal was posted.
     signals: Box<[Arc<Signal>]>,
     stop: AtomicBool,
     /// See [`Lifecycle::is_ready`].
     ready: AtomicBool,
+    opening: AtomicBool,
     in_trouble: AtomicBool,
     keys_unusable: AtomicBool,
     /// How many cores have answered their clients for the last time.
@@ -33,6 +35,7 @@ impl Lifecycle {
             signals,
             stop,
             ready,
+            opening: AtomicBool::new(false),
             in_trouble,
             keys_unusable: AtomicBool::new(false),
             answered,
@@ -87,7 +90,15 @@ impl Lifecycle {
     /// Whether clients may use this node: it was once found ready (a node that stands alone is ready
     /// from the start), it is not in trouble, and its data is whole.
     pub(crate) fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed) && !self.in_trouble.load(Ordering::Relaxed) && !self.copy.is_incomplete()
+        self.ready.load(Ordering::Relaxed)
+            && !self.opening.load(Ordering::Relaxed)
+            && !self.in_trouble.load(Ordering::Relaxed)
+            && !self.copy.is_incomplete()
+    }
+
+    /// Sets whether the ports are being opened. The node is not ready until every connection reaches a core.
+    pub(crate) fn set_opening(&self, opening: bool) {
+        self.opening.store(opening, Ordering::Relaxed);
     }
 
     /// Sets whether the node is cut off, has a wrong clock, or will stop.

@@ -1,6 +1,7 @@
 //! Prepares a cluster node before its cores start: its identity, what it remembers, and whom it asks.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
@@ -14,6 +15,7 @@ use crate::cluster::control::{self, EVENTS, Opening};
 use crate::cluster::directory::Opened;
 use crate::cluster::mode::choose_mode;
 use crate::cluster::seeds::Seeds;
+use crate::cluster::start_stage::StartStage;
 use crate::config::Config;
 use crate::node::address;
 use crate::node::platform::Patience;
@@ -44,8 +46,10 @@ pub(crate) fn prepare(
     client: Option<SocketAddr>,
     cores: usize,
     seed: u64,
+    stage: &Arc<StartStage>,
 ) -> Result<Option<Prepared>, Error> {
     let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
+    stage.enter("this node is looking up its own address and its seeds");
     let peer = patience.peer_port(cluster.peer_listen)?;
     if cluster.advertise.is_none() && peer.ip().is_unspecified() {
         cluster.advertise = Some(address::find(peer, &cluster.seeds)?);
@@ -128,6 +132,7 @@ pub(crate) fn prepare(
         data: config.data.as_ref().filter(|_| storage.lasts()).map(|data| data.dir.clone()),
         seed: clock::random_seed(),
         verdict: verdict_to,
+        stage: stage.clone(),
         events: events_to,
         returns: cluster.dir.is_some(),
         shutdown_timeout: cluster.shutdown_timeout,

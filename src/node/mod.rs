@@ -8,6 +8,7 @@ pub(crate) mod keys;
 pub(crate) mod launch;
 mod old_keys;
 pub(crate) mod platform;
+mod probes;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use gridkv_net::system::{AlarmEnds, alarm};
 use crate::clients::{ClientAddresses, Clients};
 use crate::clock;
 use crate::cluster::public_view::ViewPublisher;
+use crate::cluster::start_stage::StartStage;
 use crate::config::LinkProtection;
 use crate::config::settings::Facts;
 use crate::cores::inbox::{CoreInbox, CoreMessage, Listen};
@@ -39,6 +41,7 @@ use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
 use crate::node::launch::{ClusterStart, CoreStart};
 use crate::node::platform::Patience;
+use crate::node::probes::StartProbes;
 use crate::turn::watch;
 use crate::users::NodeUsers;
 use crate::{Config, Error, cores};
@@ -154,6 +157,11 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     let patience = Patience::new();
     let resp = config.listen.map(|addr| patience.port(addr)).transpose()?;
     let http = config.http.map(|addr| patience.port(addr)).transpose()?;
+    // The cores of any other node listen as soon as they run.
+    let listens_late = config.cluster.is_some() || config.data.is_some();
+    let stage = Arc::new(StartStage::default());
+    let probes = http.filter(|_| listens_late).map(|addr| StartProbes::open(addr, &config, stage.clone()));
+    let probes = probes.transpose().map_err(|e| Error::os("opening the HTTP port", e))?;
     let local = config.unixsocket.as_ref().map(|path| patience.local_socket(path, config.unixsocketperm));
     let local = local.transpose()?.map(Arc::new);
     let peer = config.cluster.as_ref().map(|cluster| cluster.peer_listen);
@@ -164,9 +172,10 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
         (0..cpus.len() as u16).try_for_each(|core| patience.udp_port(config.transport_address(peer, core)?))?;
     }
     let seed = config.seed.unwrap_or_else(clock::random_seed);
+    stage.enter("this node is opening its directory");
     let NodeFiles { member, place, logged_cluster } = NodeFiles::open(&config, &patience, seed)?;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
-    let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed)?;
+    let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed, &stage)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
     let seed = cluster.as_ref().and_then(|cluster| cluster.seed).unwrap_or(seed);
     // In a cluster or with core ports, shards follow the slots of Redis Cluster. Other nodes save that cost.
@@ -219,6 +228,7 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
         addresses: Mutex::new((patience.into_claims(), local.clone())),
     };
 
+    stage.enter(if place.is_some() { "this node is reading its data from disk" } else { "this node is starting" });
     let mut pulses = Vec::with_capacity(cpus.len());
     let ends = Mesh::build(&signals).into_iter().zip(receivers).zip(alarms).zip(threads);
     for (core, (((mesh, inbox), alarm), thread)) in ends.enumerate() {
@@ -282,10 +292,15 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
         }
     }
     if let Some(verdict) = verdict {
+        stage.enter("this node is not a member of a cluster yet");
         admission::wait(&verdict)?;
     }
-    if config.cluster.is_some() || config.data.is_some() {
+    if listens_late {
+        stage.enter("this node is opening its ports");
+        topology.lifecycle.set_opening(true);
         listen(&running.topology, addresses)?;
+        drop(probes);
+        topology.lifecycle.set_opening(false);
     }
     Ok(running)
 }

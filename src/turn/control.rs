@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::control::ControlInput;
-use crate::commands::backup_part;
+use crate::commands::{backup_part, shutdown};
 use crate::cores::gather::each_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
@@ -41,6 +41,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     }
     if let Some((conductor, id)) = orders.backup {
         executor::spawn_later(backup_part::take_part(core.clone(), conductor, id));
+    }
+    if orders.shutdown_report {
+        executor::spawn_later(shutdown::report(core.clone()));
     }
     for news in orders.news {
         (0..topology.cores()).for_each(|to| topology.post(to, CoreMessage::News(news.clone())));

@@ -1,16 +1,17 @@
 //! Calls: bytes that the driver of one member sends to that of another, as for a backup of the cluster.
 //!
-//! A call may be lost, and nothing answers or repeats it here. Only present lives send and receive them.
+//! A call may be lost, and nothing answers or repeats it here. Only present lives send and receive them. A program
+//! that speaks only cluster version 6 drops them.
 
 use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::NodeNo;
-use crate::map::{LOG_VERSION, MAX_MEMBERS, Member};
+use crate::map::{MAX_MEMBERS, Member};
 
-/// The present life with that number, if this life is a member and all programs know calls.
+/// The present life with that number, if this life is a member.
 fn partner(life: &OwnLife, no: NodeNo) -> Option<&Member> {
-    life.map_as_member().filter(|map| map.version >= LOG_VERSION)?.present().find(|member| member.no == no)
+    life.map_as_member()?.present().find(|member| member.no == no)
 }
 
 pub(super) fn send(life: &OwnLife, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {

@@ -108,7 +108,8 @@ pub enum Body {
     /// Precedes each status while a replica of the sender is in a full sync, though the map calls it complete. Only
     /// under the replicated log.
     Syncing,
-    /// Bytes from one member's driver for another's. The control plane does not read them. Version 7.
+    /// Bytes from one member's driver for another's. The control plane does not read them. Also sent at version 6,
+    /// where the sender must bear that an older program drops them.
     Call(Vec<u8>),
 }
 

@@ -379,7 +379,7 @@ impl Control {
     }
 
     /// Sends bytes to a member, which may be this one: see [`ControlOutput::calls`]. They may be lost, and always are
-    /// below cluster version 7.
+    /// if its program speaks only cluster version 6.
     pub fn call(&self, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
         calls::send(&self.life, to, bytes, out);
     }

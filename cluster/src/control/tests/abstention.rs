@@ -70,7 +70,7 @@ fn all_voters_that_restart_at_once_come_up() {
 }
 
 #[test]
-fn only_members_of_a_cluster_at_version_7_call_each_other() {
+fn only_members_call_each_other_at_any_cluster_version() {
     let (mut logged, mut old) = (on_disk(), World::default());
     old.three();
     let received = |world: &mut World| {
@@ -83,7 +83,7 @@ fn only_members_of_a_cluster_at_version_7_call_each_other() {
         got.calls
     };
     assert_eq!(received(&mut logged), [(NodeNo(1), vec![7])]);
-    assert_eq!(received(&mut old), []);
+    assert_eq!(received(&mut old), [(NodeNo(1), vec![7])]);
     restart(&mut logged, 2, 2);
     assert_eq!(received(&mut logged), []);
 }
