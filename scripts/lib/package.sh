@@ -37,7 +37,7 @@ lay_out() {
     done
     # Not all of deploy/, where an operator may keep passwords.
     cp -R --parents --no-preserve=mode README.md CHANGELOG.md SECURITY.md LICENSE-* docs \
-        deploy/{alerts.yml,embedded.yaml,gridkv.service,gridkv.toml} "$doc"
+        deploy/{alerts.yml,embedded.yaml,grafana,gridkv.service,gridkv.toml} "$doc"
     third_party "$machine" | gzip -9n >"$doc/THIRD-PARTY.gz"
 }
 
