@@ -3,7 +3,7 @@
 //! A record keeps its key, version and expiry, and the place of its value ([`crate::cold`]). Callers that read a value
 //! bring it into memory first. Not here: which values leave memory (`store/eviction.rs`).
 
-use super::{InMemory, place, walk};
+use super::memory::{InMemory, place, walk};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue};
 use crate::hash::{KeyHash, ShardId};
 use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};

@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use super::books::Shard;
 use super::{RemovalCause, ShardRole, Store};
 use crate::Millis;
-use crate::backend::{Backend, Chosen, TableHand, can_leave};
+use crate::backend::{Backend, BackendDispatch, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
@@ -180,7 +180,7 @@ impl Store {
 
     /// How often an entry was used, as far as the policy counts that. Asking is no use.
     pub(crate) fn uses(&self, hash: KeyHash, key: &[u8]) -> u8 {
-        let Chosen::InMemory(tables) = &self.backend else { return 0 };
+        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
         tables.record(hash, key).map_or(0, Record::uses)
     }
 
@@ -191,7 +191,7 @@ impl Store {
 
     pub(super) fn switch_eviction(&mut self) {
         let (policy, shared) = (self.policy(), self.eviction.shared);
-        let Chosen::InMemory(tables) = &mut self.backend else { return };
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { return };
         self.eviction.is_on = policy != EvictionPolicy::NoEviction && shared < self.shards.len();
         let samples = self.eviction.samples_reads && policy.counts_reads();
         tables.counts_uses = tables.is_tiered() || self.eviction.is_on && policy.counts_reads() || samples;
@@ -311,7 +311,7 @@ impl Store {
 
     /// Memory of the store without what grows when records go: the idle space between them, and the ghosts.
     fn used_bytes(&self) -> usize {
-        let Chosen::InMemory(tables) = &self.backend else { return 0 };
+        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
         self.memory_bytes().saturating_sub(tables.idle_bytes() + self.eviction.memory_bytes())
     }
 
@@ -328,7 +328,7 @@ impl Store {
 
     /// Frees some memory that no entry needs. False if there is none.
     fn free_idle(&mut self) -> bool {
-        let Chosen::InMemory(tables) = &mut self.backend else { return false };
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { return false };
         if tables.is_dropping() {
             tables.reclaim(MOVED_AT_ONCE);
             return true;
@@ -346,7 +346,7 @@ impl Store {
             (true, false) => (EvictionPolicy::AllkeysLfu, Leaving::Values),
             (true, true) => (EvictionPolicy::AllkeysLfu, Leaving::CleanValues),
         };
-        let Chosen::InMemory(tables) = &mut self.backend else { return false };
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { return false };
         let Eviction { hand, sample, leaving, keys, .. } = &mut self.eviction;
         let (is_sharded, shards) = (tables.is_sharded(), &self.shards);
         let is_open = |table: usize| {
@@ -447,7 +447,7 @@ impl Store {
     #[inline]
     pub(super) fn welcome(&mut self, hash: KeyHash, key: &[u8]) {
         if self.eviction.ghosts.returns(hash)
-            && let Chosen::InMemory(tables) = &mut self.backend
+            && let BackendDispatch::InMemory(tables) = &mut self.backend
         {
             tables.set_uses(hash, key, READS_OF_GHOST);
         }

@@ -3,7 +3,7 @@
 
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::Chosen;
+use crate::backend::BackendDispatch;
 use crate::hash::KeyHash;
 use crate::record::Record;
 
@@ -14,7 +14,7 @@ impl Store {
     /// How many of the first keys, [`READ_WINDOW`] at most, can be read without the disk. Prefetches their values.
     #[inline]
     pub fn count_in_memory<'k, K>(&self, keys: &[K], located: impl Fn(&K) -> (KeyHash, &'k [u8])) -> usize {
-        let Chosen::InMemory(tables) = &self.backend else { return keys.len().min(READ_WINDOW) };
+        let BackendDispatch::InMemory(tables) = &self.backend else { return keys.len().min(READ_WINDOW) };
         let candidates = tables.candidates::<READ_WINDOW>(keys.iter().map(|key| located(key).0));
         let is_in_memory = |(key, candidate): &(&K, Option<&Record>)| {
             let (hash, bytes) = located(key);
@@ -39,7 +39,7 @@ impl Store {
             let hashes = window.iter().map(|key| located(key).0);
             match &self.backend {
                 // These reads change no table, so the records stay where they were found.
-                Chosen::InMemory(tables) if !tables.counts_uses => {
+                BackendDispatch::InMemory(tables) if !tables.counts_uses => {
                     for (key, candidate) in window.iter().zip(&tables.candidates::<READ_WINDOW>(hashes)) {
                         let (hash, bytes) = located(key);
                         if !put(key, Ok(self.reads.value_at(*candidate, tables, hash, bytes, now))) {

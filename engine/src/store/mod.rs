@@ -58,7 +58,7 @@ mod walk;
 use std::ops::Range;
 
 use crate::Millis;
-use crate::backend::{Backend, BackendConfig, BackendError, Chosen, EntryFacts, InMemory, Old, ValuePart};
+use crate::backend::{Backend, BackendConfig, BackendDispatch, BackendError, EntryFacts, InMemory, Old, ValuePart};
 use crate::changes::ChangeTracker;
 use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
@@ -223,7 +223,7 @@ pub struct Store {
     config: StoreConfig,
     /// The lowest and the highest hash of its shards.
     hashes: (KeyHash, KeyHash),
-    backend: Chosen,
+    backend: BackendDispatch,
     clock: Clock,
     shards: Vec<Shard>,
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
@@ -284,7 +284,7 @@ impl Store {
             longest_write: config.max_value,
             largest_entry: limit::largest_entry(limit),
             config,
-            backend: Chosen::new(backend),
+            backend: BackendDispatch::new(backend),
             clock,
             changes: None,
             keeps_expired: false,
@@ -394,7 +394,7 @@ impl Store {
     /// Backends are never asked for shards of another core. Those in memory check that themselves, at no cost.
     #[inline]
     fn may_prefetch(&self, hash: KeyHash) -> bool {
-        matches!(self.backend, Chosen::InMemory(_)) || self.owns(hash)
+        matches!(self.backend, BackendDispatch::InMemory(_)) || self.owns(hash)
     }
 
     /// The live entry under a key; counts as a hit or a miss.
@@ -417,24 +417,26 @@ impl Store {
     /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     #[inline(always)]
     pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if self.reads.doomed.is_some() || !matches!(&self.backend, Chosen::InMemory(tables) if !tables.counts_uses) {
+        if self.reads.doomed.is_some()
+            || !matches!(&self.backend, BackendDispatch::InMemory(tables) if !tables.counts_uses)
+        {
             return self.settled_value(hash, key, now);
         }
-        let Chosen::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
         Ok(self.reads.value_at(tables.candidate(hash), tables, hash, key, now))
     }
 
     #[cold]
     #[inline(never)]
     fn settled_value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if matches!(self.backend, Chosen::Other(_)) {
+        if matches!(self.backend, BackendDispatch::Other(_)) {
             return Ok(self.get(hash, key, now).map(|entry| entry.value));
         }
         self.settle(now);
         if self.is_tiered() && self.is_cold(hash, key) {
             self.bring(hash, key)?;
         }
-        let Chosen::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
         Ok(self.reads.value(tables.read(hash, key), hash, key, now))
     }
 
@@ -540,7 +542,7 @@ impl Store {
             return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
         }
         if expires_at == 0
-            && let Chosen::InMemory(tables) = &mut self.backend
+            && let BackendDispatch::InMemory(tables) = &mut self.backend
             && let Some(old) = tables.overwrite(hash, key, value, version)
         {
             self.account_overwrite(hash, old, version);
@@ -559,7 +561,7 @@ impl Store {
             self.save_entry(shard, hash, key);
         }
         if meta.expires_at == 0
-            && let Chosen::InMemory(tables) = &mut self.backend
+            && let BackendDispatch::InMemory(tables) = &mut self.backend
             && let Some(old) = tables.overwrite(hash, key, value, meta.version)
         {
             self.account_overwrite(hash, old, meta.version);

@@ -7,7 +7,7 @@
 
 use super::recording::UndoEntry;
 use super::{Store, StoreError};
-use crate::backend::{Backend, BackendError, Chosen, ValuePart};
+use crate::backend::{Backend, BackendDispatch, BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::{Changes, JournalChange};
 use crate::record::{MAX_VALUE_LEN, Meta};
@@ -86,7 +86,7 @@ impl Store {
                 self.clock.resume(meta.version.hlc);
                 if meta.expires_at == 0
                     && !meta.tombstone
-                    && let Chosen::InMemory(tables) = &mut self.backend
+                    && let BackendDispatch::InMemory(tables) = &mut self.backend
                     && let Some(old) = tables.overwrite(hash, key, value, meta.version)
                 {
                     self.account_overwrite(hash, old, meta.version);

@@ -4,7 +4,7 @@
 
 use super::Store;
 use super::limit::RECLAIMED_AT_ONCE;
-use crate::backend::Chosen;
+use crate::backend::BackendDispatch;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, ShardId};
 
@@ -22,7 +22,7 @@ impl Store {
     /// Bytes in use, without those that [`Store::tidy`] can free.
     #[inline]
     pub fn needed_bytes(&self) -> u64 {
-        let idle = if let Chosen::InMemory(tables) = &self.backend { tables.idle_bytes() } else { 0 };
+        let idle = if let BackendDispatch::InMemory(tables) = &self.backend { tables.idle_bytes() } else { 0 };
         (self.memory_bytes() - idle) as u64
     }
 
@@ -63,14 +63,14 @@ impl Store {
 
     /// The hashes of the keys that were read since the last call: one for each read, up to a thousand or so.
     pub fn take_read_samples(&mut self) -> Vec<KeyHash> {
-        let Chosen::InMemory(tables) = &mut self.backend else { return Vec::new() };
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { return Vec::new() };
         tables.read_samples.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Counts a read that another replica has served as a use of the entry with that hash, if this store has one.
     pub fn count_use(&mut self, hash: KeyHash) {
         let owns = self.owns(hash);
-        if let Chosen::InMemory(tables) = &mut self.backend
+        if let BackendDispatch::InMemory(tables) = &mut self.backend
             && tables.counts_uses
             && owns
         {

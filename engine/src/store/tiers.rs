@@ -8,7 +8,7 @@
 //! Not here: the files ([`crate::disk`]), and commands that wait (the driver).
 
 use super::{Store, StoreError};
-use crate::backend::{BackendError, Chosen, InMemory, WantedEntries, Warmed};
+use crate::backend::{BackendDispatch, BackendError, InMemory, WantedEntries, Warmed};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
 use crate::hash::KeyHash;
 
@@ -29,7 +29,7 @@ impl Store {
     #[inline]
     pub(super) fn tiered(&mut self) -> Option<&mut InMemory> {
         match &mut self.backend {
-            Chosen::InMemory(tables) if tables.is_tiered() => Some(tables),
+            BackendDispatch::InMemory(tables) if tables.is_tiered() => Some(tables),
             _ => None,
         }
     }
@@ -37,7 +37,7 @@ impl Store {
     /// Whether values may be on disk only.
     #[inline]
     pub fn is_tiered(&self) -> bool {
-        matches!(&self.backend, Chosen::InMemory(tables) if tables.is_tiered())
+        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.is_tiered())
     }
 
     /// Sets who keeps the values that leave memory. Before that, none leaves.
@@ -60,7 +60,7 @@ impl Store {
     /// Whether the value of a key is only on disk. Changes nothing.
     #[inline]
     pub fn is_cold(&self, hash: KeyHash, key: &[u8]) -> bool {
-        matches!(&self.backend, Chosen::InMemory(tables) if tables.is_cold(tables.candidate(hash), hash, key))
+        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.is_cold(tables.candidate(hash), hash, key))
     }
 
     /// The length of a key's value, if that is only on disk.
@@ -188,7 +188,7 @@ impl Store {
 
     /// Bytes that the values on disk take there.
     pub fn cold_bytes(&self) -> u64 {
-        if let Chosen::InMemory(tables) = &self.backend { tables.tier_size().placed } else { 0 }
+        if let BackendDispatch::InMemory(tables) = &self.backend { tables.tier_size().placed } else { 0 }
     }
 
     /// Reads a value that an entry once had. Waits for the disk.
@@ -217,7 +217,7 @@ impl Store {
 
     /// Whether enough values are in memory to make room by moving them to disk.
     pub(super) fn has_values_to_move(&self) -> bool {
-        let Chosen::InMemory(tables) = &self.backend else { return false };
+        let BackendDispatch::InMemory(tables) = &self.backend else { return false };
         tables.tier_size().held > self.max_memory() >> LEAST_FOR_VALUES
     }
 

@@ -7,7 +7,7 @@
 
 use super::Store;
 use crate::Millis;
-use crate::backend::Chosen;
+use crate::backend::BackendDispatch;
 use crate::hash::KeyHash;
 use crate::hot::{KeyHeat, KeyUse};
 use crate::record::MOST_READS;
@@ -30,7 +30,7 @@ impl Store {
         self.heat.add(hash, key, KeyUse::Read, f64::from(count));
         let is_live = self.exists(hash, key, now);
         let uses = count.saturating_add(self.uses(hash, key).into()).min(MOST_READS.into());
-        if let Chosen::InMemory(tables) = &mut self.backend
+        if let BackendDispatch::InMemory(tables) = &mut self.backend
             && tables.counts_uses
             && is_live
         {
