@@ -13,12 +13,13 @@
 //!            after  7 0 0:u16 length:u64             begins a log: the one before was that long
 //!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only
 //!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs of format 2 only
+//!            edits 11 as put; the value is a change of a collection (`collection/change.rs`)
 //!   frame    "GKVF" len:u32 check:u64 position:u64 synced:u64 hlc:u64, then `len` bytes of records
 //! ```
 //!
 //! All numbers are little endian. Records are **absolute**: each gives the state after the change. So a snapshot
 //! may be taken while entries change: the snapshot plus all changes since its start give the state after the last
-//! change.
+//! change. Edits are the exception: they name the version that they build on, and are skipped on any other.
 //!
 //! `check` is the xxh3 of the frame, header included, seeded with a number specific to the file. `position` is the
 //! offset of the frame. `synced` is the length of the file that was known to be on disk when the frame was made.
@@ -31,6 +32,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cold::ColdPlace;
+use crate::collection::CollectionChange;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
@@ -50,6 +52,9 @@ const EXPIRES: u8 = 1;
 const TOMBSTONE: u8 = 2;
 /// The kind of a note.
 const NOTE: u8 = 10;
+const EDITS: u8 = 11;
+/// A `Patch` at this offset, which no string has, is a [`CollectionChange`]. The released enum can gain no variant.
+pub const OF_COLLECTION: u32 = u32::MAX;
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +134,11 @@ impl JournalChange<'_> {
             JournalChange::Meta { key, meta } => {
                 described(to, 2, key, 0, meta);
                 to.extend_from_slice(key);
+            }
+            JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } => {
+                described(to, EDITS, key, bytes.len(), meta);
+                to.extend_from_slice(key);
+                to.extend_from_slice(bytes);
             }
             JournalChange::Patch { key, at, bytes, meta } => {
                 described(to, 3, key, bytes.len(), meta);
@@ -267,12 +277,12 @@ impl<'a> Changes<'a> {
         let &[kind, flags] = self.take(2)? else { unreachable!("two bytes") };
         let number = self.u16()?;
         Ok(match kind {
-            1..=3 | 9 => {
+            1..=3 | 9 | EDITS => {
                 if usize::from(number) > MAX_KEY_LEN {
                     return Err(MalformedChange("its key is too long"));
                 }
                 let len = self.u32()? as usize;
-                if len > MAX_VALUE_LEN {
+                if len > MAX_VALUE_LEN && kind != EDITS {
                     return Err(MalformedChange("its value is too long"));
                 }
                 if flags & !(EXPIRES | TOMBSTONE) != 0 {
@@ -294,8 +304,12 @@ impl<'a> Changes<'a> {
                 match kind {
                     1 if meta.tombstone && len > 0 => return Err(MalformedChange("it is a tombstone with a value")),
                     1 => JournalChange::Put { key, value: bytes, meta },
-                    2 | 3 if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
+                    _ if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
                     2 => JournalChange::Meta { key, meta },
+                    EDITS => Some(CollectionChange::record(key, bytes, meta))
+                        .filter(|record| CollectionChange::of(record).is_some())
+                        .ok_or(MalformedChange("its type is unknown"))?,
+                    _ if at == OF_COLLECTION => return Err(MalformedChange("it begins behind any value")),
                     _ => JournalChange::Patch { key, at, bytes, meta },
                 }
             }
@@ -432,6 +446,12 @@ impl Journal {
             keep(&mut self.records);
             self.records.clear();
         }
+    }
+
+    /// Whether [`Journal::note`] collects.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.on
     }
 
     /// Adds a change.

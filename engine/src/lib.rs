@@ -18,6 +18,7 @@
 //! | `arena` | where that memory comes from, and how it is freed |
 //! | `table` | how entries are found, and how a table grows without a pause |
 //! | [`journal`] | the format of recorded changes |
+//! | [`collection`] | the structure of hashes, lists, sets, sorted sets and streams, and their edits |
 //! | [`backend`] | where entries are stored, behind one trait |
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
@@ -32,6 +33,7 @@ mod arena;
 pub mod backend;
 pub mod changes;
 pub mod cold;
+pub mod collection;
 pub mod command;
 pub mod database;
 pub mod digest;

@@ -12,6 +12,8 @@
 //! place is set, the value is only there: the record ends with the place, and `value_len` is the length on disk.
 //! Values of exactly 2^29 bytes, the longest ones, have only bit 29 in `value_len`, and never a place.
 //!
+//! A tombstone has no length. Its bit with a length marks a collection, whose [`Entry`] shows an empty value.
+//!
 //! Each record is owned by exactly one table slot, which may move it (`arena.rs`). A new value is written in place
 //! if it needs a block of the same size; otherwise a new record is made. All `unsafe` code that reads and writes
 //! these bytes is in this file.
@@ -22,6 +24,7 @@ use std::ptr::NonNull;
 use crate::Millis;
 use crate::arena::{self, Arena, block_size};
 use crate::cold::ColdPlace;
+use crate::collection::CollectionKind;
 use crate::hlc::{Hlc, Version};
 
 /// Longest key, in bytes.
@@ -111,6 +114,62 @@ impl Record {
             at.add(from + key.len()).copy_from_nonoverlapping(NonNull::from(value).cast(), value.len());
         }
         record
+    }
+
+    /// The record of a collection whose value consists of these parts.
+    pub(crate) fn of_collection(arena: &Arena, key: &[u8], parts: [&[u8]; 2], meta: Meta) -> Record {
+        let mut record = Record(arena.take(size(key.len(), parts[0].len() + parts[1].len(), meta.expires_at != 0)));
+        // SAFETY: the block has room for this header, the key and both parts, which come from elsewhere.
+        unsafe {
+            record.write_collection(key.len(), parts, meta);
+            record.block().add(record.key_at()).copy_from_nonoverlapping(NonNull::from(key).cast(), key.len());
+        }
+        record
+    }
+
+    /// As [`Record::overwrite`], with the value of a collection.
+    #[inline]
+    pub(crate) fn overwrite_collection(&mut self, parts: [&[u8]; 2], meta: Meta) -> bool {
+        let fits = self.has_block_for(parts[0].len() + parts[1].len(), meta);
+        if fits {
+            // SAFETY: that was just checked.
+            unsafe { self.write_collection(self.key_len(), parts, meta) };
+        }
+        fits
+    }
+
+    /// # Safety
+    /// The block has the size for this header, a key of that length and both parts.
+    #[inline]
+    unsafe fn write_collection(&mut self, key_len: usize, [first, second]: [&[u8]; 2], meta: Meta) {
+        let len = first.len() + second.len();
+        debug_assert!((1..MAX_VALUE_LEN).contains(&len) && key_len <= MAX_KEY_LEN && !meta.tombstone);
+        self.write_header(key_len, len | TOMBSTONE as usize, meta);
+        // SAFETY: the caller promises the room, and `self` is borrowed mutably, so the parts lie elsewhere.
+        unsafe {
+            let at = self.block().add(self.key_at() + key_len);
+            at.copy_from_nonoverlapping(NonNull::from(first).cast(), first.len());
+            at.add(first.len()).copy_from_nonoverlapping(NonNull::from(second).cast(), second.len());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_collection(&self) -> bool {
+        self.len_word() & !HAS_EXPIRY > TOMBSTONE
+    }
+
+    /// The value, if it is a collection's.
+    #[inline]
+    pub(crate) fn collection_value(&self) -> Option<&[u8]> {
+        let (from, len) = (self.key_at() + self.key_len(), (self.len_word() & LEN) as usize);
+        // SAFETY: `write_collection` wrote that many bytes there, and `self` is borrowed.
+        self.is_collection().then(|| unsafe { std::slice::from_raw_parts(self.block().add(from).as_ptr(), len) })
+    }
+
+    /// `None` for a string or a tombstone.
+    #[inline]
+    pub(crate) fn collection_kind(&self) -> Option<CollectionKind> {
+        CollectionKind::from_number(self.collection_value()?.last()? >> 4)
     }
 
     /// The start of its memory.
@@ -284,7 +343,7 @@ impl Record {
         own == key
     }
 
-    /// The value, unless the record is a tombstone or has expired at `now`.
+    /// The value, unless the record is a tombstone or a collection, or has expired at `now`.
     #[inline]
     pub(crate) fn live_value(&self, now: Millis) -> Option<&[u8]> {
         let len = self.len_word();
@@ -311,7 +370,7 @@ impl Record {
 
     /// Whether it is a recorded delete.
     pub(crate) fn is_tombstone(&self) -> bool {
-        self.len_word() & TOMBSTONE != 0
+        self.len_word() & !HAS_EXPIRY == TOMBSTONE
     }
 
     /// Unix milliseconds after which the entry is gone; 0 = never.
@@ -331,7 +390,7 @@ impl Record {
         if len & PLACED != 0 && is_placed(len) {
             return self.placed_entry();
         }
-        let (key_len, value_len) = (self.key_len(), (len & LEN) as usize);
+        let (key_len, value_len) = (self.key_len(), if len & TOMBSTONE == 0 { (len & LEN) as usize } else { 0 });
         let has_expiry = len & HAS_EXPIRY != 0;
         let from = HEADER + if has_expiry { 8 } else { 0 };
         // SAFETY: `new` wrote header, expiry when flagged, key and value at those places; `self` is borrowed.
@@ -342,7 +401,7 @@ impl Record {
                 value: std::slice::from_raw_parts(key.add(key_len).as_ptr(), value_len),
                 version: self.version(),
                 expires_at: self.expires_at(),
-                tombstone: len & TOMBSTONE != 0,
+                tombstone: self.is_tombstone(),
             }
         }
     }
@@ -395,18 +454,20 @@ impl Record {
     /// returns false.
     #[inline]
     pub(crate) fn overwrite(&mut self, value: &[u8], meta: Meta) -> bool {
-        if self.len_word() & PLACED != 0 {
-            return false;
-        }
-        let key = self.key_len();
-        let has_expiry = self.len_word() & HAS_EXPIRY != 0;
-        let block = block_size(size(key, value.len(), has_expiry));
-        if has_expiry != (meta.expires_at != 0) || block != block_size(self.size()) {
+        if !self.has_block_for(value.len(), meta) {
             return false;
         }
         self.write_header(self.key_len(), value.len(), meta);
         self.value_mut().copy_from_slice(value);
         true
+    }
+
+    #[inline]
+    fn has_block_for(&self, value_len: usize, meta: Meta) -> bool {
+        let has_expiry = self.len_word() & HAS_EXPIRY != 0;
+        self.len_word() & PLACED == 0
+            && has_expiry == (meta.expires_at != 0)
+            && block_size(size(self.key_len(), value_len, has_expiry)) == block_size(self.size())
     }
 
     /// As [`Record::overwrite`], for a record that has no expiry and gets none. Returns the old version.

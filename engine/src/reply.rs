@@ -33,6 +33,11 @@ pub trait Reply {
     /// Text meant for people; in RESP2 a byte string.
     fn verbatim(&mut self, text: &str);
 
+    /// Whether the client speaks RESP3, where some replies have another shape.
+    fn is_resp3(&self) -> bool {
+        false
+    }
+
     /// The status `OK`.
     fn ok(&mut self) {
         self.simple("OK");

@@ -1,12 +1,14 @@
 //! The backends of this crate: tables of records in memory, with a journal if they are kept on disk.
 //!
-//! Not here: values that are only on disk (`tiered.rs`).
+//! Not here: values that are only on disk (`tiered.rs`), and collections (`collections.rs`).
 
 use std::rc::Rc;
 
+use super::collections::LargeCollections;
 use super::tiered::{Tier, TierSize, no_keeper};
 use super::{Backend, BackendConfig, BackendError, EntryFacts, Old, ValuePart};
 use crate::arena::Arena;
+use crate::collection::CollectionPages;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Journal, JournalChange};
@@ -41,6 +43,7 @@ pub struct InMemory {
     pub(super) journal: Option<Box<Journal>>,
     /// For values that may leave memory.
     pub(super) tier: Option<Box<Tier>>,
+    pub(crate) large: LargeCollections,
     /// Memory for the buckets and the records of all tables. Declared last, so that it is dropped after them.
     buckets: Rc<Arena>,
     pub(super) arena: Arena,
@@ -85,6 +88,7 @@ impl InMemory {
             read_samples: None,
             journal: None,
             tier: None,
+            large: LargeCollections::default(),
             buckets,
             arena,
         }
@@ -319,7 +323,7 @@ impl Backend for InMemory {
     #[inline]
     fn put(
         &mut self,
-        _: ShardId,
+        shard: ShardId,
         hash: KeyHash,
         key: &[u8],
         value: &[u8],
@@ -329,6 +333,7 @@ impl Backend for InMemory {
         let at = self.index(hash);
         let table = &mut self.tables[at];
         if let Some(record) = table.get_mut(hash, key) {
+            self.large.release(shard, record);
             let before = old(record);
             let size = self.tier.as_ref().map(|_| TierSize::of(record));
             if !record.overwrite(value, meta) {
@@ -355,7 +360,7 @@ impl Backend for InMemory {
 
     fn set_meta(&mut self, _: ShardId, hash: KeyHash, key: &[u8], meta: Meta) -> Result<Option<Meta>, BackendError> {
         let at = self.index(hash);
-        let Some(record) = self.tables[at].get_mut(hash, key) else { return Ok(None) };
+        let Some(record) = self.tables[at].get_mut(hash, key).filter(|it| !it.is_collection()) else { return Ok(None) };
         let before = record.meta();
         if !record.set_meta(meta) {
             record.replace(record.described(&self.arena, meta));
@@ -375,7 +380,7 @@ impl Backend for InMemory {
     ) -> Option<Meta> {
         self.bring(hash, key);
         let at = self.index(hash);
-        let record = self.tables[at].get_mut(hash, key)?;
+        let record = self.tables[at].get_mut(hash, key).filter(|it| !it.is_collection())?;
         let (size, was_placed) = (self.tier.as_ref().map(|_| TierSize::of(record)), record.place().is_some());
         if was_placed {
             // The value on disk is not the one that this makes.
@@ -410,12 +415,13 @@ impl Backend for InMemory {
         Some(before)
     }
 
-    fn remove(&mut self, _: ShardId, hash: KeyHash, key: &[u8]) -> Result<Option<Old>, BackendError> {
+    fn remove(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<Option<Old>, BackendError> {
         let table = self.table(hash);
         let before = table.memory_bytes();
         let Some(record) = table.remove(hash, key) else { return Ok(None) };
         let (after, is_empty) = (table.memory_bytes(), table.len() == 0);
         self.tables_bytes = self.tables_bytes + after - before;
+        self.large.release(shard, &record);
         if is_empty && after > SMALL_TABLE {
             self.drop_of(hash, RecordTable::take);
         }
@@ -475,6 +481,11 @@ impl Backend for InMemory {
         let mut left = limit;
         let mut change = |_, record: &Record| {
             let (key, meta) = (record.key(), record.meta());
+            if let Some(view) = self.view(shard, record) {
+                CollectionPages::new(view.freeze(), meta).show_all(key, look);
+                left = left.saturating_sub(1 + view.len() / 4);
+                return left > 0;
+            }
             look(match record.place() {
                 Some(place) => JournalChange::Cold { key, len: record.value_len() as u32, meta, place },
                 None => JournalChange::Put { key, value: record.entry().value, meta },
@@ -522,16 +533,17 @@ impl Backend for InMemory {
 
     #[inline]
     fn memory_bytes(&self) -> usize {
-        self.arena.memory_bytes() + self.tables_bytes + self.buckets.idle_bytes()
+        self.arena.memory_bytes() + self.tables_bytes + self.buckets.idle_bytes() + self.large.bytes
     }
 
     fn held_bytes(&self) -> usize {
-        self.arena.held_bytes() + self.tables_bytes.max(self.buckets.held_bytes())
+        self.arena.held_bytes() + self.tables_bytes.max(self.buckets.held_bytes()) + self.large.bytes
     }
 
     fn clear(&mut self, shard: ShardId) -> Result<(), BackendError> {
         let (first, bits) = (self.keyspace.first_hash(shard), self.keyspace.shards.bits());
         let whole = self.bits > 0;
+        self.large.clear(shard);
         self.drop_of(first, |table| if whole { table.take() } else { table.take_range(first, bits) });
         if self.is_tiered() {
             let at = self.index(first);
@@ -546,14 +558,15 @@ impl Backend for InMemory {
             return Ok(false);
         }
         debug_assert!(self.journal.is_none(), "what is journaled is cleared shard by shard");
+        self.large.clear_all();
         self.drop_of(KeyHash(0), RecordTable::take);
         Ok(true)
     }
 
     fn reclaim(&mut self, entries: usize) -> bool {
-        let mut looked = 0;
+        let (mut looked, has_nodes) = (0, self.large.reclaim(entries));
         while looked < entries {
-            let Some(table) = self.dropping.last_mut() else { return false };
+            let Some(table) = self.dropping.last_mut() else { return has_nodes };
             let before = table.memory_bytes();
             match table.dismantle() {
                 Some(records) => {
@@ -566,7 +579,7 @@ impl Backend for InMemory {
                 }
             }
         }
-        !self.dropping.is_empty()
+        has_nodes || !self.dropping.is_empty()
     }
 
     fn tidy(&mut self, entries: usize) -> bool {

@@ -13,6 +13,7 @@
 //!
 //! An embedding application can add its own with [`Registry::register`]; [`conformance::run`] tests it.
 
+mod collections;
 pub mod conformance;
 mod dispatch;
 mod memory;

@@ -64,7 +64,7 @@ impl TierSize {
 
 /// Whether the value is in memory and could be on disk instead.
 pub(crate) fn can_leave(record: &Record) -> bool {
-    !record.is_cold() && !record.is_tombstone() && (LEAST_COLD..MAX_VALUE_LEN).contains(&record.value_len())
+    !record.is_cold() && !record.is_collection() && (LEAST_COLD..MAX_VALUE_LEN).contains(&record.value_len())
 }
 
 impl Tier {

@@ -13,6 +13,8 @@ use crate::store::StoreError;
 pub(super) enum CommandFailure {
     /// The whole text with its prefix.
     Text(&'static str),
+    /// The same, if it names an argument.
+    Message(String),
     /// The expiry for the named command is not positive, or too large for milliseconds.
     ExpireTime(&'static str),
     /// An unknown option, for commands where Redis names it.
@@ -41,6 +43,7 @@ impl fmt::Display for CommandFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CommandFailure::Text(text) => f.write_str(text),
+            CommandFailure::Message(text) => f.write_str(text),
             CommandFailure::ExpireTime(command) => write!(f, "ERR invalid expire time in '{command}' command"),
             CommandFailure::Option(option) => write!(f, "ERR Unsupported option {option}"),
             CommandFailure::Store(error) => error.fmt(f),

@@ -28,6 +28,7 @@ mod flags;
 pub mod glob;
 pub mod introspect;
 mod keys;
+mod long;
 pub mod number;
 pub mod rights;
 pub mod scan;

@@ -64,7 +64,8 @@ const fn belongs(name: &[u8], container: &[u8]) -> bool {
 }
 
 /// Gives rows their ids and containers their subcommands.
-const fn number<const N: usize>(mut rows: [Spec; N]) -> [Spec; N] {
+const fn number<const N: usize>(rows: &[Spec]) -> [Spec; N] {
+    let mut rows = *rows.first_chunk::<N>().expect("so many rows");
     let mut at = 0;
     while at < N {
         rows[at].id = CommandId(at as u16);
@@ -81,8 +82,7 @@ const fn number<const N: usize>(mut rows: [Spec; N]) -> [Spec; N] {
 pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
 
 #[rustfmt::skip]
-#[expect(clippy::large_const_arrays, reason = "it is used while compiling, and is no part of the program")]
-const ROWS: [Spec; 168] = commands! {
+const ROWS: &[Spec] = &commands! {
     // Connection.
     "ping" -1 "fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers PONG, or what it was sent."
     "echo" 2 "loading stale fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers what it was sent."
@@ -262,6 +262,20 @@ const ROWS: [Spec; 168] = commands! {
     "waitaof" 4 "noscript" (0 0 0) "connection" Node, None; "generic" "7.2.0" "O(1)" "Waits until the primary and replicas have this connection's writes on disk."
     "changes" -2 "readonly noscript no_multi" (0 0 0) "keyspace blocking dangerous" Node, None; "generic" "7.2.0" "O(N) with N changes" "The changes of all keys behind a cursor."
     "delprefix" 2 "write noscript" (0 0 0) "keyspace dangerous" Node, None; "generic" "7.2.0" "O(N) with N keys in the database" "Removes all keys that begin with a prefix."
+
+    // Hashes.
+
+    // Lists.
+
+    // Sets.
+
+    // Sorted sets.
+
+    // Geo.
+
+    // HyperLogLog and SORT.
+
+    // Streams.
 };
 
 #[cfg(test)]

@@ -202,6 +202,11 @@ impl Store {
         }
     }
 
+    /// A random number for a command that picks elements.
+    pub fn draw(&mut self) -> u64 {
+        self.eviction.draw()
+    }
+
     /// Pauses eviction, or ends the pause: during a transaction no command may find fewer keys than the first one.
     pub fn hold_eviction(&mut self, is_held: bool) {
         self.eviction.is_held = is_held;

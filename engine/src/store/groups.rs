@@ -42,7 +42,7 @@ impl Store {
                 BackendDispatch::InMemory(tables) if !tables.counts_uses => {
                     for (key, candidate) in window.iter().zip(&tables.candidates::<READ_WINDOW>(hashes)) {
                         let (hash, bytes) = located(key);
-                        if !put(key, Ok(self.reads.value_at(*candidate, tables, hash, bytes, now))) {
+                        if !put(key, self.reads.value_at(*candidate, tables, hash, bytes, now)) {
                             return;
                         }
                     }

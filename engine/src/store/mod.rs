@@ -12,6 +12,7 @@
 //!
 //! | file | decides |
 //! |---|---|
+//! | `collections/` | how values that are no strings are read and written |
 //! | `limit.rs` | whether there is room for a write |
 //! | `eviction.rs` | how a full store makes room |
 //! | `tiers.rs` | which values are in memory, and which only on disk |
@@ -35,6 +36,7 @@
 
 mod backlog;
 mod books;
+mod collections;
 mod databases;
 mod eviction;
 mod expiry;
@@ -60,6 +62,7 @@ use std::ops::Range;
 use crate::Millis;
 use crate::backend::{Backend, BackendConfig, BackendDispatch, BackendError, EntryFacts, InMemory, Old, ValuePart};
 use crate::changes::ChangeTracker;
+use crate::collection::CollectionDraft;
 use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
@@ -76,6 +79,7 @@ use recording::Recordings;
 
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
+pub use collections::{CollectionWriter, Growth};
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
@@ -147,10 +151,12 @@ pub enum StoreError {
     /// A version from too far in the future: the sender's clock is wrong.
     #[error("ERR {0}")]
     Clock(#[from] TooFarAhead),
-    /// The backend failed.
-    #[error("ERR {0}")]
+    /// The backend failed, or a rule about types forbids it ([`StoreError::wrong_type`]).
+    #[error("{}", collections::reply_to(.0))]
     Backend(#[from] BackendError),
 }
+
+type FoundValue<'a> = Result<Option<&'a [u8]>, StoreError>;
 
 /// Counters and leftovers of reads.
 #[derive(Debug, Default)]
@@ -188,7 +194,7 @@ impl ReadCounts {
         hash: KeyHash,
         key: &[u8],
         now: Millis,
-    ) -> Option<&'a [u8]> {
+    ) -> FoundValue<'a> {
         match candidate {
             Some(record) if record.is_under(key) => self.value(candidate, hash, key, now),
             _ => self.searched_value(tables, hash, key, now),
@@ -197,24 +203,27 @@ impl ReadCounts {
 
     #[cold]
     #[inline(never)]
-    fn searched_value<'a>(&mut self, tables: &'a InMemory, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
+    fn searched_value<'a>(&mut self, tables: &'a InMemory, hash: KeyHash, key: &[u8], now: Millis) -> FoundValue<'a> {
         self.value(tables.record(hash, key), hash, key, now)
     }
 
     /// The value of a record, if it is live.
     #[inline(always)]
-    fn value<'a>(&mut self, found: Option<&'a Record>, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
+    fn value<'a>(&mut self, found: Option<&'a Record>, hash: KeyHash, key: &[u8], now: Millis) -> FoundValue<'a> {
         let Some(record) = found else {
             self.misses += 1;
-            return None;
+            return Ok(None);
         };
         let value = record.live_value(now);
         if value.is_some() {
             self.hits += 1;
+        } else if record.is_collection() && lives(record.meta(), now) {
+            self.hits += 1;
+            return Err(StoreError::wrong_type());
         } else {
             self.count_dead(hash, key, !record.is_tombstone());
         }
-        value
+        Ok(value)
     }
 }
 
@@ -251,6 +260,8 @@ pub struct Store {
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
     recordings: Recordings,
+    /// Its memory serves one edit of a collection after the other.
+    draft: Option<Box<CollectionDraft>>,
 }
 
 impl std::fmt::Debug for Store {
@@ -301,6 +312,7 @@ impl Store {
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
             recordings: Recordings::default(),
+            draft: None,
         };
         store.set_eviction(eviction);
         store
@@ -423,7 +435,7 @@ impl Store {
             return self.settled_value(hash, key, now);
         }
         let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
-        Ok(self.reads.value_at(tables.candidate(hash), tables, hash, key, now))
+        self.reads.value_at(tables.candidate(hash), tables, hash, key, now)
     }
 
     #[cold]
@@ -437,7 +449,7 @@ impl Store {
             self.bring(hash, key)?;
         }
         let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
-        Ok(self.reads.value(tables.read(hash, key), hash, key, now))
+        self.reads.value(tables.read(hash, key), hash, key, now)
     }
 
     /// The live entry under a key, without counting.
@@ -591,6 +603,10 @@ impl Store {
         if self.disk_full {
             return Err(self.refuse_for_disk());
         }
+        if let Some(kind) = self.kind_of(hash, key, now) {
+            self.write_collection(key, kind, Growth::NONE, now)?.expire_at(expires_at);
+            return Ok(true);
+        }
         let shard = self.shard_of(hash);
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
         if self.is_recorded(shard) {
@@ -620,6 +636,9 @@ impl Store {
     ) -> Result<usize, StoreError> {
         self.settle(now);
         let shard = self.shard_of(hash);
+        if self.kind_of(hash, key, now).is_some() {
+            return Err(StoreError::wrong_type());
+        }
         let known = self.describe(hash, key, now);
         let (len, expires_at) = known.map_or((None, 0), |known| (Some(known.value_len), known.meta.expires_at));
         let whole = part.end.max(len.unwrap_or(0));
@@ -682,6 +701,9 @@ impl Store {
         assert_ne!(from.1, to.1, "callers know that there is nothing to do");
         self.check(to.1, 0)?;
         self.settle(now);
+        if self.kind_of(from.0, from.1, now).is_some() {
+            return self.rename_collection(from, to, now);
+        }
         let Some(entry) = self.peek(from.0, from.1, now) else { return Ok(false) };
         let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
         let mut takes = Entry { key: to.1, ..entry }.footprint();
@@ -718,6 +740,12 @@ impl Store {
     fn write(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<(), StoreError> {
         let shard = self.shard_of(hash);
         let old = self.backend.put(shard, hash, key, value, meta)?.map(|old: Old| old.meta);
+        self.account_write(shard, hash, key, old, meta);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn account_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], old: Option<Meta>, meta: Meta) {
         self.account(shard, hash, old, Some(meta));
         self.account_key(shard, key, old, Some(meta));
         if old.is_none() && self.eviction.is_on {
@@ -726,7 +754,6 @@ impl Store {
         if meta.tombstone || old.is_some_and(|old| old.tombstone) {
             self.account_graves(shard, key, old, Some(meta));
         }
-        Ok(())
     }
 
     /// Removes an entry, leaving a tombstone if they are kept.

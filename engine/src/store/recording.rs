@@ -17,13 +17,17 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use slab::Slab;
+
 use super::backlog::SoloBacklog;
 use super::expiry::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::Backend;
+use crate::backend::{Backend, BackendDispatch};
+use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
+use crate::hlc::Version;
 use crate::journal::{Changes, JournalChange};
 use crate::record::prefetch_to_write;
 
@@ -87,7 +91,19 @@ pub(super) struct UndoEntry {
     /// Bytes of the inverse change.
     bytes: u32,
     /// The length of the value before. Only a `Patch` needs it: the change may have made the value longer.
+    /// From [`FROZEN`] on it names a frozen view instead.
     pub(super) value_len: u32,
+}
+
+/// Above the length of any value.
+const FROZEN: u32 = 1 << 31;
+
+impl UndoEntry {
+    /// The place in [`Recordings::frozen`] of the collection on which its inverse builds.
+    #[inline]
+    pub(super) fn frozen(&self) -> Option<usize> {
+        self.value_len.checked_sub(FROZEN).map(|place| place as usize)
+    }
 }
 
 /// The uncommitted changes of a shard.
@@ -159,6 +175,8 @@ pub(super) struct Recordings {
     changed: Vec<ShardId>,
     pub(super) backlog: Option<Box<SoloBacklog>>,
     pub(super) backlog_limit: usize,
+    /// Collections as they were before uncommitted changes.
+    pub(super) frozen: Slab<Collection>,
 }
 
 /// What the code that changes entries calls: `save_…` before a change, `note_…` after it.
@@ -201,6 +219,12 @@ impl Store {
         if self.has_backlog() {
             return;
         }
+        if let Some((view, meta)) = self.raw_collection(hash, key) {
+            let frozen = view.freeze();
+            let mut unedited = CollectionDraft::new(frozen.clone());
+            let inverse = CollectionChange::record(key, unedited.invert(Version::ZERO).0, meta);
+            return self.save_edits(shard, hash, inverse, Some(frozen));
+        }
         let inverse = match self.tiered().and_then(|tables| tables.cold_value(hash, key)) {
             Some((place, len, meta)) => JournalChange::Cold { key, len: len as u32, meta, place },
             None => match self.backend.get(shard, hash, key) {
@@ -209,6 +233,18 @@ impl Store {
             },
         };
         self.recordings.shards[usize::from(shard.0 - self.config.owned.start)].save(hash, inverse, 0);
+    }
+
+    /// Saves the inverse of a collection's change.
+    pub(super) fn save_edits(
+        &mut self,
+        shard: ShardId,
+        hash: KeyHash,
+        inverse: JournalChange<'_>,
+        frozen: Option<Collection>,
+    ) {
+        let place = frozen.map_or(0, |frozen| FROZEN as usize + self.recordings.frozen.insert(frozen));
+        self.recordings.shards[usize::from(shard.0 - self.config.owned.start)].save(hash, inverse, place);
     }
 
     /// Saves the metadata of a live entry, the length of its value, and what it has of these bytes.
@@ -335,9 +371,13 @@ impl Store {
     /// Drops the undo of the records up to this index.
     #[inline]
     pub fn commit(&mut self, shard: ShardId, index: u64) {
-        let Some(recording) = self.recording_mut(shard) else { return };
+        let Recordings { shards, frozen, .. } = &mut self.recordings;
+        let Some(recording) = shards.get_mut(usize::from(shard.0 - self.config.owned.start)) else { return };
         while let Some(entry) = recording.entries.front().filter(|entry| entry.index <= index) {
             recording.undo_start += entry.bytes as usize;
+            if let (Some(place), BackendDispatch::InMemory(tables)) = (entry.frozen(), &mut self.backend) {
+                tables.large.dropped.add(frozen.remove(place));
+            }
             recording.entries.pop_front();
         }
         recording.compact();
@@ -353,7 +393,10 @@ impl Store {
         let mut recording = std::mem::take(recording);
         let (mut result, mut undone, mut bytes) = (Ok(()), 0, 0);
         for (entry, inverse) in recording.inverses().take_while(|(entry, _)| entry.index > index) {
-            result = result.and(self.undo(shard, entry, inverse));
+            match entry.frozen().map(|place| self.recordings.frozen.remove(place)).zip(CollectionChange::of(&inverse)) {
+                Some((frozen, inverse)) => self.undo_from(frozen, entry.hash, inverse),
+                None => result = result.and(self.undo(shard, entry, inverse)),
+            }
             (undone, bytes) = (undone + 1, bytes + entry.bytes as usize);
         }
         recording.entries.truncate(recording.entries.len() - undone);

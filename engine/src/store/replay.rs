@@ -9,10 +9,10 @@ use super::recording::UndoEntry;
 use super::{Store, StoreError};
 use crate::backend::{Backend, BackendDispatch, BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
-use crate::journal::{Changes, JournalChange};
+use crate::journal::{Changes, JournalChange, OF_COLLECTION};
 use crate::record::{MAX_VALUE_LEN, Meta};
 
-fn misfit(why: &str) -> StoreError {
+pub(super) fn misfit(why: &str) -> StoreError {
     BackendError(format!("a change of the primary does not fit this replica: {why}")).into()
 }
 
@@ -102,6 +102,7 @@ impl Store {
                 self.account_key(shard, key, old, Some(meta));
                 Ok(())
             }
+            JournalChange::Patch { at: OF_COLLECTION, .. } => self.replay_edits(hash, change),
             JournalChange::Patch { key, at, bytes, meta } => {
                 self.clock.resume(meta.version.hlc);
                 self.bring(hash, key)?;
@@ -128,6 +129,9 @@ impl Store {
 
     /// The length of a value that is to be changed in part.
     fn length_for_change(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<usize, StoreError> {
+        if self.kind_of(hash, key, 0).is_some() {
+            return Err(misfit("its key has a collection"));
+        }
         let known = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone);
         known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
     }
@@ -172,6 +176,7 @@ impl Store {
                 let value = self.load_former(place, key, len)?;
                 return self.write_anew(entry.hash, key, &value, meta);
             }
+            JournalChange::Patch { at: OF_COLLECTION, .. } => return self.replay_edits(entry.hash, inverse),
             JournalChange::Patch { key, .. } => self.bring(entry.hash, key)?,
             _ => {}
         }

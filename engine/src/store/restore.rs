@@ -11,10 +11,11 @@ use super::limit::RECLAIMED_AT_ONCE;
 use super::tiers::unreadable;
 use super::{Store, StoreError};
 use crate::backend::{Backend, BackendError, ValuePart};
+use crate::collection::CollectionChange;
 use crate::database::is_marked;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
-use crate::journal::JournalChange;
+use crate::journal::{JournalChange, OF_COLLECTION};
 use crate::record::MAX_VALUE_LEN;
 
 impl Store {
@@ -33,6 +34,9 @@ impl Store {
             JournalChange::Meta { key, meta } => {
                 let hash = self.locate(key);
                 self.backend.set_meta(self.shard_of(hash), hash, key, meta)?;
+            }
+            JournalChange::Patch { at: OF_COLLECTION, .. } => {
+                CollectionChange::of(&change).map_or(Ok(()), |change| self.restore_edits(change))?;
             }
             JournalChange::Patch { key, at, bytes, meta } => {
                 let hash = self.locate(key);

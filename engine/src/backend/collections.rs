@@ -1,0 +1,190 @@
+//! Collections in the backends of this crate: a packed one is its record's value, a large one has a place beside it.
+//!
+//! The value of a large collection's record is `place:u32 flags:u8`, with the kind in the high four bits of the flags,
+//! as in a leaf. Each shard has its own places, so that it is cleared without a walk. A dropped collection counts as
+//! free at once, and [`Backend::reclaim`](super::Backend::reclaim) frees it.
+//!
+//! Not here: the journal's records of collections, which the store notes (`store/collections.rs`).
+
+use slab::Slab;
+
+use super::InMemory;
+use super::tiered::TierSize;
+use crate::collection::{Collection, CollectionKind, CollectionView, DroppedNodes, LeafView};
+use crate::hash::{KeyHash, ShardId};
+use crate::record::{Meta, Record};
+
+/// In the last byte of a value; no leaf has it.
+const LARGE: u8 = 8;
+/// Nodes that a write frees, so that freeing keeps up with any load.
+const FREED_BY_WRITE: usize = 16;
+
+/// The place of a large collection.
+#[inline]
+fn place_of(record: &Record) -> Option<usize> {
+    match *record.collection_value()? {
+        [a, b, c, d, flags] if flags & LARGE != 0 => Some(u32::from_le_bytes([a, b, c, d]) as usize),
+        _ => None,
+    }
+}
+
+#[inline]
+fn bytes_of(collection: &Collection) -> usize {
+    collection.view().memory_bytes() + size_of::<Collection>()
+}
+
+#[derive(Debug, Default)]
+struct ShardCollections {
+    /// A place is empty while a draft has its collection.
+    places: Slab<Option<Collection>>,
+    bytes: usize,
+}
+
+/// The large collections of a backend.
+#[derive(Debug, Default)]
+pub(crate) struct LargeCollections {
+    /// By the number of the shard, as far as needed.
+    shards: Vec<ShardCollections>,
+    pub(super) bytes: usize,
+    /// Those of cleared shards.
+    cleared: Vec<slab::IntoIter<Option<Collection>>>,
+    pub(crate) dropped: DroppedNodes,
+}
+
+impl LargeCollections {
+    #[inline]
+    fn take(&mut self, shard: ShardId, place: usize) -> Option<Collection> {
+        let shard = &mut self.shards[usize::from(shard.0)];
+        let collection = shard.places[place].take()?;
+        let bytes = bytes_of(&collection);
+        (shard.bytes, self.bytes) = (shard.bytes - bytes, self.bytes - bytes);
+        Some(collection)
+    }
+
+    /// Puts a collection into its place, or into a new one.
+    #[inline]
+    fn put(&mut self, shard: ShardId, place: Option<usize>, collection: Collection) -> usize {
+        if let Some(replaced) = place.and_then(|place| self.take(shard, place)) {
+            self.dropped.add(replaced);
+        }
+        if self.shards.len() <= usize::from(shard.0) {
+            self.shards.resize_with(usize::from(shard.0) + 1, ShardCollections::default);
+        }
+        let (shard, bytes) = (&mut self.shards[usize::from(shard.0)], bytes_of(&collection));
+        (shard.bytes, self.bytes) = (shard.bytes + bytes, self.bytes + bytes);
+        let place = place.unwrap_or_else(|| shard.places.insert(None));
+        shard.places[place] = Some(collection);
+        place
+    }
+
+    /// Call it before a record is replaced or removed.
+    #[inline]
+    pub(super) fn release(&mut self, shard: ShardId, record: &Record) {
+        if record.is_collection() {
+            self.release_place(shard, record);
+        }
+    }
+
+    #[inline(never)]
+    fn release_place(&mut self, shard: ShardId, record: &Record) {
+        let Some(place) = place_of(record) else { return };
+        self.take(shard, place).into_iter().for_each(|collection| self.dropped.add(collection));
+        let places = &mut self.shards[usize::from(shard.0)].places;
+        places.remove(place);
+        if places.is_empty() {
+            *places = Slab::new();
+        }
+    }
+
+    pub(super) fn clear(&mut self, shard: ShardId) {
+        if let Some(shard) = self.shards.get_mut(usize::from(shard.0)).map(std::mem::take).filter(|it| it.bytes > 0) {
+            self.bytes -= shard.bytes;
+            self.cleared.push(shard.places.into_iter());
+        }
+    }
+
+    pub(super) fn clear_all(&mut self) {
+        (0..self.shards.len()).for_each(|shard| self.clear(ShardId(shard as u16)));
+    }
+
+    /// Frees about so many nodes. Returns whether there are more.
+    #[inline]
+    pub(super) fn reclaim(&mut self, nodes: usize) -> bool {
+        for _ in 0..nodes.div_ceil(FREED_BY_WRITE) {
+            match self.cleared.last_mut().map(Iterator::next) {
+                Some(Some((_, collection))) => collection.into_iter().for_each(|it| self.dropped.add(it)),
+                Some(None) => _ = self.cleared.pop(),
+                None => break,
+            }
+        }
+        !self.dropped.is_empty() && self.dropped.free(nodes) || !self.cleared.is_empty()
+    }
+}
+
+impl InMemory {
+    /// The collection of one of its records.
+    #[inline]
+    pub(crate) fn view<'a>(&'a self, shard: ShardId, record: &'a Record) -> Option<CollectionView<'a>> {
+        Some(match place_of(record) {
+            Some(place) => self.large.shards[usize::from(shard.0)].places[place].as_ref()?.view(),
+            None => CollectionView::packed(LeafView::new(record.collection_value()?), self.keyspace.seed),
+        })
+    }
+
+    /// Puts the collection of a key into `into`, to be edited: a copy of a packed one, or a large one itself. In that
+    /// case it returns what `into` had, and the key must get a collection back, or be removed, before it is read.
+    #[inline]
+    pub(crate) fn lend_collection(&mut self, hash: KeyHash, key: &[u8], into: &mut Collection) -> Option<Collection> {
+        let record = self.record(hash, key).expect("the caller has seen it");
+        let Some(place) = place_of(record) else {
+            into.load(LeafView::new(record.collection_value().expect("the caller has seen it")));
+            return None;
+        };
+        self.large.take(self.keyspace.shard(hash), place).map(|large| std::mem::replace(into, large))
+    }
+
+    /// Stores a collection under a key, and notes nothing in the journal. A large one is moved, and `spare` takes its
+    /// place. Returns the metadata of the entry that it replaces.
+    pub(crate) fn put_collection(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        (collection, spare): (&mut Collection, Option<Collection>),
+        meta: Meta,
+    ) -> Option<Meta> {
+        self.large.reclaim(FREED_BY_WRITE);
+        let (at, shard) = (self.index(hash), self.keyspace.shard(hash));
+        let InMemory { tables, large, arena, tier, keyspace, .. } = self;
+        let (known, mut reference) = (tables[at].get_mut(hash, key), [0; 5]);
+        let parts = match collection.view().leaf() {
+            Some(leaf) => {
+                known.iter().for_each(|known| large.release(shard, known));
+                leaf.parts()
+            }
+            None => {
+                reference[4] = (collection.view().kind() as u8) << 4 | LARGE;
+                let spare = spare.unwrap_or_else(|| Collection::new(CollectionKind::List, keyspace.seed));
+                let place = large.put(shard, known.as_deref().and_then(place_of), std::mem::replace(collection, spare));
+                reference[..4].copy_from_slice(&(place as u32).to_le_bytes());
+                [&reference[..], &[]]
+            }
+        };
+        let Some(record) = known else {
+            let (record, before) = (Record::of_collection(arena, key, parts, meta), tables[at].memory_bytes());
+            tier.iter_mut().for_each(|tier| tier.count(at, TierSize::default(), TierSize::of(&record)));
+            tables[at].insert(hash, record);
+            self.tables_bytes = self.tables_bytes + self.tables[at].memory_bytes() - before;
+            return None;
+        };
+        let (old, size) = (record.meta(), tier.as_ref().map(|_| TierSize::of(record)));
+        if !record.overwrite_collection(parts, meta) {
+            record.replace(Record::of_collection(arena, key, parts, meta));
+        }
+        if let (Some(tier), Some(size)) = (tier, size) {
+            tier.count(at, size, TierSize::of(record));
+        }
+        if self.counts_uses {
+            record.count_use();
+        }
+        Some(old)
+    }
+}

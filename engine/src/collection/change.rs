@@ -1,0 +1,170 @@
+//! A change of a collection as bytes: in logs and snapshots, and between replicas.
+//!
+//! ```text
+//!   change   kind:u8 base_hlc:u64 base_node:u16 edits
+//!   edit     put     1 len body            in a list: at its end
+//!            remove  2 len name
+//!            insert  3 rank len body       lists
+//!            cut     4 rank count          lists, sorted sets, streams          numbers in edits are varints
+//! ```
+//!
+//! Edits are not absolute, so a change names the version that it builds on, its *base*, and applies to no other. That
+//! lets a log follow a snapshot that already has some of its changes. The base zero is an empty collection, whatever the
+//! key holds.
+//!
+//! A whole collection is a chain of such changes, its *pages*. Only the last gives it its true version, so a part is
+//! never taken for the whole.
+
+use super::element::{push_varint, take_varint};
+use super::{Collection, CollectionKind, Element};
+use crate::hlc::{Hlc, Version};
+use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
+use crate::record::Meta;
+
+/// Bytes of a change before its edits.
+pub(super) const CHANGE_HEAD: usize = 11;
+
+pub(super) fn head(kind: CollectionKind, base: Version) -> [u8; CHANGE_HEAD] {
+    let mut head = [kind as u8; CHANGE_HEAD];
+    head[1..9].copy_from_slice(&base.hlc.0.to_le_bytes());
+    head[9..].copy_from_slice(&base.node.to_le_bytes());
+    head
+}
+
+/// One step of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CollectionEdit<'a> {
+    /// The element replaces any of its name; a list gets it at its end.
+    Put(Element<'a>),
+    /// No element has this name.
+    Remove(&'a [u8]),
+    /// A list gets the element at this rank.
+    Insert(usize, Element<'a>),
+    /// From this rank on, so many elements go.
+    Cut(usize, usize),
+}
+
+impl<'a> CollectionEdit<'a> {
+    /// Appends its bytes.
+    #[inline]
+    pub fn write(&self, kind: CollectionKind, to: &mut Vec<u8>) {
+        let (code, rank, element, kind) = match *self {
+            CollectionEdit::Put(element) => (1, None, element, kind),
+            CollectionEdit::Remove(name) => (2, None, Element::plain(name), CollectionKind::Set),
+            CollectionEdit::Insert(rank, element) => (3, Some(rank), element, kind),
+            CollectionEdit::Cut(rank, count) => {
+                to.push(4);
+                push_varint(to, rank as u64);
+                return push_varint(to, count as u64);
+            }
+        };
+        to.push(code);
+        if let Some(rank) = rank {
+            push_varint(to, rank as u64);
+        }
+        element.with_body(kind, |[head, name, value]| {
+            push_varint(to, (head.len() + name.len() + value.len()) as u64);
+            to.extend_from_slice(head);
+            to.extend_from_slice(name);
+            to.extend_from_slice(value);
+        });
+    }
+
+    /// Takes the first edit of these bytes; `None` if it is malformed, or no edit of this kind.
+    pub fn take(kind: CollectionKind, from: &mut &'a [u8]) -> Option<CollectionEdit<'a>> {
+        let number = |from: &mut &[u8]| usize::try_from(take_varint(from)?).ok();
+        let bytes = |from: &mut &'a [u8]| number(from).and_then(|len| from.split_off(..len));
+        let is_list = kind == CollectionKind::List;
+        Some(match from.split_off_first()? {
+            1 => CollectionEdit::Put(Element::parse(kind, bytes(from)?)?),
+            2 if !is_list => CollectionEdit::Remove(bytes(from)?),
+            3 if is_list => CollectionEdit::Insert(number(from)?, Element::plain(bytes(from)?)),
+            4 if kind.is_ordered() => CollectionEdit::Cut(number(from)?, number(from)?),
+            _ => return None,
+        })
+    }
+}
+
+/// What a record of the journal says about a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CollectionChange<'a> {
+    /// Its key.
+    pub key: &'a [u8],
+    /// Its kind.
+    pub kind: CollectionKind,
+    /// The version that the edits build on; zero for an empty collection that replaces any entry.
+    pub base: Version,
+    /// Version and expiry afterwards.
+    pub meta: Meta,
+    /// For [`CollectionEdit::take`].
+    pub edits: &'a [u8],
+}
+
+impl<'a> CollectionChange<'a> {
+    /// `None` if the record is about something else.
+    #[inline]
+    pub fn of(change: &JournalChange<'a>) -> Option<CollectionChange<'a>> {
+        let JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } = *change else { return None };
+        let (&[kind, hlc @ .., low, high], edits) = bytes.split_first_chunk::<CHANGE_HEAD>()?;
+        let base = Version { hlc: Hlc(u64::from_le_bytes(hlc)), node: u16::from_le_bytes([low, high]) };
+        Some(CollectionChange { key, kind: CollectionKind::from_number(kind)?, base, meta, edits })
+    }
+
+    /// The record of the bytes of a change.
+    #[inline]
+    pub(crate) fn record(key: &'a [u8], bytes: &'a [u8], meta: Meta) -> JournalChange<'a> {
+        JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta }
+    }
+}
+
+pub(super) const MALFORMED_EDIT: MalformedChange = MalformedChange("an edit does not fit its collection");
+
+/// A frozen collection, as the changes that build it.
+#[derive(Clone, Debug)]
+pub struct CollectionPages {
+    collection: Collection,
+    meta: Meta,
+    /// Elements in the pages so far.
+    done: usize,
+    page: Vec<u8>,
+}
+
+impl CollectionPages {
+    /// Bytes of a page that takes a fraction of a millisecond to make or to apply.
+    pub const USUAL_BYTES: usize = 32 << 10;
+
+    /// The pages of a collection with this version and expiry.
+    pub fn new(collection: Collection, meta: Meta) -> CollectionPages {
+        CollectionPages { collection, meta, done: 0, page: Vec::new() }
+    }
+
+    /// The version of a collection that has only its first so many elements. No clock makes it.
+    fn partial(elements: usize) -> Version {
+        Version { hlc: Hlc(elements as u64), node: if elements == 0 { 0 } else { u16::MAX } }
+    }
+
+    /// The next page, of about so many bytes.
+    pub fn next_page<'a>(&'a mut self, key: &'a [u8], bytes: usize) -> Option<JournalChange<'a>> {
+        let view = Some(self.collection.view()).filter(|view| self.done < view.len())?;
+        self.page.clear();
+        self.page.extend_from_slice(&head(view.kind(), Self::partial(self.done)));
+        for element in view.range(self.done..view.len()) {
+            CollectionEdit::Put(element).write(view.kind(), &mut self.page);
+            self.done += 1;
+            if self.page.len() >= bytes {
+                break;
+            }
+        }
+        let version = if self.done < view.len() { Self::partial(self.done) } else { self.meta.version };
+        Some(CollectionChange::record(key, &self.page, Meta { version, ..self.meta }))
+    }
+
+    /// Shows all pages that are left.
+    pub fn show_all(&mut self, key: &[u8], look: &mut dyn FnMut(JournalChange<'_>)) {
+        while let Some(page) = self.next_page(key, Self::USUAL_BYTES) {
+            look(page);
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! A leaf: elements packed into one block of bytes. It is a small collection, or a part of a tree.
+//!
+//! ```text
+//!   +--------+--------+ - - - +-----------------+ - - - - - - - +-----------+-------+
+//!   | body 0 | body 1 | gap   | a length each   | a tag each    | count:u16 | flags |
+//!   +--------+--------+ - - - +-----------------+ - - - - - - - +-----------+-------+
+//!                               1 byte, or 4      if names are                 high four bits: the kind
+//!                                                 hashed
+//! ```
+//!
+//! The directory is at the end, so an append moves no body. A lookup searches the tags, adds up lengths, and reads one
+//! body. A tag is a byte of an unseeded hash: names with equal tags cost a walk through one leaf, no more. In a record
+//! there is no gap.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{CollectionKind, Element, PutOutcome};
+use crate::Millis;
+
+const TAGGED: u8 = 1;
+/// A length has four bytes.
+const WIDE: u8 = 2;
+/// A field may have a deadline.
+const DEADLINES: u8 = 4;
+const TRAILER: usize = 3;
+/// The counters of an `Arc`.
+pub(super) const ARC_HEAD: usize = 16;
+
+#[inline]
+fn tag_of(name: &[u8]) -> u8 {
+    xxh3_64(name) as u8
+}
+
+/// Bytes of a length and of a tag.
+#[inline(always)]
+fn widths(flags: u8) -> (usize, usize) {
+    (if flags & WIDE == 0 { 1 } else { 4 }, usize::from(flags & TAGGED))
+}
+
+/// The sum of lengths of one byte each.
+#[inline]
+fn sum(mut lens: &[u8]) -> usize {
+    const EVEN: u64 = 0x00ff_00ff_00ff_00ff;
+    let mut total = 0;
+    while let [a, b, c, d, e, f, g, h, ref rest @ ..] = *lens {
+        let word = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
+        // Four sums of two bytes, which the product adds up in its highest lane.
+        total += (((word & EVEN) + (word >> 8 & EVEN)).wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize;
+        lens = rest;
+    }
+    while let [len, rest @ ..] = lens {
+        (total, lens) = (total + *len as usize, rest);
+    }
+    total
+}
+
+/// The bytes of a leaf, wherever they are.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeafView<'a> {
+    bytes: &'a [u8],
+    /// Where the lengths begin.
+    directory: usize,
+    count: usize,
+    flags: u8,
+    kind: CollectionKind,
+}
+
+impl<'a> LeafView<'a> {
+    /// Of bytes that this file has written.
+    #[inline(always)]
+    pub(crate) fn new(bytes: &'a [u8]) -> LeafView<'a> {
+        let [.., low, high, flags] = *bytes else { unreachable!("a leaf has its trailer") };
+        let (count, (len, tag)) = (usize::from(u16::from_le_bytes([low, high])), widths(flags));
+        let kind = CollectionKind::from_number(flags >> 4).expect("a leaf has its kind");
+        LeafView { bytes, directory: bytes.len() - TRAILER - count * (len + tag), count, flags, kind }
+    }
+
+    /// The bytes of a packed collection without elements.
+    pub(crate) fn empty(kind: CollectionKind) -> [u8; TRAILER] {
+        [0, 0, (kind as u8) << 4 | u8::from(kind.is_hashed())]
+    }
+
+    #[inline]
+    pub(super) fn kind(&self) -> CollectionKind {
+        self.kind
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    /// The bytes before and behind the gap.
+    #[inline]
+    pub(crate) fn parts(&self) -> [&'a [u8]; 2] {
+        [&self.bytes[..self.bytes_of(0..self.count)], &self.bytes[self.directory..]]
+    }
+
+    /// Its bytes without the gap.
+    #[inline]
+    pub(super) fn needed_bytes(&self) -> usize {
+        self.bytes_of(0..self.count) + self.bytes.len() - self.directory
+    }
+
+    /// The bytes of these bodies.
+    #[inline]
+    pub(super) fn bytes_of(&self, range: Range<usize>) -> usize {
+        match self.flags & WIDE {
+            0 => sum(&self.bytes[self.directory + range.start..self.directory + range.end]),
+            _ => range.map(|at| self.body_len(at)).sum(),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn body_len(&self, at: usize) -> usize {
+        match self.flags & WIDE {
+            0 => usize::from(self.bytes[self.directory + at]),
+            _ => u32::from_le_bytes(*self.bytes[self.directory + 4 * at..].first_chunk().expect("a length")) as usize,
+        }
+    }
+
+    /// The element whose body has these bytes.
+    #[inline(always)]
+    pub(super) fn element(&self, body: Range<usize>) -> Element<'a> {
+        Element::parse(self.kind, &self.bytes[body]).expect("this file has written it")
+    }
+
+    #[inline]
+    pub(super) fn at(&self, at: usize) -> Element<'a> {
+        let from = self.bytes_of(0..at);
+        self.element(from..from + self.body_len(at))
+    }
+
+    #[inline]
+    fn tags(&self) -> &'a [u8] {
+        &self.bytes[self.directory + self.count * widths(self.flags).0..self.bytes.len() - TRAILER]
+    }
+
+    pub(super) fn entries(self) -> impl Iterator<Item = LeafEntry<'a>> {
+        let (mut rest, tags) = (self.bytes, self.tags());
+        (0..self.count).map(move |at| {
+            let body;
+            (body, rest) = rest.split_at(self.body_len(at));
+            LeafEntry { body, tag: tags.get(at).copied().unwrap_or(0), flags: self.flags }
+        })
+    }
+
+    pub(super) fn iter(self) -> impl Iterator<Item = Element<'a>> {
+        self.entries().map(move |entry| entry.element(self.kind))
+    }
+
+    /// The index of the element of a name, or else where it belongs.
+    #[inline]
+    pub(super) fn find(&self, name: &[u8]) -> Result<usize, usize> {
+        self.locate(Element::plain(name))
+    }
+
+    /// The same by name if there are tags, and else by order.
+    #[inline]
+    pub(super) fn locate(&self, element: Element<'_>) -> Result<usize, usize> {
+        if self.flags & TAGGED == 0 {
+            return self.search(element);
+        }
+        let mut candidates = memchr::memchr_iter(tag_of(element.name), self.tags());
+        candidates.find(|at| self.at(*at).name == element.name).ok_or(self.count)
+    }
+
+    /// The same among sorted elements.
+    pub(super) fn search(&self, element: Element<'_>) -> Result<usize, usize> {
+        let mut is_there = false;
+        let at = self.partition_point(|other| {
+            let order = other.order(&element, self.kind);
+            is_there |= order.is_eq();
+            order.is_lt()
+        });
+        if is_there { Ok(at) } else { Err(at) }
+    }
+
+    #[inline]
+    pub(super) fn partition_point(&self, mut is_before: impl FnMut(Element<'a>) -> bool) -> usize {
+        let (mut low, mut high, mut offset) = (0, self.count, 0);
+        while low < high {
+            let middle = (low + high) / 2;
+            let from = offset + self.bytes_of(low..middle);
+            let to = from + self.body_len(middle);
+            match is_before(self.element(from..to)) {
+                true => (low, offset) = (middle + 1, to),
+                false => high = middle,
+            }
+        }
+        low
+    }
+
+    /// When the first field expires; `Millis::MAX` if none does.
+    #[inline]
+    pub(super) fn earliest_deadline(&self) -> Millis {
+        if self.flags & DEADLINES == 0 {
+            return Millis::MAX;
+        }
+        self.iter().map(|field| field.deadline()).filter(|at| *at != 0).min().unwrap_or(Millis::MAX)
+    }
+}
+
+/// An element on its way from one leaf to another.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeafEntry<'a> {
+    pub(super) body: &'a [u8],
+    tag: u8,
+    /// Those of its leaf.
+    flags: u8,
+}
+
+impl<'a> LeafEntry<'a> {
+    pub(super) fn element(&self, kind: CollectionKind) -> Element<'a> {
+        Element::parse(kind, self.body).expect("this file has written it")
+    }
+}
+
+/// A leaf in memory of its own. A change copies it if it has clones.
+#[derive(Clone, Debug)]
+pub(super) struct Leaf(Arc<[u8]>);
+
+impl Leaf {
+    pub(super) fn empty(kind: CollectionKind, is_tagged: bool) -> Leaf {
+        Leaf(Arc::new([0, 0, (kind as u8) << 4 | u8::from(is_tagged)]))
+    }
+
+    /// Zeros. Allocators have four sizes for each power of two, so the rest of such a size is free to use.
+    fn with_room(bytes: usize) -> Leaf {
+        static ZEROS: [u8; 16 << 10] = [0; _];
+        let step = ((bytes + ARC_HEAD).next_power_of_two() / 8).clamp(16, 4096);
+        let room = (bytes + ARC_HEAD).next_multiple_of(step) - ARC_HEAD;
+        Leaf(ZEROS.get(..room).map_or_else(|| vec![0; room].into(), Arc::from))
+    }
+
+    pub(super) fn copy_of(view: LeafView<'_>) -> Leaf {
+        Leaf::copy_with(view, 0)
+    }
+
+    fn copy_with(view: LeafView<'_>, least_bytes: usize) -> Leaf {
+        let mut leaf = Leaf::with_room(view.needed_bytes().max(least_bytes));
+        leaf.load(view);
+        leaf
+    }
+
+    /// Becomes a copy of another leaf.
+    #[inline]
+    pub(super) fn load(&mut self, view: LeafView<'_>) {
+        let [bodies, directory] = view.parts();
+        if self.0.len() < bodies.len() + directory.len() {
+            *self = Leaf::with_room(bodies.len() + directory.len());
+        }
+        let (end, bytes) = (self.0.len() - directory.len(), Arc::make_mut(&mut self.0));
+        bytes[..bodies.len()].copy_from_slice(bodies);
+        bytes[end..].copy_from_slice(directory);
+    }
+
+    /// A leaf of these entries, which are one at least.
+    pub(super) fn of(entries: &[LeafEntry<'_>]) -> Leaf {
+        let own = |entry: &LeafEntry<'_>| entry.flags & !WIDE | if entry.body.len() > 0xff { WIDE } else { 0 };
+        Leaf::with_flags(entries, entries.iter().fold(0, |flags, entry| flags | own(entry)))
+    }
+
+    fn with_flags(entries: &[LeafEntry<'_>], flags: u8) -> Leaf {
+        let ((width, tag), count) = (widths(flags), entries.len());
+        let directory = count * (width + tag) + TRAILER;
+        let mut leaf = Leaf::with_room(entries.iter().map(|entry| entry.body.len()).sum::<usize>() + directory);
+        let (lens, bytes, mut offset) = (leaf.0.len() - directory, Arc::make_mut(&mut leaf.0), 0);
+        for (at, entry) in entries.iter().enumerate() {
+            bytes[offset..offset + entry.body.len()].copy_from_slice(entry.body);
+            offset += entry.body.len();
+            describe(&mut bytes[lens..], flags, (at, count), entry.body.len(), || entry.tag);
+        }
+        close(bytes, count, flags);
+        leaf
+    }
+
+    #[inline(always)]
+    pub(super) fn view(&self) -> LeafView<'_> {
+        LeafView::new(&self.0)
+    }
+
+    #[inline]
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.len() + ARC_HEAD
+    }
+
+    /// Removes a range; or puts an element into its place, and then it has one element at most.
+    pub(super) fn splice(&mut self, range: Range<usize>, element: Option<Element<'_>>) {
+        let view = self.view();
+        let Some(element) = element else { return self.splice_body(range, None, 0) };
+        let flag = if view.kind == CollectionKind::Hash && element.deadline() != 0 { DEADLINES } else { 0 };
+        element.with_body(view.kind, |body| self.splice_body(range, Some(body), flag));
+    }
+
+    fn splice_body(&mut self, range: Range<usize>, body: Option<[&[u8]; 3]>, flag: u8) {
+        let len = body.map_or(0, |[head, name, value]| head.len() + name.len() + value.len());
+        if len > 0xff && self.view().flags & WIDE == 0 {
+            *self = Leaf::with_flags(&self.view().entries().collect::<Vec<_>>(), self.view().flags | WIDE);
+        }
+        let view = self.view();
+        let (flags, before, (width, tag)) = (view.flags | flag, view.count, widths(view.flags));
+        let added = usize::from(body.is_some());
+        let after = before - range.len() + added;
+        let from = view.bytes_of(0..range.start);
+        let to = from + view.bytes_of(range.clone());
+        let used = to + view.bytes_of(range.end..before);
+        let needed = used - (to - from) + len + after * (width + tag) + TRAILER;
+        if needed > self.0.len() {
+            *self = Leaf::copy_with(view, needed);
+        }
+        let (end, bytes) = (self.0.len() - TRAILER, Arc::make_mut(&mut self.0));
+        if to != from + len && to != used {
+            bytes.copy_within(to..used, from + len);
+        }
+        // The tags behind the range stay. Two pieces move: the lengths before it, and all from there to its tags.
+        let (old, new) = (end - before * (width + tag), end - after * (width + tag));
+        let first = (old..old + range.start * width, new);
+        let second = (old + range.end * width..end - (before - range.start) * tag, new + (range.start + added) * width);
+        if old != new {
+            let (sooner, later) = if new < old { (first, second) } else { (second, first) };
+            bytes.copy_within(sooner.0, sooner.1);
+            bytes.copy_within(later.0, later.1);
+        }
+        if let Some([head, name, value]) = body {
+            let (to_head, rest) = bytes[from..from + len].split_at_mut(head.len());
+            to_head.copy_from_slice(head);
+            rest[..name.len()].copy_from_slice(name);
+            rest[name.len()..].copy_from_slice(value);
+            describe(&mut bytes[new..], flags, (range.start, after), len, || tag_of(name));
+        }
+        close(bytes, after, flags);
+    }
+
+    /// Puts an element at the place that a search has found. `old` sees one that it replaces.
+    #[inline]
+    pub(super) fn put(
+        &mut self,
+        place: Result<usize, usize>,
+        element: Element<'_>,
+        old: &mut dyn FnMut(Element<'_>),
+    ) -> PutOutcome {
+        let (range, outcome) = match place.map(|at| (at, self.view().at(at))) {
+            Ok((_, known)) if known == element => return PutOutcome::Same,
+            Ok((at, known)) => {
+                old(known);
+                (at..at + 1, PutOutcome::Replaced)
+            }
+            Err(at) => (at..at, PutOutcome::Added),
+        };
+        self.splice(range, Some(element));
+        outcome
+    }
+
+    /// Removes the element that a search has found, which `old` sees.
+    #[inline]
+    pub(super) fn remove(&mut self, place: Result<usize, usize>, old: &mut dyn FnMut(Element<'_>)) -> bool {
+        let Ok(at) = place else { return false };
+        old(self.view().at(at));
+        self.splice(at..at + 1, None);
+        true
+    }
+}
+
+/// Writes the length and the tag of one of so many elements.
+#[inline]
+fn describe(directory: &mut [u8], flags: u8, (at, count): (usize, usize), len: usize, tag: impl FnOnce() -> u8) {
+    match flags & WIDE {
+        0 => directory[at] = len as u8,
+        _ => directory[4 * at..][..4].copy_from_slice(&(len as u32).to_le_bytes()),
+    }
+    if flags & TAGGED != 0 {
+        directory[count * widths(flags).0 + at] = tag();
+    }
+}
+
+#[inline]
+fn close(bytes: &mut [u8], count: usize, flags: u8) {
+    let [low, high] = u16::try_from(count).expect("a leaf is split long before").to_le_bytes();
+    *bytes.last_chunk_mut().expect("a leaf has room for its trailer") = [low, high, flags];
+}

@@ -1,0 +1,241 @@
+//! Collections: hashes, lists, sets, sorted sets and streams, as one structure.
+//!
+//! A collection is a sequence of [elements](Element) with ranks. Its kind decides their order and what finds them:
+//!
+//! | kind | an element has | order | found by |
+//! |---|---|---|---|
+//! | hash | name, value, perhaps a deadline | unspecified | name |
+//! | set | name | unspecified | name |
+//! | list | name | as inserted | rank |
+//! | sorted set | name, score | score, then name | name, score, rank |
+//! | stream | name, value | name | name, rank |
+//!
+//! A small collection is *packed*: one leaf, which is the value of its record. A large one is a counted copy-on-write
+//! B+ tree of such leaves, so a clone takes constant time, never changes, and may go to any thread: a *frozen* view.
+//!
+//! ```text
+//!   element ─▶ leaf ─▶ tree ─▶ Collection ─▶ CollectionView    reads
+//!                                         └▶ CollectionDraft   four edits, noted as a CollectionChange
+//! ```
+//!
+//! Edits name no place in a leaf or a tree, so two replicas may hold one collection in different shapes.
+//!
+//! Not here: keys, versions and limits (`store/collections.rs`), and commands.
+
+mod change;
+mod draft;
+mod element;
+mod leaf;
+#[cfg(test)]
+pub(crate) mod tests;
+mod tree;
+mod view;
+
+use std::ops::Range;
+
+use crate::command::number::parse_i64;
+use leaf::Leaf;
+use tree::{Tree, TreeOrder, TreePlace};
+
+pub use change::{CollectionChange, CollectionEdit, CollectionPages};
+pub use draft::CollectionDraft;
+pub use element::{CollectionKind, Element};
+pub(crate) use leaf::LeafView;
+pub use tree::DroppedNodes;
+pub use view::{CollectionView, Elements};
+
+/// Most elements of a collection, as in Redis.
+pub const MAX_ELEMENTS: usize = u32::MAX as usize;
+
+/// Most bytes of a packed collection. With a usual key its record fits the arena's largest block.
+const PACKED_BYTES: usize = 8000;
+/// Most elements of a packed collection; of a packed hash, or a set of integers.
+const PACKED_ELEMENTS: usize = 128;
+const MANY_PACKED_ELEMENTS: usize = 512;
+
+/// A collection that owns its memory, or shares it with its clones.
+#[derive(Clone, Debug)]
+pub struct Collection {
+    /// For the hashes of names.
+    seed: u64,
+    shape: CollectionShape,
+}
+
+#[derive(Clone, Debug)]
+enum CollectionShape {
+    Packed(Leaf),
+    Large(LargeCollection),
+}
+
+#[derive(Clone, Debug)]
+struct LargeCollection {
+    /// The elements in the order of their ranks.
+    ranked: Tree,
+    /// Of a sorted set: the same elements, by name.
+    named: Option<Tree>,
+}
+
+/// What putting an element did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PutOutcome {
+    /// Its name is new.
+    Added,
+    /// It has replaced a different element of its name.
+    Replaced,
+    /// An equal element was there.
+    Same,
+}
+
+impl Collection {
+    /// An empty one. Clients must not know `seed`: they could choose names that fill one leaf.
+    pub fn new(kind: CollectionKind, seed: u64) -> Collection {
+        Collection { seed, shape: CollectionShape::Packed(Leaf::empty(kind, kind.is_hashed())) }
+    }
+
+    /// Reads it.
+    #[inline]
+    pub fn view(&self) -> CollectionView<'_> {
+        match &self.shape {
+            CollectionShape::Packed(leaf) => CollectionView::packed(leaf.view(), self.seed),
+            CollectionShape::Large(large) => CollectionView::large(large, self.seed),
+        }
+    }
+
+    /// Becomes a copy of a packed collection, or an empty one, in the memory that it has.
+    #[inline]
+    pub(crate) fn load(&mut self, packed: LeafView<'_>) {
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => leaf.load(packed),
+            shape => *shape = CollectionShape::Packed(Leaf::copy_of(packed)),
+        }
+    }
+
+    /// Adds an element, or replaces the one of its name, which `old` sees if it differs. Not for a list.
+    fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => {
+                let outcome = put_packed(leaf, element, old);
+                self.unpack_if_large();
+                outcome
+            }
+            CollectionShape::Large(large) => large.put(element, old),
+        }
+    }
+
+    /// Removes the element of a name, which `old` sees. Not for a list.
+    fn remove(&mut self, name: &[u8], old: &mut dyn FnMut(Element<'_>)) -> bool {
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => leaf.remove(leaf.view().find(name), old),
+            CollectionShape::Large(LargeCollection { ranked, named: None }) => ranked.remove(Element::plain(name), old),
+            CollectionShape::Large(LargeCollection { ranked, named: Some(named) }) => {
+                named.remove(Element::plain(name), &mut |element| _ = ranked.remove(element, old))
+            }
+        }
+    }
+
+    /// Inserts an element into a list.
+    fn insert(&mut self, rank: usize, element: Element<'_>) {
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => {
+                leaf.splice(rank..rank, Some(element));
+                self.unpack_if_large();
+            }
+            CollectionShape::Large(large) => large.ranked.insert(rank, element),
+        }
+    }
+
+    /// Removes the elements of these ranks.
+    fn cut(&mut self, ranks: Range<usize>, dropped: &mut DroppedNodes) {
+        if ranks.len() == self.view().len() && !self.view().is_packed() {
+            return dropped.add(std::mem::replace(self, Collection::new(self.view().kind(), self.seed)));
+        }
+        match &mut self.shape {
+            CollectionShape::Packed(leaf) => leaf.splice(ranks, None),
+            CollectionShape::Large(LargeCollection { ranked, named }) => {
+                if let Some(named) = named {
+                    Elements::of_tree(ranked, ranks.clone()).for_each(|element| _ = named.remove(element, &mut |_| {}));
+                }
+                ranked.cut(ranks, dropped);
+            }
+        }
+    }
+
+    #[inline]
+    fn unpack_if_large(&mut self) {
+        let CollectionShape::Packed(leaf) = &self.shape else { return };
+        let packed = leaf.view();
+        let has_few = match packed.kind() {
+            _ if packed.len() <= PACKED_ELEMENTS => true,
+            CollectionKind::Hash => packed.len() <= MANY_PACKED_ELEMENTS,
+            CollectionKind::Set => packed.len() <= MANY_PACKED_ELEMENTS && ends_with_integer(packed),
+            _ => false,
+        };
+        if !has_few || packed.needed_bytes() > PACKED_BYTES {
+            self.shape = CollectionShape::Large(LargeCollection::of(self.view(), self.seed));
+        }
+    }
+}
+
+/// A packed set has its integers first, ascending: programs rely on that order in Redis. So all are, if the last is.
+fn ends_with_integer(set: LeafView<'_>) -> bool {
+    set.len().checked_sub(1).is_some_and(|last| parse_i64(set.at(last).name).is_some())
+}
+
+fn put_packed(leaf: &mut Leaf, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+    let packed = leaf.view();
+    let place = match (packed.kind(), packed.find(element.name)) {
+        (CollectionKind::SortedSet, Ok(at)) if packed.at(at) != element => {
+            leaf.remove(Ok(at), old);
+            leaf.put(leaf.view().search(element), element, old);
+            return PutOutcome::Replaced;
+        }
+        (CollectionKind::SortedSet, Err(_)) => packed.search(element),
+        (CollectionKind::Set, Err(end)) => Err(parse_i64(element.name).map_or(end, |number| {
+            packed.partition_point(|other| parse_i64(other.name).is_some_and(|other| other < number))
+        })),
+        (_, place) => place,
+    };
+    leaf.put(place, element, old)
+}
+
+impl LargeCollection {
+    #[cold]
+    fn of(packed: CollectionView<'_>, seed: u64) -> LargeCollection {
+        let kind = packed.kind();
+        let order = match kind {
+            CollectionKind::Hash | CollectionKind::Set => TreeOrder::Hashed(seed),
+            CollectionKind::SortedSet | CollectionKind::Stream => TreeOrder::Sorted,
+            CollectionKind::List => TreeOrder::Inserted,
+        };
+        let named = (kind == CollectionKind::SortedSet).then(|| Tree::new(kind, TreeOrder::Hashed(seed)));
+        let mut large = LargeCollection { ranked: Tree::new(kind, order), named };
+        for (rank, element) in packed.iter().enumerate() {
+            match kind {
+                CollectionKind::List => large.ranked.insert(rank, element),
+                _ => _ = large.put(element, &mut |_| {}),
+            }
+        }
+        large
+    }
+
+    fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+        let LargeCollection { ranked, named: Some(named) } = self else { return self.ranked.put(element, old) };
+        let outcome = named.put(element, &mut |replaced| _ = ranked.remove(replaced, old));
+        if outcome != PutOutcome::Same {
+            ranked.put(element, old);
+        }
+        outcome
+    }
+
+    /// The tree in which a name finds its element.
+    #[inline]
+    fn by_name(&self) -> &Tree {
+        self.named.as_ref().unwrap_or(&self.ranked)
+    }
+
+    #[inline]
+    fn leaf_at(&self, rank: usize) -> (LeafView<'_>, usize) {
+        self.ranked.leaf(TreePlace::Rank(rank))
+    }
+}

@@ -1,0 +1,178 @@
+//! Random edits beside a plain vector, while collections grow into deep trees and shrink to nothing.
+
+use super::*;
+use crate::hlc::Version;
+use crate::record::Meta;
+
+pub(crate) struct EditDice(pub(crate) u64);
+
+impl EditDice {
+    pub(crate) fn below(&mut self, end: usize) -> usize {
+        self.0 += 1;
+        xxhash_rust::xxh3::xxh3_64(&self.0.to_le_bytes()) as usize % end
+    }
+}
+
+/// Name, value, and score or deadline.
+type ModelElement = (Vec<u8>, Vec<u8>, i64);
+
+fn element(kind: CollectionKind, (name, value, number): &ModelElement) -> Element<'_> {
+    match kind {
+        CollectionKind::Hash => Element::pair(name, value).until((*number).max(0) as u64),
+        CollectionKind::Stream => Element::pair(name, value),
+        CollectionKind::SortedSet => Element::scored(name, *number as f64),
+        _ => Element::plain(name),
+    }
+}
+
+fn any_element(dice: &mut EditDice) -> ModelElement {
+    let number = dice.below(3000);
+    let len = if number % 200 == 0 { 20_000 } else { [0, 12, 40, 254, 300][number % 5] };
+    (format!("{number:len$}").into_bytes(), vec![b'v'; dice.below(40)], dice.below(60) as i64 - 30)
+}
+
+/// One random edit, of both.
+fn edit(dice: &mut EditDice, draft: &mut CollectionDraft, model: &mut Vec<ModelElement>, grows: bool) {
+    let (kind, len) = (draft.view().kind(), model.len());
+    let rank = [0, len, dice.below(len + 1)][dice.below(3)];
+    if len == 0 || (dice.below(8) > 0) == grows {
+        let new = any_element(dice);
+        if kind == CollectionKind::List {
+            draft.insert(rank, &new.0);
+            return model.insert(rank, new);
+        }
+        let expected = match model.iter().position(|old| old.0 == new.0).map(|at| model.remove(at)) {
+            Some(old) if element(kind, &old) == element(kind, &new) => PutOutcome::Same,
+            Some(_) => PutOutcome::Replaced,
+            None => PutOutcome::Added,
+        };
+        assert_eq!(draft.put(element(kind, &new)), expected);
+        let score = |it: &ModelElement| if kind == CollectionKind::SortedSet { it.2 } else { 0 };
+        return model.insert(model.partition_point(|old| (score(old), &old.0) < (score(&new), &new.0)), new);
+    }
+    let rank = rank.min(len - 1);
+    if kind == CollectionKind::List || kind.is_ordered() && dice.below(2) == 0 {
+        let most = if !grows && dice.below(30) == 0 { 300 } else { 3 };
+        let ranks = rank..len.min(rank + dice.below(most));
+        draft.cut(ranks.clone());
+        model.drain(ranks);
+    } else {
+        let (name, ..) = model.remove(rank);
+        assert!(draft.remove(&name) && !draft.remove(&name));
+    }
+}
+
+/// Random edits of a draft whose contents nobody models.
+pub(crate) fn edit_at_random(dice: &mut EditDice, draft: &mut CollectionDraft) {
+    let most = [3, 3, 120][dice.below(3)];
+    for _ in 0..dice.below(most) {
+        let (kind, len) = (draft.view().kind(), draft.view().len());
+        let rank = dice.below(len + 1);
+        match draft.view().at(rank).map(|it| it.name.to_vec()).filter(|_| dice.below(most) < 2) {
+            Some(_) if kind.is_ordered() => draft.cut(rank..rank + 1 + dice.below(len - rank)),
+            Some(name) => assert!(draft.remove(&name)),
+            None => _ = draft.put(element(kind, &any_element(dice))),
+        }
+    }
+}
+
+fn compare(view: CollectionView<'_>, model: &[ModelElement], dice: &mut EditDice) {
+    view.invariants();
+    let (kind, mut found) = (view.kind(), view.iter().collect::<Vec<_>>());
+    let (from, to) = (dice.below(model.len() + 1), model.len());
+    assert!(view.range(from..to + 5).rev().eq(found[from..].iter().rev().copied()));
+    assert_eq!(view.at(from), found.get(from).copied());
+    if let (CollectionKind::SortedSet | CollectionKind::Stream, Some(element)) = (kind, view.at(from)) {
+        assert_eq!(view.rank_of(element), from);
+    }
+    if kind == CollectionKind::SortedSet {
+        assert_eq!(view.count_below(-0.0, true), model.iter().filter(|it| it.2 <= 0).count());
+    }
+    if kind == CollectionKind::Hash {
+        let mut expired = 0;
+        view.expired(2, &mut |_| (expired += 1, true).1);
+        assert_eq!(expired, model.iter().filter(|it| (1..=2).contains(&it.2)).count());
+    }
+    if !kind.is_ordered() {
+        found.sort_by_key(|element| element.name);
+    }
+    assert!(found.into_iter().eq(model.iter().map(|it| element(kind, it))), "{kind:?}");
+}
+
+fn applied(collection: Collection, change: &[u8]) -> Collection {
+    let mut draft = CollectionDraft::new(collection);
+    draft.apply(&change[change::CHANGE_HEAD..]).unwrap();
+    draft.into_collection()
+}
+
+#[test]
+fn a_collection_its_replica_and_its_undo_follow_the_model() {
+    for kind in CollectionKind::ALL {
+        let (mut dice, mut model) = (EditDice((kind as u64) << 32), Vec::new());
+        let (mut draft, mut replica) = (CollectionDraft::new(Collection::new(kind, 1)), Collection::new(kind, 2));
+        for round in 0..130 {
+            let before = draft.view().freeze();
+            draft.begin(kind, Version::ZERO, true, true);
+            (0..dice.below(round.min(50) * 3 + 2))
+                .for_each(|_| edit(&mut dice, &mut draft, &mut model, round % 110 < 55));
+            compare(draft.view(), &model, &mut dice);
+            replica = applied(replica, draft.change().unwrap());
+            assert!(replica.view() == draft.view());
+            let (inverse, frozen) = draft.invert(Version::ZERO);
+            assert!(applied(frozen.unwrap_or_else(|| replica.clone()), inverse).view() == before.view());
+            draft.end();
+        }
+    }
+}
+
+fn filled(kind: CollectionKind, len: usize) -> CollectionDraft {
+    let mut draft = CollectionDraft::new(Collection::new(kind, 7));
+    for n in 0..len {
+        draft.put(element(
+            kind,
+            &(format!("member:{n:09}").into_bytes(), vec![b'v'; 16], -((n * 7919 % 10_007) as i64)),
+        ));
+    }
+    draft
+}
+
+#[test]
+fn a_walk_shows_each_element_that_stays_once_while_others_come_and_go() {
+    let (mut draft, mut seen, mut cursor) = (filled(CollectionKind::Set, 3000), Vec::new(), 0);
+    for step in 0.. {
+        cursor =
+            draft.view().scan(cursor, 10, &mut |it| seen.extend(it.name.starts_with(b"m").then(|| it.name.to_vec())));
+        if cursor == 0 {
+            break;
+        }
+        for name in (0..100).map(|n| format!("guest {} {n}", step % 100)) {
+            _ = draft.remove(name.as_bytes()) || draft.put(Element::plain(name.as_bytes())) == PutOutcome::Added;
+        }
+    }
+    seen.sort();
+    assert!(seen.len() == 3000 && seen.is_sorted_by(|a, b| a < b));
+}
+
+#[test]
+fn only_the_last_page_has_the_true_version() {
+    let (whole, meta) = (filled(CollectionKind::List, 5000), Meta { version: Version::MAX, ..Meta::default() });
+    let (mut copy, mut version) = (filled(CollectionKind::List, 0), Version::ZERO);
+    CollectionPages::new(whole.view().freeze(), meta).show_all(b"k", &mut |page| {
+        let page = CollectionChange::of(&page).unwrap();
+        assert_eq!(page.base, std::mem::replace(&mut version, page.meta.version));
+        copy.apply(page.edits).unwrap();
+        assert_eq!(version == meta.version, copy.view() == whole.view());
+    });
+    assert_eq!(version, meta.version);
+}
+
+#[test]
+fn elements_take_little_more_than_their_bytes_and_are_freed_in_slices() {
+    for (kind, most) in CollectionKind::ALL.into_iter().zip([44, 18, 25, 66]) {
+        let (collection, mut dropped) = (filled(kind, 20_000).into_collection(), DroppedNodes::default());
+        let bytes = collection.view().memory_bytes();
+        assert!(bytes <= most * 20_000, "{kind:?}: {bytes}");
+        dropped.add(collection);
+        assert!(dropped.free(10) && !dropped.free(usize::MAX));
+    }
+}

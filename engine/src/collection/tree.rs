@@ -1,0 +1,565 @@
+//! A counted copy-on-write B+ tree of leaves.
+//!
+//! Each branch knows the elements, the bytes and the earliest deadline below it. So ranks, the use of memory and expired
+//! fields cost one descent. A change copies the nodes on its path if a clone shares them.
+//!
+//! Invariants ([`Tree::invariants`]): all leaves have one depth, and only the root may be empty. In hashed order a
+//! branch's key is the lowest hash that goes there, except in the first branch, which takes lower ones too; equal
+//! hashes share a leaf, and a leaf has no order. In sorted order it is the sort key of the branch's first element.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::leaf::{ARC_HEAD, Leaf, LeafEntry, LeafView};
+use super::{Collection, CollectionKind, CollectionShape, Element, PutOutcome};
+use crate::Millis;
+
+/// Most branches of a node. Tests get deep trees.
+const FANOUT: usize = if cfg!(test) { 8 } else { 32 };
+/// Most elements of a leaf.
+const LEAF_ELEMENTS: usize = 256;
+/// A leaf of so few elements may have so many bytes: with each in its own, the branches would cost too much.
+const FEW_ELEMENTS: usize = 8;
+const BYTES_OF_FEW: usize = (16 << 10) - ARC_HEAD;
+/// A cursor is a hash, and clients may keep it in a double.
+const HASH_BITS: u32 = 53;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TreeOrder {
+    /// By a hash of the name, with this seed.
+    Hashed(u64),
+    Sorted,
+    Inserted,
+}
+
+/// What a descent looks for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TreePlace<'a> {
+    Hash(u64),
+    /// A sort key and a name.
+    Sorted(u64, &'a [u8]),
+    /// Within the present node.
+    Rank(usize),
+}
+
+impl TreePlace<'_> {
+    /// The index of the branch to take, of branches with `len` elements.
+    #[inline(always)]
+    fn choose(&mut self, branches: &[Branch], len: usize) -> usize {
+        match self {
+            TreePlace::Hash(hash) => branches[1..].partition_point(|branch| branch.key <= *hash),
+            TreePlace::Sorted(key, name) => branches[1..]
+                .partition_point(|branch| branch.key < *key || branch.key == *key && branch.first().name <= *name),
+            TreePlace::Rank(rank) if *rank < len / 2 => {
+                let mut at = 0;
+                while *rank >= branches[at].len {
+                    (*rank, at) = (*rank - branches[at].len, at + 1);
+                }
+                at
+            }
+            TreePlace::Rank(rank) => {
+                let mut at = branches.len() - 1;
+                let mut start = len - branches[at].len;
+                while *rank < start {
+                    (start, at) = (start - branches[at - 1].len, at - 1);
+                }
+                *rank -= start;
+                at
+            }
+        }
+    }
+
+    #[inline]
+    fn rank(&self) -> usize {
+        if let TreePlace::Rank(rank) = self { *rank } else { 0 }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum TreeNode {
+    Leaf(Leaf),
+    Inner(Arc<Vec<Branch>>),
+}
+
+/// A node, and what its parent knows of it.
+#[derive(Clone, Debug)]
+struct Branch {
+    key: u64,
+    node: TreeNode,
+    len: usize,
+    bytes: usize,
+    /// `Millis::MAX` if no field expires.
+    deadline: Millis,
+}
+
+impl Branch {
+    fn first(&self) -> Element<'_> {
+        match &self.node {
+            TreeNode::Leaf(leaf) => leaf.view().at(0),
+            TreeNode::Inner(branches) => branches[0].first(),
+        }
+    }
+}
+
+/// Whether a node is the first, and whether it is the last of its depth.
+type TreeEdges = (bool, bool);
+
+/// What all nodes of a tree go by.
+#[derive(Clone, Copy, Debug)]
+struct TreeRules {
+    kind: CollectionKind,
+    order: TreeOrder,
+}
+
+impl TreeRules {
+    #[inline]
+    fn place_of<'a>(self, element: Element<'a>) -> TreePlace<'a> {
+        match self.order {
+            TreeOrder::Hashed(_) => TreePlace::Hash(self.key_of(element)),
+            _ => TreePlace::Sorted(self.key_of(element), element.name),
+        }
+    }
+
+    #[inline]
+    fn key_of(self, element: Element<'_>) -> u64 {
+        match self.order {
+            TreeOrder::Hashed(seed) => xxh3_64_with_seed(element.name, seed) >> (64 - HASH_BITS),
+            TreeOrder::Sorted => element.sort_key(self.kind),
+            TreeOrder::Inserted => 0,
+        }
+    }
+
+    /// Lists and streams change at their ends, where large leaves cost little.
+    #[inline]
+    fn leaf_bytes(self) -> usize {
+        (if self.kind.is_hashed() { 2048 } else { 4096 }) - ARC_HEAD
+    }
+
+    #[inline]
+    fn is_overfull(self, elements: usize, bytes: usize) -> bool {
+        let most = if elements <= FEW_ELEMENTS { BYTES_OF_FEW } else { self.leaf_bytes() };
+        elements > LEAF_ELEMENTS || elements > 1 && bytes > most
+    }
+
+    fn branch(self, key: u64, node: TreeNode) -> Branch {
+        let mut branch = Branch { key, node, len: 0, bytes: 0, deadline: Millis::MAX };
+        self.sum_up(&mut branch);
+        branch
+    }
+
+    fn inner(self, branches: Vec<Branch>) -> Branch {
+        self.branch(branches[0].key, TreeNode::Inner(Arc::new(branches)))
+    }
+
+    #[inline]
+    fn sum_up(self, branch: &mut Branch) {
+        match &branch.node {
+            TreeNode::Leaf(leaf) => {
+                let view = leaf.view();
+                (branch.len, branch.bytes, branch.deadline) =
+                    (view.len(), leaf.memory_bytes(), view.earliest_deadline());
+                if self.order == TreeOrder::Sorted && branch.len > 0 {
+                    branch.key = self.key_of(view.at(0));
+                }
+            }
+            TreeNode::Inner(branches) => {
+                // A vector has half as much again as spare room, on average.
+                let own = ARC_HEAD + size_of::<Vec<Branch>>() + branches.len() * size_of::<Branch>() * 3 / 2;
+                (branch.len, branch.bytes, branch.deadline) = branches
+                    .iter()
+                    .fold((0, own, Millis::MAX), |sum, it| (sum.0 + it.len, sum.1 + it.bytes, sum.2.min(it.deadline)));
+                if self.order == TreeOrder::Sorted && branch.len > 0 {
+                    branch.key = branches[0].key;
+                }
+            }
+        }
+    }
+
+    /// Lets `change` work on the leaf of a place. It gets the rank within the leaf, and returns the index at which it
+    /// has worked. The result has the branches that were split off, which follow this one.
+    fn change(
+        self,
+        branch: &mut Branch,
+        mut place: TreePlace<'_>,
+        edges: TreeEdges,
+        change: impl FnOnce(&mut Leaf, usize) -> usize,
+    ) -> Vec<Branch> {
+        let branches = match &mut branch.node {
+            TreeNode::Inner(branches) => Arc::make_mut(branches),
+            TreeNode::Leaf(leaf) => {
+                let at = change(leaf, place.rank());
+                let edges = (edges.0 && at == 0, edges.1 && at + 1 == leaf.view().len());
+                return self.fit_leaf(branch, edges);
+            }
+        };
+        let at = place.choose(branches, branch.len);
+        let edges = (edges.0 && at == 0, edges.1 && at + 1 == branches.len());
+        let child = &mut branches[at];
+        let (len, bytes, deadline) = (child.len, child.bytes, child.deadline);
+        let split = self.change(child, place, edges, change);
+        let has_shrunk = child.len == 0 || child.bytes < bytes && split.is_empty();
+        if split.is_empty() && !has_shrunk && child.deadline == deadline {
+            (branch.len, branch.bytes) = (branch.len + child.len - len, branch.bytes + child.bytes - bytes);
+            if at == 0 && self.order == TreeOrder::Sorted {
+                branch.key = child.key;
+            }
+            return split;
+        }
+        branches.splice(at + 1..at + 1, split);
+        if has_shrunk {
+            self.merge_around(branches, at);
+        }
+        let upper = (branches.len() > FANOUT).then(|| branches.split_off(branches.len() / 2));
+        if upper.is_some() {
+            branches.shrink_to_fit();
+        }
+        self.sum_up(branch);
+        upper.map(|upper| self.inner(upper)).into_iter().collect()
+    }
+
+    /// Splits a leaf that has grown too much, or frees the room of one that has shrunk.
+    #[inline]
+    fn fit_leaf(self, branch: &mut Branch, edges: TreeEdges) -> Vec<Branch> {
+        let TreeNode::Leaf(leaf) = &mut branch.node else { unreachable!("the caller has changed a leaf") };
+        let (view, mut pieces) = (leaf.view(), Vec::new());
+        let needed = view.needed_bytes();
+        if self.is_overfull(view.len(), needed) {
+            self.split(view, branch.key, edges, &mut pieces);
+            *branch = pieces.remove(0);
+            return pieces;
+        }
+        if needed + 64 < leaf.memory_bytes() / 2 {
+            *leaf = Leaf::copy_of(view);
+        }
+        self.sum_up(branch);
+        pieces
+    }
+
+    /// A leaf that has grown at an end of the tree stays full: more will come there.
+    #[cold]
+    fn split(self, view: LeafView<'_>, key: u64, edges: TreeEdges, pieces: &mut Vec<Branch>) {
+        let mut entries: Vec<LeafEntry<'_>> = view.entries().collect();
+        let key_of = |entry: &LeafEntry<'_>| self.key_of(entry.element(self.kind));
+        let len = entries.len();
+        let at = match (self.order, edges) {
+            (TreeOrder::Hashed(_), _) => {
+                entries.sort_by_cached_key(key_of);
+                (len / 2..len).chain(1..len / 2).find(|at| key_of(&entries[at - 1]) != key_of(&entries[*at]))
+            }
+            (_, (true, _)) => Some(1),
+            (_, (_, true)) => Some(len - 1),
+            _ => Some(len / 2),
+        };
+        let Some(at) = at else { return pieces.push(self.branch(key, TreeNode::Leaf(Leaf::of(&entries)))) };
+        for (key, entries) in [(key, &entries[..at]), (key_of(&entries[at]), &entries[at..])] {
+            let leaf = Leaf::of(entries);
+            match self.is_overfull(entries.len(), leaf.view().needed_bytes()) {
+                true => self.split(leaf.view(), key, (false, false), pieces),
+                false => pieces.push(self.branch(key, TreeNode::Leaf(leaf))),
+            }
+        }
+    }
+
+    /// Removes a branch that has become empty, or joins a small one with a neighbour.
+    fn merge_around(self, branches: &mut Vec<Branch>, at: usize) {
+        if branches[at].len == 0 {
+            branches.remove(at);
+            return;
+        }
+        for left in at.saturating_sub(1)..(at + 1).min(branches.len() - 1) {
+            let (a, b) = (&branches[left], &branches[left + 1]);
+            let node = match (&a.node, &b.node) {
+                (TreeNode::Leaf(x), TreeNode::Leaf(y))
+                    if a.bytes + b.bytes <= self.leaf_bytes() * 3 / 4 && a.len + b.len <= LEAF_ELEMENTS * 3 / 4 =>
+                {
+                    TreeNode::Leaf(Leaf::of(&x.view().entries().chain(y.view().entries()).collect::<Vec<_>>()))
+                }
+                (TreeNode::Inner(x), TreeNode::Inner(y)) if x.len() + y.len() <= FANOUT * 3 / 4 => {
+                    let mut all = [&x[..], &y[..]].concat();
+                    // It is the first no more, so its key counts.
+                    all[x.len()].key = b.key;
+                    TreeNode::Inner(Arc::new(all))
+                }
+                _ => continue,
+            };
+            branches[left] = self.branch(a.key, node);
+            branches.remove(left + 1);
+            return;
+        }
+    }
+
+    /// Removes some of the elements of a branch, not all.
+    fn cut(self, branch: &mut Branch, ranks: Range<usize>, dropped: &mut DroppedNodes) {
+        match &mut branch.node {
+            TreeNode::Leaf(leaf) => {
+                leaf.splice(ranks, None);
+                *leaf = Leaf::copy_of(leaf.view());
+            }
+            TreeNode::Inner(branches) => {
+                let (branches, mut start, mut seam) = (Arc::make_mut(branches), 0, 0);
+                let covered = branches.extract_if(.., |child| {
+                    let within = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(child.len);
+                    let is_covered = within.len() == child.len;
+                    start += child.len;
+                    seam += usize::from(start <= ranks.start);
+                    if !is_covered && !within.is_empty() {
+                        self.cut(child, within, dropped);
+                    }
+                    is_covered
+                });
+                covered.collect::<Vec<_>>().into_iter().for_each(|child| dropped.add_branch(child));
+                let seam = seam.min(branches.len() - 1);
+                self.merge_around(branches, seam);
+            }
+        }
+        self.sum_up(branch);
+    }
+}
+
+/// See the file's head.
+#[derive(Clone, Debug)]
+pub(super) struct Tree {
+    rules: TreeRules,
+    root: Branch,
+}
+
+impl Tree {
+    pub(super) fn new(kind: CollectionKind, order: TreeOrder) -> Tree {
+        let (rules, leaf) = (TreeRules { kind, order }, Leaf::empty(kind, matches!(order, TreeOrder::Hashed(_))));
+        Tree { rules, root: rules.branch(0, TreeNode::Leaf(leaf)) }
+    }
+
+    #[inline]
+    pub(super) fn kind(&self) -> CollectionKind {
+        self.rules.kind
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.root.len
+    }
+
+    #[inline]
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.root.bytes
+    }
+
+    #[inline]
+    pub(super) fn earliest_deadline(&self) -> Millis {
+        self.root.deadline
+    }
+
+    /// The leaf of a place, and the rank within it.
+    #[inline]
+    pub(super) fn leaf(&self, mut place: TreePlace<'_>) -> (LeafView<'_>, usize) {
+        let mut branch = &self.root;
+        loop {
+            match &branch.node {
+                TreeNode::Inner(branches) => branch = &branches[place.choose(branches, branch.len)],
+                TreeNode::Leaf(leaf) => return (leaf.view(), place.rank()),
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn leaf_of(&self, name: &[u8]) -> LeafView<'_> {
+        self.leaf(self.rules.place_of(Element::plain(name))).0
+    }
+
+    /// The number of elements for which `is_before` holds. With a `key` it is asked only where sort keys equal that.
+    pub(super) fn partition_point(&self, key: Option<u64>, is_before: &mut dyn FnMut(Element<'_>) -> bool) -> usize {
+        let (mut branch, mut rank) = (&self.root, 0);
+        loop {
+            let branches = match &branch.node {
+                TreeNode::Inner(branches) => branches,
+                TreeNode::Leaf(leaf) => return rank + leaf.view().partition_point(is_before),
+            };
+            let at = branches[1..].partition_point(|branch| match key {
+                Some(key) if key != branch.key => branch.key < key,
+                _ => is_before(branch.first()),
+            });
+            rank += branches[..at].iter().map(|branch| branch.len).sum::<usize>();
+            branch = &branches[at];
+        }
+    }
+
+    /// Shows about `count` elements from a hash on. Returns the hash to go on from, or 0 at the end.
+    pub(super) fn scan<'a>(&'a self, mut from: u64, mut count: usize, look: &mut dyn FnMut(Element<'a>)) -> u64 {
+        loop {
+            let (mut branch, mut next) = (&self.root, 0);
+            let leaf = loop {
+                match &branch.node {
+                    TreeNode::Leaf(leaf) => break leaf.view(),
+                    TreeNode::Inner(branches) => {
+                        let at = TreePlace::Hash(from).choose(branches, branch.len);
+                        (branch, next) = (&branches[at], branches.get(at + 1).map_or(next, |next| next.key));
+                    }
+                }
+            };
+            let mut found: Vec<_> =
+                leaf.iter().map(|it| (self.rules.key_of(it), it)).filter(|it| it.0 >= from).collect();
+            found.sort_unstable_by_key(|(hash, _)| *hash);
+            for equal in found.chunk_by(|a, b| a.0 == b.0) {
+                if count == 0 {
+                    return equal[0].0;
+                }
+                equal.iter().for_each(|(_, element)| look(*element));
+                count = count.saturating_sub(equal.len());
+            }
+            if next == 0 || count == 0 {
+                return next;
+            }
+            from = next;
+        }
+    }
+
+    /// Shows the leaves that have expired fields, until `look` returns false.
+    pub(super) fn expired_leaves<'a>(&'a self, now: Millis, look: &mut dyn FnMut(LeafView<'a>) -> bool) {
+        fn walk<'a>(branch: &'a Branch, now: Millis, look: &mut dyn FnMut(LeafView<'a>) -> bool) -> bool {
+            match &branch.node {
+                _ if branch.deadline > now => true,
+                TreeNode::Leaf(leaf) => look(leaf.view()),
+                TreeNode::Inner(branches) => branches.iter().all(|branch| walk(branch, now, look)),
+            }
+        }
+        walk(&self.root, now, look);
+    }
+
+    #[inline]
+    fn change(&mut self, place: TreePlace<'_>, change: impl FnOnce(&mut Leaf, usize) -> usize) {
+        let mut split = self.rules.change(&mut self.root, place, (true, true), change);
+        if !split.is_empty() {
+            split.insert(0, self.root.clone());
+            self.root = self.rules.inner(split);
+        }
+        self.lower_root();
+    }
+
+    #[inline]
+    fn lower_root(&mut self) {
+        while let TreeNode::Inner(branches) = &self.root.node
+            && let [only] = &branches[..]
+        {
+            self.root = only.clone();
+        }
+    }
+
+    pub(super) fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
+        let mut outcome = PutOutcome::Same;
+        self.change(self.rules.place_of(element), |leaf, _| {
+            let place @ (Ok(at) | Err(at)) = leaf.view().locate(element);
+            outcome = leaf.put(place, element, old);
+            at
+        });
+        outcome
+    }
+
+    pub(super) fn remove(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> bool {
+        let mut was_there = false;
+        self.change(self.rules.place_of(element), |leaf, _| {
+            let place @ (Ok(at) | Err(at)) = leaf.view().locate(element);
+            was_there = leaf.remove(place, old);
+            at
+        });
+        was_there
+    }
+
+    pub(super) fn insert(&mut self, rank: usize, element: Element<'_>) {
+        self.change(TreePlace::Rank(rank), |leaf, at| {
+            leaf.splice(at..at, Some(element));
+            at
+        });
+    }
+
+    /// Removes some elements, not all.
+    pub(super) fn cut(&mut self, ranks: Range<usize>, dropped: &mut DroppedNodes) {
+        if ranks.len() == 1 {
+            return self.change(TreePlace::Rank(ranks.start), |leaf, at| {
+                leaf.splice(at..at + 1, None);
+                at
+            });
+        }
+        self.rules.cut(&mut self.root, ranks, dropped);
+        self.lower_root();
+    }
+
+    /// Checks the invariants in the file's head.
+    pub(super) fn invariants(&self) {
+        /// Returns the depth.
+        fn check(rules: TreeRules, branch: &Branch, (low, high): (u64, u64)) -> usize {
+            let anew = rules.branch(branch.key, branch.node.clone());
+            let facts = |it: &Branch| (it.key, it.len, it.bytes, it.deadline);
+            assert_eq!(facts(branch), facts(&anew), "what a parent knows");
+            let branches = match &branch.node {
+                TreeNode::Inner(branches) => branches,
+                TreeNode::Leaf(leaf) => {
+                    assert!(leaf.view().iter().all(|it| (low..=high).contains(&rules.key_of(it))), "a stray element");
+                    return 0;
+                }
+            };
+            let mut depths = branches.iter().enumerate().map(|(at, child)| {
+                assert!(child.len > 0, "an empty node");
+                let high = branches.get(at + 1).map_or(high, |next| next.key);
+                check(rules, child, (if at == 0 { low } else { child.key }, high))
+            });
+            let depth = depths.next().expect("a branch");
+            assert!(depths.all(|other| other == depth), "leaves of several depths");
+            depth + 1
+        }
+        check(self.rules, &self.root, (0, u64::MAX));
+    }
+}
+
+/// Parts of trees that nobody needs. They are freed in slices: a million elements would take milliseconds.
+#[derive(Debug, Default)]
+pub struct DroppedNodes(Vec<Arc<Vec<Branch>>>);
+
+impl DroppedNodes {
+    /// Nodes of at most so many bytes are freed at once.
+    const AT_ONCE: usize = 128 << 10;
+
+    /// Takes a collection. What its clones share stays.
+    pub fn add(&mut self, collection: Collection) {
+        if let CollectionShape::Large(large) = collection.shape {
+            large.named.into_iter().chain([large.ranked]).for_each(|tree| self.add_branch(tree.root));
+        }
+    }
+
+    fn add_branch(&mut self, branch: Branch) {
+        if let (TreeNode::Inner(node), true) = (branch.node, branch.bytes > Self::AT_ONCE) {
+            self.0.push(node);
+        }
+    }
+
+    /// Takes all that `other` has.
+    #[inline]
+    pub fn append(&mut self, other: &mut DroppedNodes) {
+        if !other.is_empty() {
+            self.0.append(&mut other.0);
+        }
+    }
+
+    /// Whether all is freed.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Frees about so many nodes. Returns whether there are more.
+    pub fn free(&mut self, mut nodes: usize) -> bool {
+        while nodes > 0
+            && let Some(node) = self.0.pop()
+        {
+            let branches = Arc::into_inner(node).unwrap_or_default();
+            nodes = nodes.saturating_sub(1 + branches.len());
+            for branch in branches {
+                if let TreeNode::Inner(node) = branch.node {
+                    self.0.push(node);
+                }
+            }
+        }
+        !self.is_empty()
+    }
+}

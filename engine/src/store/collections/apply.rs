@@ -1,0 +1,77 @@
+//! Applies changes of collections that were decided before: by a primary, before a start, or as the inverse of an edit.
+
+use super::writer::LentDraft;
+use super::{STRINGS_ONLY, refusal};
+use crate::backend::{Backend, BackendDispatch, BackendError};
+use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionPages};
+use crate::hash::KeyHash;
+use crate::hlc::Version;
+use crate::journal::JournalChange;
+use crate::store::replay::misfit;
+use crate::store::{Store, StoreError};
+
+impl Store {
+    /// The collection after a change, and whether all its edits made sense. `None` if it builds on another version.
+    fn edited(
+        &mut self,
+        hash: KeyHash,
+        change: &CollectionChange<'_>,
+    ) -> Result<Option<(LentDraft, bool)>, StoreError> {
+        if matches!(self.backend, BackendDispatch::Other(_)) {
+            return Err(refusal(STRINGS_ONLY));
+        }
+        let builds = change.base != Version::ZERO;
+        let known = self.typed_meta(hash, change.key).map(|(meta, kind)| (meta.version, kind));
+        if builds && known != Some((change.base, Some(change.kind))) {
+            return Ok(None);
+        }
+        let mut lent = self.lend_draft((hash, change.key), change.kind, builds);
+        lent.draft.begin(change.kind, change.base, false, false);
+        let is_sound = lent.draft.apply(change.edits).is_ok() && !lent.draft.view().is_empty();
+        Ok(Some((lent, is_sound)))
+    }
+
+    /// See [`Store::restore`].
+    pub(in crate::store) fn restore_edits(&mut self, change: CollectionChange<'_>) -> Result<(), StoreError> {
+        let (hash, key) = (self.locate(change.key), change.key);
+        let Some((LentDraft { mut draft, spare }, is_sound)) = self.edited(hash, &change)? else { return Ok(()) };
+        if !is_sound {
+            self.backend.remove(self.shard_of(hash), hash, key)?;
+            return Err(BackendError("an edit does not fit its collection".into()).into());
+        }
+        self.tables().put_collection((hash, key), (&mut draft.collection, spare), change.meta);
+        self.return_draft(draft);
+        Ok(())
+    }
+
+    /// See [`Store::replay`]. After edits that make no sense the key is gone: it would be in a state that it never had.
+    pub(in crate::store) fn replay_edits(
+        &mut self,
+        hash: KeyHash,
+        record: JournalChange<'_>,
+    ) -> Result<(), StoreError> {
+        let change = CollectionChange::of(&record).ok_or_else(|| misfit("its type is unknown"))?;
+        self.clock.resume(change.meta.version.hlc);
+        let (LentDraft { mut draft, spare }, is_sound) =
+            self.edited(hash, &change)?.ok_or_else(|| misfit("it builds on another version"))?;
+        if !is_sound {
+            self.take_out(self.shard_of(hash), hash, change.key)?;
+            return Err(misfit("an edit makes no sense"));
+        }
+        self.journal().into_iter().for_each(|journal| journal.note(record));
+        self.place((hash, change.key), (&mut draft.collection, spare), change.meta);
+        self.return_draft(draft);
+        Ok(())
+    }
+
+    /// Takes back a change whose inverse begins at a frozen view. The journal gets the whole collection.
+    pub(in crate::store) fn undo_from(&mut self, frozen: Collection, hash: KeyHash, inverse: CollectionChange<'_>) {
+        self.reads.doomed = None;
+        let mut draft = CollectionDraft::new(frozen);
+        draft.apply(inverse.edits).expect("a draft has written them");
+        if let Some(journal) = self.journal().filter(|journal| journal.is_on()) {
+            CollectionPages::new(draft.view().freeze(), inverse.meta).show_all(inverse.key, &mut |it| journal.note(it));
+        }
+        self.place((hash, inverse.key), (&mut draft.collection, None), inverse.meta);
+    }
+}

@@ -1,0 +1,307 @@
+//! Collections in a store: reading one, and the two ways to write one.
+//!
+//! A [`CollectionWriter`] edits in place, within one command. A [`CollectionDraft`] is edited apart from the store, for
+//! any time, and is then installed. Either way the key gets one new version, and logs and replicas get the edits. A
+//! collection without elements is removed.
+//!
+//! Not here: applying the changes of a log, and undoing them (`apply.rs`).
+
+mod apply;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use super::expiry::lives;
+use super::{Store, StoreError};
+use crate::Millis;
+use crate::backend::{BackendDispatch, BackendError, InMemory};
+use crate::collection::{
+    Collection, CollectionChange, CollectionDraft, CollectionKind, CollectionPages, CollectionView, MAX_ELEMENTS,
+};
+use crate::hash::{KeyHash, ShardId};
+use crate::hlc::Version;
+use crate::journal::JournalChange;
+use crate::record::Meta;
+
+pub use writer::CollectionWriter;
+
+const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+const STRINGS_ONLY: &str = "ERR a custom backend stores strings only; the built-in backends have all types";
+const LEADERLESS: &str = "ERR a leaderless cluster stores strings only, because its replicas exchange whole values; \
+                          switch it with `gridkv-node admin replication log`";
+const TOO_MANY: &str = "ERR a collection has at most 4294967295 elements; nothing was done: spread them over more keys";
+const TOO_MUCH: &str = "ERR one command logs at most 1 GiB of a collection; nothing was done: write it in parts";
+const CHANGED: &str = "TRYAGAIN the key was changed while this command ran; nothing was done";
+/// Most bytes of one change.
+const MAX_CHANGE: usize = 1 << 30;
+
+/// Refusals about collections. The released enum can gain no variant, so they are [`StoreError::Backend`].
+impl StoreError {
+    /// The key holds another type than the command needs.
+    #[cold]
+    pub fn wrong_type() -> StoreError {
+        refusal(WRONG_TYPE)
+    }
+
+    /// Whether it is [`StoreError::wrong_type`].
+    pub fn is_wrong_type(&self) -> bool {
+        matches!(self, StoreError::Backend(BackendError(text)) if text == WRONG_TYPE)
+    }
+}
+
+fn refusal(reply: &str) -> StoreError {
+    BackendError(reply.to_owned()).into()
+}
+
+/// What a client is told about a [`StoreError::Backend`].
+pub(super) fn reply_to(error: &BackendError) -> String {
+    let is_refusal = [WRONG_TYPE, STRINGS_ONLY, LEADERLESS, TOO_MANY, TOO_MUCH, CHANGED].contains(&&error.0[..]);
+    if is_refusal { error.0.clone() } else { format!("ERR {error}") }
+}
+
+/// The most that a write adds to a collection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Growth {
+    elements: usize,
+    bytes: usize,
+    longest: usize,
+}
+
+impl Growth {
+    /// For a write that is accepted when memory is full.
+    pub const NONE: Growth = Growth { elements: 0, bytes: 0, longest: 0 };
+
+    /// For elements that are made of these arguments.
+    #[inline]
+    pub fn of(args: &[&[u8]]) -> Growth {
+        let (bytes, longest) = args.iter().fold((0, 0), |(sum, most), arg| (sum + arg.len() + 2, arg.len().max(most)));
+        Growth { elements: args.len(), bytes, longest }
+    }
+}
+
+impl Store {
+    /// Checks whether this store can hold collections.
+    ///
+    /// # Errors
+    /// The reason, and the way out.
+    #[inline]
+    pub fn allows_collections(&self) -> Result<(), StoreError> {
+        match self.backend {
+            BackendDispatch::Other(_) => Err(refusal(STRINGS_ONLY)),
+            _ if self.config.keep_tombstones => Err(refusal(LEADERLESS)),
+            _ => Ok(()),
+        }
+    }
+
+    #[inline]
+    fn tables(&mut self) -> &mut InMemory {
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("only these have collections") };
+        tables
+    }
+
+    /// The metadata of the entry under a key, expired or not, and its kind if it is a collection.
+    #[inline]
+    pub(super) fn typed_meta(&self, hash: KeyHash, key: &[u8]) -> Option<(Meta, Option<CollectionKind>)> {
+        let BackendDispatch::InMemory(tables) = &self.backend else { return None };
+        tables.record(hash, key).map(|record| (record.meta(), record.collection_kind()))
+    }
+
+    /// The kind of the live collection under a key; `None` for a string, too. Counts nothing, and reads no disk.
+    #[inline]
+    pub fn kind_of(&self, hash: KeyHash, key: &[u8], now: Millis) -> Option<CollectionKind> {
+        self.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now))?.1
+    }
+
+    /// The collection under a key, even if it has expired. Counts nothing.
+    pub fn raw_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<(CollectionView<'_>, Meta)> {
+        let BackendDispatch::InMemory(tables) = &self.backend else { return None };
+        let record = tables.record(hash, key)?;
+        Some((tables.view(self.shard_of(hash), record)?, record.meta()))
+    }
+
+    /// The live collection under a key; counts as a hit or a miss.
+    ///
+    /// # Errors
+    /// [`StoreError::wrong_type`], and as [`Store::allows_collections`].
+    #[inline]
+    pub fn collection(
+        &mut self,
+        key: &[u8],
+        kind: CollectionKind,
+        now: Millis,
+    ) -> Result<Option<CollectionView<'_>>, StoreError> {
+        self.allows_collections()?;
+        self.settle(now);
+        let hash = self.locate(key);
+        let shard = self.shard_of(hash);
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("checked above") };
+        if tables.counts_uses {
+            tables.read(hash, key);
+        }
+        let found = tables.record(hash, key);
+        let live = found.filter(|record| lives(record.meta(), now));
+        self.reads.count(hash, key, live.is_some(), found.is_some_and(|record| !record.is_tombstone()));
+        let Some(record) = live else { return Ok(None) };
+        tables.view(shard, record).filter(|view| view.kind() == kind).map(Some).ok_or_else(StoreError::wrong_type)
+    }
+
+    /// The metadata of the live collection under a key, which is to be written.
+    #[inline]
+    fn writable(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        kind: CollectionKind,
+        now: Millis,
+    ) -> Result<Option<Meta>, StoreError> {
+        match self.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now)) {
+            Some((_, known)) if known != Some(kind) => Err(StoreError::wrong_type()),
+            found => Ok(found.map(|(meta, _)| meta)),
+        }
+    }
+
+    /// Whether anybody needs the edits of a shard's collections.
+    #[inline]
+    fn needs_edits(&mut self, shard: ShardId) -> bool {
+        self.is_recorded(shard) || self.journal().is_some_and(|journal| journal.is_on())
+    }
+
+    /// An empty collection that will replace whatever a key has when it is [installed](Store::install).
+    pub fn new_draft(&mut self, key: &[u8], kind: CollectionKind) -> CollectionDraft {
+        let mut draft = CollectionDraft::new(Collection::new(kind, self.config.keyspace.seed));
+        draft.begin(kind, Version::ZERO, self.needs_edits(self.shard_of(self.locate(key))), false);
+        draft
+    }
+
+    /// A frozen copy of the live collection under a key, to be edited and [installed](Store::install).
+    ///
+    /// # Errors
+    /// As [`Store::collection`].
+    pub fn draft_of(
+        &mut self,
+        key: &[u8],
+        kind: CollectionKind,
+        now: Millis,
+    ) -> Result<Option<CollectionDraft>, StoreError> {
+        self.allows_collections()?;
+        let hash = self.locate(key);
+        Ok(self.writable(hash, key, kind, now)?.and_then(|_| self.raw_collection(hash, key)).map(|(view, meta)| {
+            let mut draft = CollectionDraft::new(view.freeze());
+            draft.begin(kind, meta.version, true, false);
+            draft
+        }))
+    }
+
+    /// Stores a draft under a key. One of [`Store::draft_of`] keeps its expiry; any other gets `expires_at`.
+    ///
+    /// # Errors
+    /// As [`Store::set`]; and if the key has changed since [`Store::draft_of`]. Nothing is changed.
+    pub fn install(
+        &mut self,
+        key: &[u8],
+        mut draft: CollectionDraft,
+        expires_at: Millis,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        self.allows_collections()?;
+        self.settle(now);
+        let installed = self.admit_and_install((self.locate(key), key), &mut draft, expires_at, now);
+        self.tables().large.dropped.append(&mut draft.dropped);
+        self.free_later(draft.into_collection());
+        installed
+    }
+
+    fn admit_and_install(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        draft: &mut CollectionDraft,
+        mut expires_at: Millis,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        let mut grows = draft.view().memory_bytes();
+        if draft.base() != Version::ZERO {
+            if !draft.is_changed() {
+                return Ok(());
+            }
+            let known = self.raw_collection(hash, key).filter(|(_, meta)| meta.version == draft.base());
+            let (view, meta) = known.ok_or_else(|| refusal(CHANGED))?;
+            grows = if draft.view().len() < view.len() { 0 } else { grows.saturating_sub(view.memory_bytes()) };
+            expires_at = meta.expires_at;
+        }
+        if draft.view().is_empty() {
+            return self.delete(hash, key, now).map(drop);
+        }
+        if draft.view().len() > MAX_ELEMENTS {
+            return Err(refusal(TOO_MANY));
+        }
+        self.check(key, 0)?;
+        match grows {
+            0 => self.admit_removal(key)?,
+            _ => self.admit(hash, key, grows, now)?,
+        }
+        self.install_admitted((hash, key), draft, expires_at, now)
+    }
+
+    /// Stores a draft that is not empty.
+    fn install_admitted(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        draft: &mut CollectionDraft,
+        expires_at: Millis,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        let shard = self.shard_of(hash);
+        let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        if self.needs_edits(shard) {
+            if draft.change().map_or(draft.view().memory_bytes(), <[u8]>::len) > MAX_CHANGE {
+                return Err(refusal(TOO_MUCH));
+            }
+            if self.is_recorded(shard) {
+                self.save_entry(shard, hash, key);
+            }
+            // One record, so that a crash leaves all of it or nothing.
+            let mut pages = CollectionPages::new(draft.view().freeze(), meta);
+            let change = draft.change().map(|bytes| CollectionChange::record(key, bytes, meta));
+            self.note_edits(shard, change.or_else(|| pages.next_page(key, usize::MAX)).expect("it has an element"));
+        }
+        self.place((hash, key), (&mut draft.collection, None), meta);
+        Ok(())
+    }
+
+    /// [`Store::rename`] for a live collection. A log gets it whole, because a snapshot may miss both names.
+    pub(super) fn rename_collection(
+        &mut self,
+        from: (KeyHash, &[u8]),
+        to: (KeyHash, &[u8]),
+        now: Millis,
+    ) -> Result<bool, StoreError> {
+        let Some((view, meta)) = self.raw_collection(from.0, from.1) else { return Ok(false) };
+        let mut draft = CollectionDraft::new(view.freeze());
+        self.admit_exchange(to.1.len(), from.1.len(), now)?;
+        self.install_admitted(to, &mut draft, meta.expires_at, now)?;
+        self.delete(from.0, from.1, now).map(|_| true)
+    }
+
+    /// Has [`Store::reclaim`] free a frozen collection, which may be the last owner of many nodes.
+    pub fn free_later(&mut self, collection: Collection) {
+        if let BackendDispatch::InMemory(tables) = &mut self.backend {
+            tables.large.dropped.add(collection);
+        }
+    }
+
+    /// Notes a change for the log on disk, and for replicas or the feed.
+    #[inline]
+    fn note_edits(&mut self, shard: ShardId, change: JournalChange<'_>) {
+        self.journal().into_iter().for_each(|journal| journal.note(change));
+        if self.is_recorded(shard) {
+            self.note_change(shard, change);
+        }
+    }
+
+    /// [`InMemory::put_collection`], with the books. Every new state of a collection passes here, but at a start.
+    #[inline]
+    fn place(&mut self, (hash, key): (KeyHash, &[u8]), collection: (&mut Collection, Option<Collection>), meta: Meta) {
+        let old = self.tables().put_collection((hash, key), collection, meta);
+        self.account_write(self.shard_of(hash), hash, key, old, meta);
+    }
+}
