@@ -109,6 +109,12 @@ impl<'a> Element<'a> {
         self.number
     }
 
+    /// Whether a field of a hash has not expired at `now`.
+    #[inline]
+    pub fn lives(&self, now: Millis) -> bool {
+        self.number == 0 || self.number > now
+    }
+
     /// A number that ascends with the order of a sorted set or a stream. Names decide among equal ones.
     #[inline]
     pub(super) fn sort_key(&self, kind: CollectionKind) -> u64 {

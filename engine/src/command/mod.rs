@@ -21,6 +21,7 @@ mod counter;
 #[cfg(test)]
 mod differences;
 mod dump;
+mod elements;
 mod expire;
 mod failure;
 mod find;
