@@ -215,7 +215,9 @@ impl<'a> CommandCall<'a> {
     async fn one(&self, spec: &'static Spec, words: &[&[u8]]) -> Result<CommandReply, Error> {
         let keyspace = self.db.topology().owners.keyspace();
         let mut keys = spec.keys(words).map(|at| words[at]);
-        let first = keys.next().ok_or_else(|| Error::Reply(command::CommandRefusal::arity(spec).text().to_owned()))?;
+        let refusal =
+            || command::CommandRefusal::keyless(spec, words).unwrap_or_else(|| command::CommandRefusal::arity(spec));
+        let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
         let shard = keyspace.shard(keyspace.locate(first));
         if keys.any(|key| keyspace.shard(keyspace.locate(key)) != shard) {
             return Err(Error::Reply(

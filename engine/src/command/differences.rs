@@ -118,9 +118,16 @@ GridKV holds byte strings only. Each of these commands gets an error with the re
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 14] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
+    ("hash", "hashes"),
+    ("list", "lists"),
+    ("set", "sets"),
+    ("sorted-set", "sorted sets"),
+    ("stream", "streams"),
+    ("geo", "geo"),
+    ("hyperloglog", "HyperLogLog"),
     ("generic", "keys"),
     ("transactions", "transactions"),
     ("connection", "connection"),

@@ -3,14 +3,15 @@
 //! A name of up to 16 bytes is read as two words, which overlap in the middle of the name. Together with the
 //! length they identify the name. They are lower-cased with word-wide arithmetic. A multiplicative hash of them
 //! picks a slot of a small open-addressed index that is computed at compile time. No allocation, no loop over
-//! bytes.
+//! bytes. The few longer names are searched in the table.
 
 use super::Spec;
 use super::table::SPECS;
 
-/// Longest name in the table, without its container.
+/// Longest name in the index.
 const LONGEST: usize = 16;
-const SLOTS: usize = 512;
+/// Rows are entered in their order, so later ones never lengthen the search for GET or SET.
+const SLOTS: usize = (2 * SPECS.len()).next_power_of_two();
 const EMPTY: u16 = u16::MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,7 +25,7 @@ static FOLDED: [Folded; SPECS.len()] = {
     let mut all = [Folded { low: 0, high: 0, len: 0 }; SPECS.len()];
     let mut at = 0;
     while at < SPECS.len() {
-        if is_top(SPECS[at].name.as_bytes()) {
+        if is_indexed(SPECS[at].name.as_bytes()) {
             all[at] = fold(SPECS[at].name.as_bytes()).expect("a name is at most 16 bytes long");
         }
         at += 1;
@@ -36,7 +37,7 @@ static INDEX: [u16; SLOTS] = {
     let mut index = [EMPTY; SLOTS];
     let mut at = 0;
     while at < SPECS.len() {
-        if is_top(SPECS[at].name.as_bytes()) {
+        if is_indexed(SPECS[at].name.as_bytes()) {
             let mut slot = FOLDED[at].slot();
             while index[slot] != EMPTY {
                 slot = (slot + 1) % SLOTS;
@@ -51,7 +52,7 @@ static INDEX: [u16; SLOTS] = {
 /// Finds a command by name, in any case. For subcommands use [`Spec::subcommand`].
 #[inline]
 pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
-    let folded = fold(name)?;
+    let Some(folded) = fold(name) else { return lookup_long(name) };
     let mut slot = folded.slot();
     loop {
         let at = INDEX[slot];
@@ -63,6 +64,11 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
         }
         slot = (slot + 1) % SLOTS;
     }
+}
+
+#[cold]
+fn lookup_long(name: &[u8]) -> Option<&'static Spec> {
+    SPECS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name) && !name.contains(&b'|'))
 }
 
 impl Folded {
@@ -78,7 +84,7 @@ impl Folded {
     }
 }
 
-const fn is_top(name: &[u8]) -> bool {
+const fn is_indexed(name: &[u8]) -> bool {
     let mut at = 0;
     while at < name.len() {
         if name[at] == b'|' {
@@ -86,10 +92,10 @@ const fn is_top(name: &[u8]) -> bool {
         }
         at += 1;
     }
-    true
+    name.len() <= LONGEST
 }
 
-/// `None` if the name is too short or too long to be in the table.
+/// `None` if the name is too short or too long to be in the index.
 #[inline]
 const fn fold(name: &[u8]) -> Option<Folded> {
     let len = name.len();
@@ -147,7 +153,7 @@ mod tests {
             }
             assert!(lookup(format!("{}x", spec.name).as_bytes()).is_none_or(|found| found.name != spec.name));
         }
-        for absent in ["", "x", "client|id", "a name of more than sixteen bytes"] {
+        for absent in ["", "x", "client|id", "cluster|countkeysinslot", "a name of more than sixteen bytes"] {
             assert!(lookup(absent.as_bytes()).is_none(), "{absent}");
         }
     }

@@ -26,7 +26,7 @@ const FLAG_NAMES: [&str; 13] = [
     "movablekeys",
 ];
 
-/// In the order of `ACL CAT`. Categories of types that GridKV does not have are there too, without commands: rules
+/// In the order of `ACL CAT`. Categories of features that GridKV does not have are there too, without commands: rules
 /// written for Redis name them.
 const CATEGORY_NAMES: [&str; 21] = [
     "keyspace",
@@ -101,16 +101,13 @@ impl Categories {
             all |= bits("admin dangerous", &CATEGORY_NAMES);
         }
         all |= bits(if flags.contains(Flags::FAST) { "fast" } else { "slow" }, &CATEGORY_NAMES);
-        if same(group.as_bytes(), b"string") {
-            all |= bits("string", &CATEGORY_NAMES);
-        }
-        if same(group.as_bytes(), b"bitmap") {
-            all |= bits("bitmap", &CATEGORY_NAMES);
-        }
-        if same(group.as_bytes(), b"transactions") {
-            all |= bits("transaction", &CATEGORY_NAMES);
-        }
-        Categories(all)
+        let of_group = match group.as_bytes() {
+            b"string" | b"bitmap" | b"hash" | b"list" | b"set" | b"stream" | b"geo" | b"hyperloglog" => group,
+            b"sorted-set" => "sortedset",
+            b"transactions" => "transaction",
+            _ => "",
+        };
+        Categories(all | bits(of_group, &CATEGORY_NAMES))
     }
 
     /// All categories of Redis, in the order of `ACL CAT`, without `@`.

@@ -4,7 +4,7 @@
 //! texts are our own, and DOCS lists no arguments. The table does not say what a command does to its keys;
 //! `accesses` below does.
 
-use super::{Flags, Merge, Route, Spec, all, glob, lookup};
+use super::{Flags, KeyLayout, Merge, Route, Spec, all, glob, lookup};
 use crate::reply::Reply;
 
 const SYNTAX: &str = "ERR syntax error";
@@ -134,7 +134,7 @@ fn describe(spec: &Spec, out: &mut dyn Reply) {
     tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
     let specs = key_specs(spec);
     out.set(specs.len());
-    specs.iter().for_each(|keys| keys.tell(out));
+    specs.iter().for_each(|(keys, access)| keys.tell(access, out));
     if spec.is_container() {
         out.array(spec.subcommands().len());
         spec.subcommands().iter().for_each(|sub| describe(sub, out));
@@ -179,28 +179,48 @@ fn tips(spec: &Spec) -> &'static [&'static str] {
     }
 }
 
-/// Keys with the same access: their positions among the arguments, and the access.
+/// Where a client finds keys with the same access.
 #[derive(Clone, Copy, Debug)]
-struct KeySpec {
-    first: i16,
-    /// Counted from `first`, or, if negative, from the end of the arguments. `None`: the argument before the first
-    /// key gives the number of keys.
-    last: Option<i16>,
-    step: i16,
-    access: &'static str,
+enum KeySpec {
+    /// `last` is counted from `first`, or, if negative, from the end of the arguments.
+    Range { first: i16, last: i16, step: i16 },
+    /// The argument at `count` gives the number of the keys behind it.
+    Counted { count: i16, step: i16 },
+    /// Behind a word, which is at `from` or later: one key, or half of the remaining arguments.
+    Behind { word: &'static str, from: i16, is_half: bool },
+    /// Only `COMMAND GETKEYS` can tell.
+    Unknown,
 }
 
 impl KeySpec {
-    fn tell(self, out: &mut dyn Reply) {
+    fn tell(self, access: &'static str, out: &mut dyn Reply) {
         out.map(3);
         out.bulk(b"flags");
-        words(self.access.split(' '), out);
+        words(access.split(' '), out);
         out.bulk(b"begin_search");
-        located(out, "index", &[("index", self.first - i16::from(self.last.is_none()))]);
+        match self {
+            KeySpec::Range { first: at, .. } | KeySpec::Counted { count: at, .. } => {
+                located(out, "index", &[("index", at)])
+            }
+            KeySpec::Behind { word, from, .. } => {
+                out.map(2);
+                ["type", "keyword", "spec"].iter().for_each(|text| out.bulk(text.as_bytes()));
+                out.map(2);
+                ["keyword", word, "startfrom"].iter().for_each(|text| out.bulk(text.as_bytes()));
+                out.integer(from.into());
+            }
+            KeySpec::Unknown => located(out, "unknown", &[]),
+        }
         out.bulk(b"find_keys");
-        match self.last {
-            Some(last) => located(out, "range", &[("lastkey", last), ("keystep", self.step), ("limit", 0)]),
-            None => located(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", self.step)]),
+        let range = |last, step, limit| [("lastkey", last), ("keystep", step), ("limit", limit)];
+        match self {
+            KeySpec::Range { last, step, .. } => located(out, "range", &range(last, step, 0)),
+            KeySpec::Counted { step, .. } => {
+                located(out, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)])
+            }
+            KeySpec::Behind { is_half: true, .. } => located(out, "range", &range(-1, 1, 2)),
+            KeySpec::Behind { .. } => located(out, "range", &range(0, 1, 0)),
+            KeySpec::Unknown => located(out, "unknown", &[]),
         }
     }
 }
@@ -227,25 +247,30 @@ fn places(spec: &Spec) -> (i16, i16, i16) {
     }
 }
 
-fn key_specs(spec: &Spec) -> Vec<KeySpec> {
-    let (first, last, step) = places(spec);
-    match accesses(spec) {
+fn key_specs(spec: &Spec) -> Vec<(KeySpec, &'static str)> {
+    let ((first, last, step), accesses) = (places(spec), accesses(spec));
+    let (one, others) = ((KeySpec::Range { first, last: 0, step }, accesses[0]), accesses[accesses.len() - 1]);
+    match spec.layout {
         _ if spec.first_key == 0 => Vec::new(),
-        [access] if first == 0 => vec![KeySpec { first: spec.first_key, last: None, step: spec.step, access }],
-        [access] => {
-            let last = Some(if last < 0 { last } else { last - first });
-            vec![KeySpec { first, last, step, access }]
+        KeyLayout::Fixed if accesses.len() == 1 => {
+            vec![(KeySpec::Range { first, last: if last < 0 { last } else { last - first }, step }, others)]
         }
-        each => {
-            // If there are more keys than kinds of access, the last kind is that of all remaining keys.
-            let last = |nth| Some(if nth + 1 == each.len() { last.min(0) } else { 0 });
-            let each = (first..).zip(each).enumerate();
-            each.map(|(nth, (first, access))| KeySpec { first, last: last(nth), step: 1, access }).collect()
+        KeyLayout::Fixed => vec![one, (KeySpec::Range { first: first + 1, last: last.min(0), step }, others)],
+        KeyLayout::Counted => vec![(KeySpec::Counted { count: spec.first_key - 1, step: spec.step }, others)],
+        KeyLayout::StoreCounted => vec![one, (KeySpec::Counted { count: 2, step }, others)],
+        KeyLayout::Streams => {
+            let from = if spec.name == "xread" { 1 } else { 4 };
+            vec![(KeySpec::Behind { word: "STREAMS", from, is_half: true }, others)]
+        }
+        KeyLayout::Sort => [one].into_iter().chain(accesses.iter().map(|access| (KeySpec::Unknown, *access))).collect(),
+        KeyLayout::Radius(from) => {
+            let behind = |word| (KeySpec::Behind { word, from: from.into(), is_half: false }, others);
+            vec![one, behind("STORE"), behind("STOREDIST")]
         }
     }
 }
 
-/// How a command accesses its keys, in Redis's words: one text for all keys, or one for each.
+/// How a command accesses its keys, in Redis's words: one text for all keys, or for the first and the others.
 ///
 /// `RO`, `RW`, `OW` (overwritten unread) and `RM` (removed unread) describe the whole entry. The words after them
 /// describe what the client sees of the value, or what happens to it.
@@ -264,6 +289,21 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
         "setrange" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => &["RW update"],
         "set" => &["RW access update variable_flags"],
         "exists" | "touch" | "type" | "strlen" | "watch" => &["RO"],
+        "lmove" | "rpoplpush" | "smove" => &["RW access delete", "RW insert"],
+        "lmpop" | "lpop" | "rpop" | "spop" | "zmpop" | "zpopmax" | "zpopmin" | "hgetdel" => &["RW access delete"],
+        "geoadd" | "hmset" | "hset" | "lset" | "xack" | "xadd" | "xclaim" | "xgroup|setid" | "xsetid" | "zadd"
+        | "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => &["RW update"],
+        "xinfo|consumers" | "xinfo|groups" | "xinfo|stream" | "xreadgroup" => &["RO access"],
+        "georadius" | "georadiusbymember" | "sort" => &["RO access", "OW update"],
+        "geosearchstore" | "sdiffstore" | "sinterstore" | "sunionstore" | "zdiffstore" | "zinterstore"
+        | "zrangestore" | "zunionstore" => &["OW update", "RO access"],
+        "hdel" | "lrem" | "ltrim" | "srem" | "xautoclaim" | "xdel" | "xtrim" | "zrem" | "zremrangebylex"
+        | "zremrangebyrank" | "zremrangebyscore" => &["RW delete"],
+        "xgroup|delconsumer" | "xgroup|destroy" => &["RW delete"],
+        "hexists" | "hlen" | "hstrlen" | "llen" | "scard" | "sismember" | "xlen" | "zcard" => &["RO"],
+        "hsetnx" | "hsetex" | "linsert" | "lpush" | "lpushx" | "pfadd" | "rpush" | "rpushx" | "sadd" => &["RW insert"],
+        "xgroup|create" | "xgroup|createconsumer" => &["RW insert"],
+        "pfmerge" => &["RW access insert", "RO access"],
         name if name.contains('|') => &["RO"],
         _ if spec.flags.contains(Flags::WRITE) => &["RW access update"],
         _ => &["RO access"],
@@ -309,6 +349,9 @@ fn keys(line: &[&[u8]], flags: bool, out: &mut dyn Reply) {
     }
     if !spec.accepts(line.len()) {
         return out.error("ERR Invalid number of arguments specified for command");
+    }
+    if spec.keys(line).next().is_none() {
+        return out.error("ERR Invalid arguments specified for command");
     }
     let accesses = accesses_of(spec, line);
     let keys = spec.keys(line).take(if spec.name == "move" { 1 } else { usize::MAX });

@@ -20,6 +20,7 @@ mod compare;
 mod counter;
 #[cfg(test)]
 mod differences;
+mod double;
 mod dump;
 mod elements;
 mod expire;
@@ -30,6 +31,7 @@ pub mod glob;
 pub mod introspect;
 mod keys;
 mod long;
+mod movable;
 pub mod number;
 pub mod rights;
 pub mod scan;
@@ -45,6 +47,7 @@ use crate::database::Database;
 use crate::hot::KeyUse;
 use crate::reply::Reply;
 use crate::store::Store;
+use movable::{KeyLayout, KeyPlaces};
 
 pub use find::lookup;
 pub use flags::{Categories, Flags};
@@ -136,7 +139,7 @@ pub struct Spec {
     pub flags: Flags,
     /// ACL categories.
     pub categories: Categories,
-    /// Index of the first key among the arguments; 0 = no keys.
+    /// Index of the first key among the arguments; 0 = no keys. [`Spec::keys`] knows movable keys, too.
     pub first_key: i16,
     /// Index of the last key; negative counts from the end. 0 if the argument before the first key gives the
     /// number of keys.
@@ -156,6 +159,7 @@ pub struct Spec {
     /// Time complexity.
     pub complexity: &'static str,
     subcommands: (u16, u16),
+    layout: KeyLayout,
 }
 
 impl Spec {
@@ -239,24 +243,22 @@ impl Spec {
     /// wrong.
     #[inline]
     pub fn keys<A: AsRef<[u8]>>(&self, args: &[A]) -> impl Iterator<Item = usize> + Clone + use<A> {
-        let last = if self.last_key < 0 {
-            (args.len() as isize + self.last_key as isize).max(0) as usize
-        } else if self.last_key == 0 && self.first_key != 0 {
-            self.last_counted(args)
-        } else {
-            (self.last_key as usize).min(args.len().saturating_sub(1))
+        if self.layout != KeyLayout::Fixed {
+            return movable::find(self, args).unwrap_or(KeyPlaces::every(1, 0..0));
+        }
+        let end = match self.last_key {
+            0 => 0,
+            last @ 1.. => args.len().min(last as usize + 1),
+            last => args.len().saturating_add_signed(last as isize + 1),
         };
-        let first = if self.first_key == 0 { last + 1 } else { self.first_key as usize };
-        (first..last + 1).step_by(self.step.max(1) as usize)
+        KeyPlaces::every(self.step.max(1) as usize, self.first_key as usize..end)
     }
 
-    #[cold]
-    fn last_counted<A: AsRef<[u8]>>(&self, args: &[A]) -> usize {
-        let (first, step) = (self.first_key as usize, self.step as usize);
-        let said = args.get(first - 1).and_then(|count| number::parse_i64(count.as_ref()));
-        let there = args.len().saturating_sub(first) / step;
-        let count = said.and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= there);
-        count.map_or(0, |count| first - 1 + count * step)
+    /// The place of the first argument with which it reads keys that [`Spec::keys`] does not list: a pattern of SORT.
+    /// Those keys are in the shard of the first key.
+    #[inline]
+    pub fn key_pattern(&self, args: &[&[u8]]) -> Option<usize> {
+        if self.layout == KeyLayout::Sort { movable::sort_patterns(args).next() } else { None }
     }
 }
 
@@ -356,12 +358,10 @@ impl CommandRefusal {
 
     /// For arguments that give a wrong number of keys; `None` if the number is right.
     pub fn keyless(spec: &Spec, args: &[&[u8]]) -> Option<CommandRefusal> {
-        if spec.keys(args).next().is_some() {
+        if spec.layout == KeyLayout::Fixed {
             return None;
         }
-        let count = args.get(spec.first_key as usize - 1).and_then(|count| number::parse_i64(count));
-        let is_number = count.is_some_and(|count| (1..=i64::from(i32::MAX)).contains(&count));
-        let text = if is_number { string::WRONG_PAIRS } else { string::INVALID_COUNT };
+        let text = movable::find(spec, args).err()?.to_string();
         Some(CommandRefusal { text: text.into(), command: Some(spec.id) })
     }
 

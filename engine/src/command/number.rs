@@ -10,6 +10,8 @@
 
 use std::fmt;
 
+pub use super::double::{DoubleText, parse_double};
+
 /// Parses an integer.
 #[inline]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {

@@ -416,7 +416,11 @@ impl RightsSelector {
                 return Err(RightsDenial::Key(at));
             }
         }
-        Ok(())
+        let reads_all = |pattern: &KeyPattern| pattern.begin == Some(0) && pattern.access & READS != 0;
+        match spec.key_pattern(args) {
+            Some(at) if !self.keys.iter().any(reads_all) => Err(RightsDenial::Key(at)),
+            _ => Ok(()),
+        }
     }
 
     fn describe_commands(&self, out: &mut Vec<u8>) {

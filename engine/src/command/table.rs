@@ -2,11 +2,12 @@
 //!
 //! The columns: name, arity, flags, (first key, last key, step), extra ACL categories, route, function, group,
 //! first version of Redis, complexity, summary. Subcommands follow their container as `container|name`. Flags that
-//! a whole family of commands shares are Redis's, so that clients that rely on `COMMAND` work.
+//! a whole family of commands shares are Redis's, so that clients that rely on `COMMAND` work. `movable.rs` has the
+//! places of keys that depend on the arguments.
 
 use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
-use super::{Categories, CommandFunction, CommandId, Flags, Route, Spec};
+use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
 use super::{bitfield, bits, compare, counter, dump, expire, keys, string};
 
 macro_rules! commands {
@@ -45,6 +46,7 @@ const fn row(
         group,
         complexity,
         subcommands: (0, 0),
+        layout: KeyLayout::of(name, keys.0, keys.1),
     }
 }
 
@@ -296,6 +298,8 @@ mod tests {
                 Route::Every(_) => assert!(!has_keys && spec.run.is_some(), "{}", spec.name),
                 Route::Session | Route::Node => assert!(spec.run.is_none(), "{}", spec.name),
             }
+            let is_movable = spec.flags.contains(Flags::of("movablekeys"));
+            assert_eq!(is_movable, spec.layout != KeyLayout::Fixed, "{}", spec.name);
             let writes = spec.flags.contains(Flags::WRITE);
             assert!(!(writes && spec.flags.contains(Flags::READONLY)), "{}", spec.name);
             if spec.name.contains('|') {

@@ -28,6 +28,8 @@ pub struct Console {
     pub now: Millis,
     /// The database for commands of [`Route::Every`].
     pub database: Database,
+    /// Whether replies have the shapes of RESP3.
+    pub is_resp3: bool,
 }
 
 impl Default for Console {
@@ -48,7 +50,7 @@ impl Console {
     /// Never: the backend in memory can always be made.
     pub fn with(config: StoreConfig) -> Console {
         let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).unwrap();
-        Console { store: Store::new(config, backend), now: 1_000_000, database: Database::FIRST }
+        Console { store: Store::new(config, backend), now: 1_000_000, database: Database::FIRST, is_resp3: false }
     }
 
     /// Runs a line: words, or `"quoted \x00 strings"`.
@@ -70,7 +72,7 @@ impl Console {
             Err(refusal) => return refusal.text().to_owned(),
         };
         let run = spec.run.unwrap_or_else(|| panic!("{} does not run beside the data", spec.name));
-        let mut transcript = Transcript::default();
+        let mut transcript = Transcript { is_resp3: self.is_resp3, ..Transcript::default() };
         let database = self.database.inner(b"");
         let about: &[&[u8]] =
             if matches!(spec.route, Route::Every(_)) && !database.is_empty() { &[&*database] } else { &[] };
@@ -116,6 +118,7 @@ impl Console {
 #[derive(Debug, Default)]
 pub(super) struct Transcript {
     text: String,
+    is_resp3: bool,
     /// Top-level replies begun.
     replies: usize,
     /// Incomplete composites: missing parts, number of parts, whether they are pairs, closing bracket.
@@ -174,6 +177,10 @@ impl Transcript {
 }
 
 impl Reply for Transcript {
+    fn is_resp3(&self) -> bool {
+        self.is_resp3
+    }
+
     fn simple(&mut self, text: &str) {
         self.part(text);
     }

@@ -1,7 +1,7 @@
 //! Writing replies: one [`Writer`] for both versions of the protocol.
 //!
-//! A command pushes the parts of its reply ([`gridkv_engine::reply::Reply`]) and knows nothing of versions. All
-//! differences between RESP2 and RESP3 are here:
+//! A command pushes the parts of its reply ([`gridkv_engine::reply::Reply`]) and asks for the version only if its
+//! shape depends on it. The parts differ so:
 //!
 //! | part | RESP2 | RESP3 |
 //! |---|---|---|
@@ -17,6 +17,7 @@
 //! Writing only appends. Statuses and errors are one line. A line break inside can only come from a client's
 //! input, and becomes a space, as in Redis. In errors, so does all else that steers a terminal.
 
+use gridkv_engine::command::number::DoubleText;
 use gridkv_engine::reply::Reply;
 
 use crate::line::is_steering;
@@ -79,11 +80,6 @@ impl<'a> Writer<'a> {
     }
 
     #[inline]
-    fn is_resp3(&self) -> bool {
-        self.protocol == Protocol::Resp3
-    }
-
-    #[inline]
     fn header(&mut self, kind: u8, len: usize) {
         match len {
             0..=9 => self.out.extend_from_slice(&[kind, b'0' + len as u8, b'\r', b'\n']),
@@ -117,6 +113,11 @@ impl<'a> Writer<'a> {
 }
 
 impl Reply for Writer<'_> {
+    #[inline]
+    fn is_resp3(&self) -> bool {
+        self.protocol == Protocol::Resp3
+    }
+
     #[inline]
     fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
@@ -165,15 +166,7 @@ impl Reply for Writer<'_> {
     }
 
     fn double(&mut self, value: f64) {
-        let text = if value.is_nan() {
-            "nan".to_owned()
-        } else if value.is_infinite() {
-            if value > 0.0 { "inf".to_owned() } else { "-inf".to_owned() }
-        } else if value != 0.0 && !(1e-5..1e17).contains(&value.abs()) {
-            format!("{value:e}")
-        } else {
-            value.to_string()
-        };
+        let text = DoubleText::new(value);
         if self.is_resp3() { self.line(b',', text.as_bytes()) } else { self.bulk(text.as_bytes()) }
     }
 
@@ -245,7 +238,7 @@ mod tests {
             (|w| w.push(3), "*3\r\n", ">3\r\n"),
             (|w| w.double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n"),
             (|w| w.double(3.0), "$1\r\n3\r\n", ",3\r\n"),
-            (|w| w.double(1e300), "$5\r\n1e300\r\n", ",1e300\r\n"),
+            (|w| w.double(1e300), "$6\r\n1e+300\r\n", ",1e+300\r\n"),
             (|w| w.double(f64::NEG_INFINITY), "$4\r\n-inf\r\n", ",-inf\r\n"),
             (|w| w.double(f64::NAN), "$3\r\nnan\r\n", ",nan\r\n"),
             (|w| w.boolean(true), ":1\r\n", "#t\r\n"),
