@@ -93,6 +93,12 @@ impl<'a> LeafView<'a> {
         self.count
     }
 
+    /// Whether a field may have a deadline.
+    #[inline]
+    pub(crate) fn may_have_deadlines(&self) -> bool {
+        self.flags & DEADLINES != 0
+    }
+
     /// The bytes before and behind the gap.
     #[inline]
     pub(crate) fn parts(&self) -> [&'a [u8]; 2] {

@@ -183,12 +183,30 @@ impl<'a> CollectionView<'a> {
         }
     }
 
+    /// False only if no field has a deadline. It reads no element.
+    #[inline]
+    pub fn may_have_deadlines(&self) -> bool {
+        self.leaf().map_or_else(|| self.earliest_deadline() != Millis::MAX, |leaf| leaf.may_have_deadlines())
+    }
+
+    /// The names of up to `most` fields that have expired at `now`; of fewer, if they are long.
+    pub(crate) fn expired_names(&self, now: Millis, most: usize) -> Vec<Vec<u8>> {
+        const MOST_BYTES: usize = 64 << 10;
+        let (mut names, mut bytes) = (Vec::new(), 0);
+        self.expired(now, &mut |field| {
+            names.push(field.name.to_vec());
+            bytes += field.name.len();
+            names.len() < most && bytes < MOST_BYTES
+        });
+        names
+    }
+
     /// Shows the fields of a hash that have expired at `now`, until `look` returns false.
     pub fn expired(&self, now: Millis, look: &mut dyn FnMut(Element<'a>) -> bool) {
         let mut search =
             |leaf: LeafView<'a>| leaf.iter().filter(|it| (1..=now).contains(&it.deadline())).all(&mut *look);
         match self.shape {
-            _ if self.kind() != CollectionKind::Hash => {}
+            _ if self.kind() != CollectionKind::Hash || !self.may_have_deadlines() => {}
             Packed(leaf) => _ = search(leaf),
             Large(large) => large.ranked.expired_leaves(now, &mut search),
         }

@@ -15,18 +15,8 @@ pub(super) struct Absence {
 
 #[rustfmt::skip]
 pub(super) static ABSENT: &[Absence] = &[
-    Absence { why: "GridKV holds byte strings only, no lists", names: &[
-        "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "lindex", "linsert", "llen", "lmove", "lmpop", "lpop", "lpos",
-        "lpush", "lpushx", "lrange", "lrem", "lset", "ltrim", "rpop", "rpoplpush", "rpush", "rpushx",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no hashes; use a key for each field, with a common hash tag", names: &[
-        "hdel", "hexists", "hexpire", "hexpireat", "hexpiretime", "hget", "hgetall", "hgetdel", "hgetex", "hincrby",
-        "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset", "hpersist", "hpexpire", "hpexpireat", "hpexpiretime", "hpttl",
-        "hrandfield", "hscan", "hset", "hsetex", "hsetnx", "hstrlen", "httl", "hvals",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no sets", names: &[
-        "sadd", "scard", "sdiff", "sdiffstore", "sinter", "sintercard", "sinterstore", "sismember", "smembers",
-        "smismember", "smove", "spop", "srandmember", "srem", "sscan", "sunion", "sunionstore",
+    Absence { why: "no command waits for data; poll with LPOP, RPOP, LMPOP or LMOVE", names: &[
+        "blmove", "blmpop", "blpop", "brpop", "brpoplpush",
     ] },
     Absence { why: "GridKV holds byte strings only, no sorted sets", names: &[
         "bzmpop", "bzpopmax", "bzpopmin", "zadd", "zcard", "zcount", "zdiff", "zdiffstore", "zincrby", "zinter",

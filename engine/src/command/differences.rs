@@ -13,6 +13,9 @@ use super::{Route, Spec};
 
 /// Commands with no known difference from Redis or Valkey on a standalone node.
 const AS_IN_REDIS: &str = "\
+    hdel hexists hexpire hexpireat hexpiretime hget hgetall hgetdel hgetex hincrby hkeys hmget hmset hpersist \
+    hpexpire hpexpireat hpexpiretime hpttl hset hsetex hsetnx hstrlen httl hvals lindex linsert llen lpop lpos lpush \
+    lpushx lrange lrem lset ltrim rpop rpush rpushx sadd scard sismember smembers smismember spop srem \
     append bitcount bitfield bitfield_ro bitpos client|getname client|id client|setinfo client|setname dbsize decr \
     decrby delex delifeq digest discard echo expire expireat expiretime flushall flushdb get getbit getdel getex \
     getrange getset incr incrby keys lastsave move multi object|refcount persist pexpire pexpireat pexpiretime ping \
@@ -26,10 +29,14 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("exec watch", "Atomic if all keys are in one shard, and no command needs all shards, as `DBSIZE` does. Otherwise the commands run in order, each on its own; with `WATCH` such a transaction is refused. `-OOM` comes at `EXEC`, not when a command is queued."),
     ("auth hello client|reply", "Refused inside `MULTI`; `CLIENT REPLY` only if it would turn replies off or on."),
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
-    ("incrbyfloat increx", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
+    ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
     ("dump restore", "Exchange strings with Redis and Valkey; other types are refused. `IDLETIME` and `FREQ` have no effect."),
     ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
-    ("object|encoding", "Follows from the value alone: `int`, `embstr` or `raw`."),
+    ("hscan sscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
+    ("hrandfield srandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
+    ("hlen", "Never counts an expired field."),
+    ("smove", "Refused at the memory limit, like `SADD`."),
+    ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
     ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
     ("select", "Always 16 databases."),
@@ -54,7 +61,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
 ];
 
 /// The commands with [`Route::Shard`], except MOVE: a key has the same shard in all databases.
-const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy";
+const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
+    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard";
 
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]

@@ -16,7 +16,6 @@ use crate::reply::Reply;
 pub(super) type ElementWriter = fn(Element<'_>, &mut dyn Reply);
 
 pub(super) const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
-pub(super) const NO_KEYS: &str = "ERR numkeys should be greater than 0";
 /// Most elements that a step of a scan looks at.
 const MAX_SCANNED: usize = 2048;
 /// Picks that may repeat are not bounded by their collection. Their reply has about so many bytes at most.
@@ -25,6 +24,12 @@ const MAX_REPEATED_BYTES: usize = 256 << 20;
 #[inline]
 pub(super) fn integer(text: &[u8]) -> Result<i64, CommandFailure> {
     parse_i64(text).ok_or(CommandFailure::NOT_AN_INTEGER)
+}
+
+/// For a number of arguments that the table's row cannot rule out.
+#[cold]
+pub(super) fn wrong_arity(command: &str) -> CommandFailure {
+    CommandFailure::Message(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
 /// A number whose sign is a direction, so that it must have a negative.
@@ -248,8 +253,20 @@ pub(super) fn random(
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// Numbers as the words of a command line.
+    pub(in crate::command) fn spread(numbers: impl Iterator<Item = usize>) -> String {
+        numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// The numbers in a reply, ascending.
+    pub(in crate::command) fn numbers_in(reply: &str) -> Vec<usize> {
+        let mut numbers: Vec<usize> = reply.split('"').filter_map(|word| word.parse().ok()).collect();
+        numbers.sort_unstable();
+        numbers
+    }
 
     #[test]
     fn a_shuffle_has_each_rank_once() {

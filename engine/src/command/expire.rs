@@ -28,7 +28,7 @@ pub(super) fn pexpireat(ctx: &mut CommandContext<'_>) {
 
 /// The condition under which a new expiry replaces the present one.
 #[derive(Clone, Copy, Debug, Default)]
-struct ExpiryCondition {
+pub(super) struct ExpiryCondition {
     nx: bool,
     xx: bool,
     gt: bool,
@@ -36,7 +36,7 @@ struct ExpiryCondition {
 }
 
 impl ExpiryCondition {
-    fn parse(args: &[&[u8]]) -> Result<ExpiryCondition, CommandFailure> {
+    pub(super) fn parse(args: &[&[u8]]) -> Result<ExpiryCondition, CommandFailure> {
         let mut condition = ExpiryCondition::default();
         for arg in args {
             match arg.to_ascii_lowercase().as_slice() {
@@ -58,7 +58,7 @@ impl ExpiryCondition {
     }
 
     /// Whether `wanted` may replace `present`. A key without expiry counts as the latest.
-    fn allows(self, present: Option<i64>, wanted: i64) -> bool {
+    pub(super) fn allows(self, present: Option<i64>, wanted: i64) -> bool {
         !(self.nx && present.is_some()
             || self.xx && present.is_none()
             || self.gt && present.is_none_or(|present| wanted <= present)
@@ -131,7 +131,7 @@ fn tell(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) {
     ctx.out.integer(reply);
 }
 
-fn to_seconds(ms: i64) -> i64 {
+pub(super) fn to_seconds(ms: i64) -> i64 {
     ms / 1000 + i64::from(ms % 1000 >= 500)
 }
 

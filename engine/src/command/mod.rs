@@ -28,13 +28,17 @@ mod failure;
 mod find;
 mod flags;
 pub mod glob;
+mod hash;
+mod hash_expiry;
 pub mod introspect;
 mod keys;
+mod list;
 mod long;
 mod movable;
 pub mod number;
 pub mod rights;
 pub mod scan;
+mod set;
 mod string;
 mod table;
 #[cfg(any(test, feature = "testing"))]

@@ -650,6 +650,17 @@ impl Clause {
 
     /// The expiry for a clause with that number; never 0.
     fn deadline(self, number: &[u8], now: Millis, command: &'static str) -> Result<Millis, CommandFailure> {
+        self.time_from(1, number, now, command)
+    }
+
+    /// The time for a clause whose number must be at least `least`.
+    pub(super) fn time_from(
+        self,
+        least: i64,
+        number: &[u8],
+        now: Millis,
+        command: &'static str,
+    ) -> Result<Millis, CommandFailure> {
         let number = integer(number)?;
         let millis = match self {
             Clause::Seconds | Clause::AtSecond => number.checked_mul(1000),
@@ -659,7 +670,7 @@ impl Clause {
             Clause::Seconds | Clause::Millis => now as i64,
             Clause::AtSecond | Clause::AtMilli => 0,
         };
-        let at = millis.filter(|&millis| millis > 0).and_then(|millis| millis.checked_add(base));
+        let at = millis.filter(|_| number >= least).and_then(|millis| millis.checked_add(base));
         at.map(|at| at as Millis).ok_or(CommandFailure::ExpireTime(command))
     }
 }

@@ -9,6 +9,7 @@ use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
 use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
 use super::{bitfield, bits, compare, counter, dump, expire, keys, string};
+use super::{hash, hash_expiry, list, set};
 
 macro_rules! commands {
     ($($name:literal $arity:literal $flags:literal ($first:literal $last:literal $step:literal) $categories:literal
@@ -234,7 +235,7 @@ const ROWS: &[Spec] = &commands! {
     "unlink" -2 "write fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::del); "generic" "4.0.0" "O(N) with N keys" "Deletes keys; the same as DEL."
     "exists" -2 "readonly fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::exists); "generic" "1.0.0" "O(N) with N keys" "How many of the keys exist."
     "touch" -2 "readonly fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::exists); "generic" "3.2.1" "O(N) with N keys" "How many of the keys exist; counts as a use of them."
-    "type" 2 "readonly fast" (1 1 1) "keyspace" Key, Some(keys::kind); "generic" "1.0.0" "O(1)" "The type of a value: string, or none."
+    "type" 2 "readonly fast" (1 1 1) "keyspace" Key, Some(keys::kind); "generic" "1.0.0" "O(1)" "The type of a value: string, hash, list, set, zset, stream, or none."
     "rename" 3 "write" (1 2 1) "keyspace" Shard, Some(keys::rename); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key, in the same shard."
     "renamenx" 3 "write fast" (1 2 1) "keyspace" Shard, Some(keys::renamenx); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key that does not exist, in the same shard."
     "copy" -3 "write denyoom" (1 2 1) "keyspace" Shard, Some(keys::copy); "generic" "6.2.0" "O(N) with the length of the value" "Copies a value to another key in the same shard, or to another database."
@@ -266,10 +267,72 @@ const ROWS: &[Spec] = &commands! {
     "delprefix" 2 "write noscript" (0 0 0) "keyspace dangerous" Node, None; "generic" "7.2.0" "O(N) with N keys in the database" "Removes all keys that begin with a prefix."
 
     // Hashes.
+    "hset" -4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hset); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash, and answers how many are new."
+    "hmset" -4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hmset); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash; the old form of HSET."
+    "hsetnx" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hsetnx); "hash" "2.0.0" "O(log N) with N fields" "Sets a field that does not exist."
+    "hget" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hget); "hash" "2.0.0" "O(log N) with N fields" "The value of a field."
+    "hmget" -3 "readonly fast" (1 1 1) "" Key, Some(hash::hmget); "hash" "2.0.0" "O(log N) for each field" "Values of fields."
+    "hexists" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hexists); "hash" "2.0.0" "O(log N) with N fields" "Whether a hash has a field."
+    "hstrlen" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hstrlen); "hash" "3.2.0" "O(log N) with N fields" "Length of a field's value."
+    "hlen" 2 "readonly fast" (1 1 1) "" Key, Some(hash::hlen); "hash" "2.0.0" "O(1)" "Number of fields of a hash."
+    "hdel" -3 "write fast" (1 1 1) "" Key, Some(hash::hdel); "hash" "2.0.0" "O(log N) for each field" "Deletes fields."
+    "hincrby" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hincrby); "hash" "2.0.0" "O(log N) with N fields" "Adds to the number in a field."
+    "hincrbyfloat" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hincrbyfloat); "hash" "2.6.0" "O(log N) with N fields" "Adds to the floating-point number in a field."
+    "hgetall" 2 "readonly" (1 1 1) "" Key, Some(hash::hgetall); "hash" "2.0.0" "O(N) with N fields" "All fields of a hash with their values."
+    "hkeys" 2 "readonly" (1 1 1) "" Key, Some(hash::hkeys); "hash" "2.0.0" "O(N) with N fields" "All fields of a hash."
+    "hvals" 2 "readonly" (1 1 1) "" Key, Some(hash::hvals); "hash" "2.0.0" "O(N) with N fields" "All values of a hash."
+    "hrandfield" -2 "readonly" (1 1 1) "" Key, Some(hash::hrandfield); "hash" "6.2.0" "O(log N) for each field" "Random fields of a hash."
+    "hscan" -3 "readonly" (1 1 1) "" Key, Some(hash::hscan); "hash" "2.8.0" "O(log N) for a step; O(N) with N fields for all" "Fields of a hash, step by step."
+    "hexpire" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hexpire); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in seconds."
+    "hpexpire" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpexpire); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in milliseconds."
+    "hexpireat" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hexpireat); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix seconds."
+    "hpexpireat" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpexpireat); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix milliseconds."
+    "hpersist" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpersist); "hash" "7.4.0" "O(log N) for each field" "Takes the time to live of fields away."
+    "httl" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::httl); "hash" "7.4.0" "O(log N) for each field" "Seconds that fields have left."
+    "hpttl" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hpttl); "hash" "7.4.0" "O(log N) for each field" "Milliseconds that fields have left."
+    "hexpiretime" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix seconds."
+    "hpexpiretime" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hpexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix milliseconds."
+    "hgetdel" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hgetdel); "hash" "8.0.0" "O(log N) for each field" "Deletes fields and answers their values."
+    "hgetex" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hgetex); "hash" "8.0.0" "O(log N) for each field" "Values of fields, their time to live changed."
+    "hsetex" -6 "write denyoom fast" (1 1 1) "" Key, Some(hash_expiry::hsetex); "hash" "8.0.0" "O(log N) for each field" "Sets fields, with conditions and a time to live if asked."
 
     // Lists.
+    "lpush" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::lpush); "list" "1.0.0" "O(log N) for each item" "Adds items at the head of a list."
+    "rpush" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::rpush); "list" "1.0.0" "O(log N) for each item" "Adds items at the tail of a list."
+    "lpushx" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::lpushx); "list" "2.2.0" "O(log N) for each item" "Adds items at the head of a list that exists."
+    "rpushx" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::rpushx); "list" "2.2.0" "O(log N) for each item" "Adds items at the tail of a list that exists."
+    "lpop" -2 "write fast" (1 1 1) "" Key, Some(list::lpop); "list" "1.0.0" "O(log N + M) with M items in the reply" "Takes items from the head of a list."
+    "rpop" -2 "write fast" (1 1 1) "" Key, Some(list::rpop); "list" "1.0.0" "O(log N + M) with M items in the reply" "Takes items from the tail of a list."
+    "lmpop" -4 "write movablekeys" (2 0 1) "" Shard, Some(list::lmpop); "list" "7.0.0" "O(log N + M) with M items in the reply" "Takes items from the first list that has any; the keys must share a shard."
+    "lmove" 5 "write denyoom" (1 2 1) "" Shard, Some(list::lmove); "list" "6.2.0" "O(log N) with N items" "Moves an item from an end of one list to an end of another; the keys must share a shard."
+    "rpoplpush" 3 "write denyoom" (1 2 1) "" Shard, Some(list::rpoplpush); "list" "1.2.0" "O(log N) with N items" "Moves an item from the tail of one list to the head of another; the keys must share a shard."
+    "llen" 2 "readonly fast" (1 1 1) "" Key, Some(list::llen); "list" "1.0.0" "O(1)" "Number of items of a list."
+    "lindex" 3 "readonly" (1 1 1) "" Key, Some(list::lindex); "list" "1.0.0" "O(log N) with N items" "The item at an index."
+    "lset" 4 "write denyoom" (1 1 1) "" Key, Some(list::lset); "list" "1.0.0" "O(log N) with N items" "Replaces the item at an index."
+    "lrange" 4 "readonly" (1 1 1) "" Key, Some(list::lrange); "list" "1.0.0" "O(log N + M) with M items in the reply" "The items between two indices."
+    "ltrim" 4 "write" (1 1 1) "" Key, Some(list::ltrim); "list" "1.0.0" "O(log N) with N items" "Keeps only the items between two indices."
+    "linsert" 5 "write denyoom" (1 1 1) "" Key, Some(list::linsert); "list" "2.2.0" "O(N) with N items" "Inserts an item beside another."
+    "lrem" 4 "write" (1 1 1) "" Key, Some(list::lrem); "list" "1.0.0" "O(N) with N items" "Removes items that equal a value."
+    "lpos" -3 "readonly" (1 1 1) "" Key, Some(list::lpos); "list" "6.0.6" "O(N) with N items" "Indices of items that equal a value."
 
     // Sets.
+    "sadd" -3 "write denyoom fast" (1 1 1) "" Key, Some(set::sadd); "set" "1.0.0" "O(log N) for each member" "Adds members to a set."
+    "srem" -3 "write fast" (1 1 1) "" Key, Some(set::srem); "set" "1.0.0" "O(log N) for each member" "Removes members of a set."
+    "smove" 4 "write fast" (1 2 1) "" Shard, Some(set::smove); "set" "1.0.0" "O(log N) with N members" "Moves a member to another set; the keys must share a shard."
+    "scard" 2 "readonly fast" (1 1 1) "" Key, Some(set::scard); "set" "1.0.0" "O(1)" "Number of members of a set."
+    "sismember" 3 "readonly fast" (1 1 1) "" Key, Some(set::sismember); "set" "1.0.0" "O(log N) with N members" "Whether a set has a member."
+    "smismember" -3 "readonly fast" (1 1 1) "" Key, Some(set::smismember); "set" "6.2.0" "O(log N) for each member" "Whether a set has each of several members."
+    "smembers" 2 "readonly" (1 1 1) "" Key, Some(set::smembers); "set" "1.0.0" "O(N) with N members" "All members of a set."
+    "srandmember" -2 "readonly" (1 1 1) "" Key, Some(set::srandmember); "set" "1.0.0" "O(log N) for each member" "Random members of a set."
+    "spop" -2 "write fast" (1 1 1) "" Key, Some(set::spop); "set" "1.0.0" "O(log N) for each member" "Takes random members from a set."
+    "sscan" -3 "readonly" (1 1 1) "" Key, Some(set::sscan); "set" "2.8.0" "O(log N) for a step; O(N) with N members for all" "Members of a set, step by step."
+    "sunion" -2 "readonly" (1 -1 1) "" Shard, Some(set::sunion); "set" "1.0.0" "O(N log N) with N members of all sets" "The members that any of the sets has; the keys must share a shard."
+    "sinter" -2 "readonly" (1 -1 1) "" Shard, Some(set::sinter); "set" "1.0.0" "O(M N log N) with M sets and N members of the smallest" "The members that all the sets have; the keys must share a shard."
+    "sdiff" -2 "readonly" (1 -1 1) "" Shard, Some(set::sdiff); "set" "1.0.0" "O(M N log N) with M sets and N members of the first" "The members that only the first set has; the keys must share a shard."
+    "sunionstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sunionstore); "set" "1.0.0" "O(N log N) with N members of all sets" "Stores the result of SUNION; the keys must share a shard."
+    "sinterstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sinterstore); "set" "1.0.0" "O(M N log N) with M sets and N members of the smallest" "Stores the result of SINTER; the keys must share a shard."
+    "sdiffstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sdiffstore); "set" "1.0.0" "O(M N log N) with M sets and N members of the first" "Stores the result of SDIFF; the keys must share a shard."
+    "sintercard" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(set::sintercard); "set" "7.0.0" "O(M N log N) with M sets and N members of the smallest" "How many members all the sets have; the keys must share a shard."
 
     // Sorted sets.
 

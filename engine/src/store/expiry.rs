@@ -38,6 +38,11 @@ impl Store {
         self.keeps_expired = keeps;
     }
 
+    /// Checks whether the expiry of a key or a field may be changed: that needs room on disk.
+    pub(crate) fn admit_deadline(&mut self) -> Result<(), StoreError> {
+        if self.disk_full { Err(self.refuse_for_disk()) } else { Ok(()) }
+    }
+
     /// Removes the expired entry that the last read found. The read itself cannot: its caller still borrows the
     /// backend.
     #[inline]

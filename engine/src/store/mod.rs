@@ -600,9 +600,7 @@ impl Store {
         if !self.exists(hash, key, now) {
             return Ok(false);
         }
-        if self.disk_full {
-            return Err(self.refuse_for_disk());
-        }
+        self.admit_deadline()?;
         if let Some(kind) = self.kind_of(hash, key, now) {
             self.write_collection(key, kind, Growth::NONE, now)?.expire_at(expires_at);
             return Ok(true);

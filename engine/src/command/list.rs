@@ -1,0 +1,449 @@
+//! Commands on lists. Pushing, popping, trimming and access by index take logarithmic time. A search for an item works on
+//! a frozen view, and can pause.
+//!
+//! Not here: commands that wait for an item.
+
+use std::ops::Range;
+
+use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
+use super::failure::{CommandFailure, or_error};
+use super::long::{self, SHORT_WORK, WorkMeter};
+use super::{CommandContext, movable};
+use crate::collection::CollectionKind::List;
+use crate::collection::{CollectionDraft, CollectionView};
+use crate::database::Database;
+use crate::reply::Reply;
+use crate::store::Growth;
+use ListEnd::{Left, Right};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ListEnd {
+    Left,
+    Right,
+}
+
+impl ListEnd {
+    fn parse(word: &[u8]) -> Result<ListEnd, CommandFailure> {
+        ListEnd::named(word, ["left", "right"])
+    }
+
+    fn named(word: &[u8], names: [&str; 2]) -> Result<ListEnd, CommandFailure> {
+        let at = names.iter().position(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        at.map(|at| [Left, Right][at]).ok_or(CommandFailure::SYNTAX)
+    }
+
+    /// Where a count with this sign begins.
+    fn of_sign(count: i64) -> ListEnd {
+        if count < 0 { Right } else { Left }
+    }
+
+    /// The ranks of the `count` items at this end, as far as there are any.
+    #[inline]
+    fn ranks(self, list: CollectionView<'_>, count: usize) -> Range<usize> {
+        if self == Left { 0..count.min(list.len()) } else { list.len().saturating_sub(count)..list.len() }
+    }
+
+    #[inline]
+    fn item(self, list: CollectionView<'_>) -> Option<&[u8]> {
+        list.at(self.ranks(list, 1).start).map(|item| item.name)
+    }
+
+    /// All items with their ranks, from this end on.
+    fn walk(self, list: CollectionView<'_>) -> impl Iterator<Item = (usize, &[u8])> {
+        let mut items = list.iter().enumerate();
+        std::iter::from_fn(move || {
+            let (rank, item) = if self == Left { items.next() } else { items.next_back() }?;
+            Some((rank, item.name))
+        })
+    }
+
+    /// A bound on the items that a search from this end reads until it has so many matches. Queues usually find theirs
+    /// near an end, and need not pause.
+    fn reach(self, list: CollectionView<'_>, wanted: &[u8], matches: usize) -> usize {
+        let mut near = self.walk(list).take(SHORT_WORK).filter(|(_, item)| *item == wanted);
+        if list.len() > SHORT_WORK && near.nth(matches - 1).is_some() { SHORT_WORK } else { list.len() }
+    }
+
+    #[inline]
+    fn push(self, list: &mut CollectionDraft, item: &[u8]) {
+        list.insert(if self == Left { 0 } else { list.view().len() }, item);
+    }
+
+    #[inline]
+    fn cut(self, list: &mut CollectionDraft, count: usize) {
+        list.cut(self.ranks(list.view(), count));
+    }
+
+    /// Ends a reply with an array of up to `count` items, and removes them.
+    fn pop_many(self, list: &mut CollectionDraft, count: usize, out: &mut dyn Reply) {
+        let ranks = self.ranks(list.view(), count);
+        out.array(ranks.len());
+        long::reply_elements(out, list.view(), (ranks, self == Right), write_name);
+        self.cut(list, count);
+    }
+}
+
+/// In a search the count 0 means no limit.
+fn or_all(count: usize) -> usize {
+    if count == 0 { usize::MAX } else { count }
+}
+
+/// `LPUSH key item...`
+pub(super) fn lpush(ctx: &mut CommandContext<'_>) {
+    push(ctx, Left, true);
+}
+
+/// `RPUSH key item...`
+pub(super) fn rpush(ctx: &mut CommandContext<'_>) {
+    push(ctx, Right, true);
+}
+
+/// `LPUSHX key item...`
+pub(super) fn lpushx(ctx: &mut CommandContext<'_>) {
+    push(ctx, Left, false);
+}
+
+/// `RPUSHX key item...`
+pub(super) fn rpushx(ctx: &mut CommandContext<'_>) {
+    push(ctx, Right, false);
+}
+
+fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) {
+    or_error(ctx, |ctx| {
+        let items = &ctx.args[2..];
+        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::of(items), ctx.now)?;
+        if creates || !list.view().is_empty() {
+            items.iter().for_each(|item| end.push(&mut list, item));
+        }
+        ctx.out.integer(list.view().len() as i64);
+        Ok(())
+    });
+}
+
+/// `LPOP key [count]`
+pub(super) fn lpop(ctx: &mut CommandContext<'_>) {
+    pop(ctx, Left, "lpop");
+}
+
+/// `RPOP key [count]`
+pub(super) fn rpop(ctx: &mut CommandContext<'_>) {
+    pop(ctx, Right, "rpop");
+}
+
+fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) {
+    or_error(ctx, |ctx| {
+        let count = match ctx.args[2..] {
+            [] => None,
+            [count] => Some(count_from(0, count, NOT_POSITIVE)?),
+            _ => return Err(elements::wrong_arity(command)),
+        };
+        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
+        match count {
+            Some(_) if list.view().is_empty() => ctx.out.null_array(),
+            Some(count) => end.pop_many(&mut list, count, ctx.out),
+            None => {
+                bulk_or_null(ctx.out, end.item(list.view()));
+                end.cut(&mut list, 1);
+            }
+        }
+        Ok(())
+    });
+}
+
+/// `LMPOP numkeys key... LEFT|RIGHT [COUNT count]`
+pub(super) fn lmpop(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let keys = movable::counted("lmpop", ctx.args, 2, 1)?;
+        let (end, count) = match ctx.args[keys.end..] {
+            [end] => (ListEnd::parse(end)?, 1),
+            [end, option, count] if option.eq_ignore_ascii_case(b"count") => {
+                (ListEnd::parse(end)?, count_from(1, count, "ERR count should be greater than 0")?)
+            }
+            _ => return Err(CommandFailure::SYNTAX),
+        };
+        for key in &ctx.args[keys] {
+            let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+            if !list.view().is_empty() {
+                ctx.out.array(2);
+                ctx.out.bulk(Database::of(key).1);
+                end.pop_many(&mut list, count, ctx.out);
+                return Ok(());
+            }
+        }
+        ctx.out.null_array();
+        Ok(())
+    });
+}
+
+/// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`
+pub(super) fn lmove(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| move_item(ctx, ListEnd::parse(ctx.args[3])?, ListEnd::parse(ctx.args[4])?));
+}
+
+/// `RPOPLPUSH source destination`
+pub(super) fn rpoplpush(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| move_item(ctx, Right, Left));
+}
+
+/// It pushes first: a refusal then loses no item, and a list that is rotated keeps its key and its expiry.
+fn move_item(ctx: &mut CommandContext<'_>, from: ListEnd, to: ListEnd) -> Result<(), CommandFailure> {
+    let (source, target) = (ctx.args[1], ctx.args[2]);
+    let item = ctx.store.collection(source, List, ctx.now)?.and_then(|list| from.item(list)).map(<[u8]>::to_vec);
+    if let Some(item) = &item {
+        to.push(&mut *ctx.store.write_collection(target, List, Growth::of(&[item]), ctx.now)?, item);
+        from.cut(&mut *ctx.store.write_collection(source, List, Growth::NONE, ctx.now)?, 1);
+    }
+    bulk_or_null(ctx.out, item.as_deref());
+    Ok(())
+}
+
+/// `LLEN key`
+pub(super) fn llen(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| elements::reply_len(ctx, List));
+}
+
+/// The rank of an index, if the list has it.
+fn rank_of(list: CollectionView<'_>, index: &[u8]) -> Result<Option<usize>, CommandFailure> {
+    integer(index).map(|index| index_range(list.len(), index, index).next())
+}
+
+/// `LINDEX key index`
+pub(super) fn lindex(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let item = match ctx.store.collection(ctx.args[1], List, ctx.now)? {
+            Some(list) => rank_of(list, ctx.args[2])?.and_then(|rank| list.at(rank)),
+            None => None,
+        };
+        bulk_or_null(ctx.out, item.map(|item| item.name));
+        Ok(())
+    });
+}
+
+/// `LSET key index item`
+pub(super) fn lset(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::of(&ctx.args[3..]), ctx.now)?;
+        if list.view().is_empty() {
+            return Err(CommandFailure::Text("ERR no such key"));
+        }
+        let rank = rank_of(list.view(), ctx.args[2])?.ok_or(CommandFailure::Text("ERR index out of range"))?;
+        list.cut(rank..rank + 1);
+        list.insert(rank, ctx.args[3]);
+        ctx.out.ok();
+        Ok(())
+    });
+}
+
+/// `LRANGE key start stop`
+pub(super) fn lrange(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
+        let list = ctx.store.collection(ctx.args[1], List, ctx.now)?;
+        let ranks = index_range(list.map_or(0, |list| list.len()), start, stop);
+        ctx.out.array(ranks.len());
+        if let Some(list) = list {
+            long::reply_elements(ctx.out, list, (ranks, false), write_name);
+        }
+        Ok(())
+    });
+}
+
+/// `LTRIM key start stop`
+pub(super) fn ltrim(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let (start, stop) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
+        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
+        let len = list.view().len();
+        let kept = index_range(len, start, stop);
+        list.cut(kept.end..len);
+        list.cut(0..kept.start);
+        ctx.out.ok();
+        Ok(())
+    });
+}
+
+/// `LINSERT key BEFORE|AFTER pivot item`
+pub(super) fn linsert(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
+        ctx.store.admit_growth(ctx.store.locate(key), key, Growth::of(&ctx.args[4..]), ctx.now)?;
+        let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
+            ctx.out.integer(0);
+            return Ok(());
+        };
+        let (pivot, new) = (ctx.args[3].to_vec(), ctx.args[4].to_vec());
+        long::compute_and_store(ctx, Left.reach(list.view(), &pivot, 1), key, async move {
+            let found = search(Left.walk(list.view()), &pivot, 0..1).await;
+            let len = found.first().map_or(-1, |rank| {
+                list.insert(rank + usize::from(side == Right), &new);
+                list.view().len() as i64
+            });
+            Ok((list, long::integer(len)))
+        })
+    });
+}
+
+/// The ranks of the items that equal `wanted`. The matches are numbered from 0, and only these are returned.
+async fn search<'a>(
+    items: impl Iterator<Item = (usize, &'a [u8])>,
+    wanted: &[u8],
+    matches: Range<usize>,
+) -> Vec<usize> {
+    let (mut ranks, mut seen, mut meter) = (Vec::new(), 0, WorkMeter::default());
+    for (rank, item) in items {
+        if item == wanted {
+            ranks.extend((seen >= matches.start).then_some(rank));
+            seen += 1;
+            if seen == matches.end {
+                break;
+            }
+        }
+        meter.tick().await;
+    }
+    ranks
+}
+
+/// `LREM key count item`
+pub(super) fn lrem(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let (key, count, wanted) = (ctx.args[1], signed_count(ctx.args[2])?, ctx.args[3].to_vec());
+        let (end, most) = (ListEnd::of_sign(count), or_all(count.unsigned_abs() as usize));
+        let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
+            ctx.out.integer(0);
+            return Ok(());
+        };
+        long::compute_and_store(ctx, end.reach(list.view(), &wanted, most), key, async move {
+            let (ranks, mut meter) = (search(end.walk(list.view()), &wanted, 0..most).await, WorkMeter::default());
+            for (removed, &rank) in ranks.iter().enumerate() {
+                let rank = if end == Left { rank - removed } else { rank };
+                list.cut(rank..rank + 1);
+                meter.tick().await;
+            }
+            Ok((list, long::integer(ranks.len() as i64)))
+        })
+    });
+}
+
+/// `LPOS key item [RANK rank] [COUNT count] [MAXLEN len]`
+pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
+    const ZERO_RANK: CommandFailure = CommandFailure::Text(
+        "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start \
+         from the end of the list",
+    );
+    or_error(ctx, |ctx| {
+        let (mut first, mut count, mut most_read) = (1, None, usize::MAX);
+        for option in ctx.args[3..].chunks(2) {
+            match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
+                (b"rank", Some(value)) => first = Some(signed_count(value)?).filter(|it| *it != 0).ok_or(ZERO_RANK)?,
+                (b"count", Some(value)) => count = Some(or_all(count_from(0, value, "ERR COUNT can't be negative")?)),
+                (b"maxlen", Some(value)) => most_read = or_all(count_from(0, value, "ERR MAXLEN can't be negative")?),
+                _ => return Err(CommandFailure::SYNTAX),
+            }
+        }
+        let header = move |out: &mut dyn Reply, found| match count {
+            Some(_) => out.array(found),
+            None if found == 0 => out.null(),
+            None => {}
+        };
+        let Some(list) = ctx.store.collection(ctx.args[1], List, ctx.now)?.map(|list| list.freeze()) else {
+            header(ctx.out, 0);
+            return Ok(());
+        };
+        let (end, skipped, wanted) = (ListEnd::of_sign(first), first.unsigned_abs() as usize - 1, ctx.args[2].to_vec());
+        let matches = skipped..skipped.saturating_add(count.unwrap_or(1));
+        long::compute(ctx, end.reach(list.view(), &wanted, matches.end).min(most_read), async move {
+            let ranks = search(end.walk(list.view()).take(most_read), &wanted, matches).await;
+            Ok(elements::parts_of(ranks.len(), header, move |step, out| {
+                ranks[step].iter().for_each(|rank| out.integer(*rank as i64));
+            }))
+        })
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::elements::tests::spread;
+    use crate::command::testing::Console;
+
+    #[test]
+    fn both_ends_take_and_give_items() {
+        Console::new().script(
+            r#"
+            LPUSHX l a => (integer) 0
+            LPOP l => (nil)
+            LPOP l 1 => (nil array)
+            LPUSH l c b a => (integer) 3
+            RPUSHX l d e f => (integer) 6
+            LPOP l 0 => []
+            LPOP l -1 => ERR value is out of range, must be positive
+            LPOP l => "a"
+            RPOP l 2 => ["f", "e"]
+            LMPOP 2 none l RIGHT => ["l", ["d"]]
+            LMPOP 1 l LEFT COUNT 9 => ["l", ["b", "c"]]
+            LMPOP 1 l LEFT => (nil array)
+            DBSIZE => (integer) 0
+            "#,
+        );
+    }
+
+    #[test]
+    fn indices_count_from_either_end() {
+        Console::new().script(
+            r#"
+            LSET l 0 x => ERR no such key
+            RPUSH l a b c d => (integer) 4
+            LINDEX l -4 => "a"
+            LINDEX l -5 => (nil)
+            LSET l 4 x => ERR index out of range
+            LSET l -2 x => OK
+            LRANGE l 0 -5 => []
+            LTRIM l 1 -2 => OK
+            LRANGE l -9223372036854775808 9223372036854775807 => ["b", "x"]
+            LTRIM l 1 0 => OK
+            EXISTS l => (integer) 0
+            "#,
+        );
+    }
+
+    #[test]
+    fn a_move_loses_neither_the_item_nor_the_expiry() {
+        Console::new().script(
+            r#"
+            RPUSH l a b => (integer) 2
+            EXPIRE l 9 => (integer) 1
+            SET s x => OK
+            RPOPLPUSH l s => WRONGTYPE Operation against a key holding the wrong kind of value
+            RPOPLPUSH none s => (nil)
+            LMOVE l l LEFT RIGHT => "a"
+            RPOPLPUSH l other => "a"
+            LMOVE l l LEFT LEFT => "b"
+            TTL l => (integer) 9
+            LMOVE l other RIGHT RIGHT => "b"
+            LRANGE other 0 -1 => ["a", "b"]
+            LLEN l => (integer) 0
+            "#,
+        );
+    }
+
+    #[test]
+    fn searches_go_through_a_large_list_from_either_end() {
+        let mut console = Console::new();
+        console.run(&format!("RPUSH l {}", spread((0..6000).map(|n| n % 1500))));
+        console.script(
+            r#"
+            LPOS l 7 RANK 2 COUNT 2 => [(integer) 1507, (integer) 3007]
+            LPOS l 7 RANK -1 => (integer) 4507
+            LPOS l 7 MAXLEN 7 => (nil)
+            LREM l -1 7 => (integer) 1
+            LREM l 2 7 => (integer) 2
+            LPOS l 7 COUNT 0 => [(integer) 3005]
+            LINSERT l AFTER 7 x => (integer) 5998
+            LINSERT l BEFORE 7 x => (integer) 5999
+            LINSERT l BEFORE y x => (integer) -1
+            LRANGE l 3004 3008 => ["6", "x", "7", "x", "8"]
+            LREM l 0 x => (integer) 2
+            LRANGE l 3004 3006 => ["6", "7", "8"]
+            "#,
+        );
+    }
+}
