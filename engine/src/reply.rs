@@ -38,6 +38,14 @@ pub trait Reply {
         false
     }
 
+    /// A floating-point number with these digits; in RESP2 a byte string.
+    fn decimal(&mut self, digits: &str) {
+        match digits.parse() {
+            Ok(value) if self.is_resp3() => self.double(value),
+            _ => self.bulk(digits.as_bytes()),
+        }
+    }
+
     /// The status `OK`.
     fn ok(&mut self) {
         self.simple("OK");

@@ -18,15 +18,7 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "no command waits for data; poll with LPOP, RPOP, LMPOP or LMOVE", names: &[
         "blmove", "blmpop", "blpop", "brpop", "brpoplpush",
     ] },
-    Absence { why: "GridKV holds byte strings only, no sorted sets", names: &[
-        "bzmpop", "bzpopmax", "bzpopmin", "zadd", "zcard", "zcount", "zdiff", "zdiffstore", "zincrby", "zinter",
-        "zintercard", "zinterstore", "zlexcount", "zmpop", "zmscore", "zpopmax", "zpopmin", "zrandmember", "zrange",
-        "zrangebylex", "zrangebyscore", "zrangestore", "zrank", "zrem", "zremrangebylex", "zremrangebyrank",
-        "zremrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion",
-        "zunionstore",
-        "geoadd", "geodist", "geohash", "geopos", "georadius", "georadius_ro", "georadiusbymember",
-        "georadiusbymember_ro", "geosearch", "geosearchstore",
-    ] },
+    Absence { why: "no command waits for data; poll with ZPOPMIN, ZPOPMAX or ZMPOP", names: &["bzmpop", "bzpopmax", "bzpopmin"] },
     Absence { why: "GridKV holds byte strings only, no streams", names: &[
         "xack", "xackdel", "xadd", "xautoclaim", "xclaim", "xdel", "xdelex", "xgroup", "xinfo", "xlen", "xpending", "xrange",
         "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim", "xcfgset", "xidmprecord", "xnack",
@@ -39,12 +31,6 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "use SCAN", names: &["clusterscan"] },
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no HyperLogLogs", names: &[
-        "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
-    ] },
-    Absence { why: "it sorts lists and sets, and GridKV holds byte strings only; read with MGET and sort in the client", names: &[
-        "sort", "sort_ro",
     ] },
     Absence { why: "there is no publish/subscribe", names: &[
         "psubscribe", "publish", "pubsub", "punsubscribe", "spublish", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe",
@@ -115,7 +101,6 @@ mod tests {
             ("EVAL return 0", "ERR 'eval' is not supported: there are no scripts; DELIFEQ key value releases a lock"),
             ("SUBSCRIBE news", "ERR 'subscribe' is not supported: there is no publish/subscribe"),
             ("publish news x", "ERR 'publish' is not supported: there is no publish/subscribe"),
-            ("SORT k", "ERR 'sort' is not supported: it sorts lists and sets"),
             ("MONITOR", "ERR 'monitor' is not supported: SLOWLOG"),
             ("JSON.SET k $ 1", "ERR 'json.set' is not supported: there are no modules"),
             ("CLIENT Tracking on", "ERR 'client tracking' is not supported: the node does not remember"),

@@ -55,6 +55,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("replicaof slaveof", "Follow a Redis or Valkey server until the next restart, never a GridKV node: see [MOVING](MOVING.md)."),
     ("wait waitaof", "Wait 60 s at most, also with timeout 0."),
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
+    ("zscore", "In all replies a score has the fewest digits that read back as the same number; Valkey's last digits sometimes differ. `-0` is stored as `0`."),
+    ("sort sort_ro", "A `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. Patterns read at most 256 MiB, and the core serves nobody else meanwhile. `ALPHA` compares bytes, in any locale."),
+    ("pfcount", "Never changes the string: it computes the count each time."),
+    ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),
     ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node does not record a plain `GET` or `SET` as slow."),
     ("memory", "`STATS` has fewer fields. `USAGE` is exact and ignores `SAMPLES`."),
     ("debug", "Only `CHANGE-REPL-ID` (no effect), `OBJECT`, `PROTOCOL`, `SET-ACTIVE-EXPIRE` and `SLEEP`, which delays only its own connection."),
@@ -62,6 +66,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
 
 /// The commands with [`Route::Shard`], except MOVE: a key has the same shard in all databases.
 const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
+    zrangestore zmpop zunion zunionstore zinter zinterstore zintercard zdiff zdiffstore \
+    geosearchstore georadius georadiusbymember pfcount pfmerge sort \
     lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard";
 
 /// Commands, and how else they differ in a cluster.

@@ -82,7 +82,7 @@ pub(super) fn compute_and_store(
     Ok(())
 }
 
-fn finish<T>(work: impl Future<Output = T>) -> T {
+pub(super) fn finish<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     loop {
         if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -27,18 +27,23 @@ mod expire;
 mod failure;
 mod find;
 mod flags;
+mod geo;
 pub mod glob;
 mod hash;
 mod hash_expiry;
+mod hyperloglog;
 pub mod introspect;
 mod keys;
 mod list;
 mod long;
 mod movable;
 pub mod number;
+mod ranking;
 pub mod rights;
 pub mod scan;
 mod set;
+mod sort;
+mod sorted_set;
 mod string;
 mod table;
 #[cfg(any(test, feature = "testing"))]
@@ -55,6 +60,7 @@ use movable::{KeyLayout, KeyPlaces};
 
 pub use find::lookup;
 pub use flags::{Categories, Flags};
+pub use hyperloglog::test_hyperloglog;
 pub use keys::accepts_flush;
 
 // Deprecated names, which programs of a release may use.

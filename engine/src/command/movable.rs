@@ -145,9 +145,9 @@ fn sort_options<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = (&'static st
     options(args, 2, &[("limit", 2), ("by", 1), ("get", 1), ("store", 1)])
 }
 
-/// The places of the patterns with which SORT reads other keys.
+/// The places of the patterns with which SORT may read other keys: as in Valkey, each of GET counts.
 pub(super) fn sort_patterns<A: AsRef<[u8]>>(args: &[A]) -> impl Iterator<Item = usize> {
-    let reads = |&(word, at): &(&str, usize)| matches!(word, "by" | "get") && args[at].as_ref().contains(&b'*');
+    let reads = |&(word, at): &(&str, usize)| word == "get" || word == "by" && args[at].as_ref().contains(&b'*');
     sort_options(args).filter(reads).map(|(_, at)| at)
 }
 

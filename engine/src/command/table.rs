@@ -9,6 +9,7 @@ use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
 use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
 use super::{bitfield, bits, compare, counter, dump, expire, keys, string};
+use super::{geo, hyperloglog, sort, sorted_set};
 use super::{hash, hash_expiry, list, set};
 
 macro_rules! commands {
@@ -335,10 +336,59 @@ const ROWS: &[Spec] = &commands! {
     "sintercard" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(set::sintercard); "set" "7.0.0" "O(M N log N) with M sets and N members of the smallest" "How many members all the sets have; the keys must share a shard."
 
     // Sorted sets.
+    "zadd" -4 "write denyoom fast" (1 1 1) "" Key, Some(sorted_set::zadd); "sorted-set" "1.2.0" "O(log N) for each named member, with N members" "Adds members, or changes their scores."
+    "zincrby" 4 "write denyoom fast" (1 1 1) "" Key, Some(sorted_set::zincrby); "sorted-set" "1.2.0" "O(log N) with N members" "Adds to the score of a member."
+    "zrem" -3 "write fast" (1 1 1) "" Key, Some(sorted_set::zrem); "sorted-set" "1.2.0" "O(log N) for each named member, with N members" "Removes members."
+    "zcard" 2 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zcard); "sorted-set" "1.2.0" "O(1)" "The number of members."
+    "zscore" 3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zscore); "sorted-set" "1.2.0" "O(log N) with N members" "The score of a member."
+    "zmscore" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zmscore); "sorted-set" "6.2.0" "O(log N) for each named member, with N members" "The scores of members."
+    "zrank" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zrank); "sorted-set" "2.0.0" "O(log N) with N members" "The rank of a member, from the lowest score."
+    "zrevrank" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zrevrank); "sorted-set" "2.0.0" "O(log N) with N members" "The rank of a member, from the highest score."
+    "zcount" 4 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zcount); "sorted-set" "2.0.0" "O(log N) with N members" "The number of members between two scores."
+    "zlexcount" 4 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zlexcount); "sorted-set" "2.8.9" "O(log N) with N members" "The number of members between two names."
+    "zrange" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrange); "sorted-set" "1.2.0" "O(log N + M) with M of N members" "Members between two ranks, scores or names."
+    "zrevrange" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrange); "sorted-set" "1.2.0" "O(log N + M) with M of N members" "Members between two ranks, highest first."
+    "zrangebyscore" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrangebyscore); "sorted-set" "1.0.5" "O(log N + M) with M of N members" "Members between two scores."
+    "zrevrangebyscore" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrangebyscore); "sorted-set" "2.2.0" "O(log N + M) with M of N members" "Members between two scores, highest first."
+    "zrangebylex" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrangebylex); "sorted-set" "2.8.9" "O(log N + M) with M of N members" "Members between two names."
+    "zrevrangebylex" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrangebylex); "sorted-set" "2.8.9" "O(log N + M) with M of N members" "Members between two names, last first."
+    "zrangestore" -5 "write denyoom" (1 2 1) "" Shard, Some(sorted_set::zrangestore); "sorted-set" "6.2.0" "O(M log N) with M of N members" "Stores a range of members under another key."
+    "zremrangebyrank" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebyrank); "sorted-set" "2.0.0" "O(M log N) with M of N members" "Removes the members between two ranks."
+    "zremrangebyscore" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebyscore); "sorted-set" "1.2.0" "O(M log N) with M of N members" "Removes the members between two scores."
+    "zremrangebylex" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebylex); "sorted-set" "2.8.9" "O(M log N) with M of N members" "Removes the members between two names."
+    "zpopmin" -2 "write fast" (1 1 1) "" Key, Some(sorted_set::zpopmin); "sorted-set" "5.0.0" "O(M log N) with M of N members" "Takes the members with the lowest scores."
+    "zpopmax" -2 "write fast" (1 1 1) "" Key, Some(sorted_set::zpopmax); "sorted-set" "5.0.0" "O(M log N) with M of N members" "Takes the members with the highest scores."
+    "zmpop" -4 "write movablekeys" (2 0 1) "" Shard, Some(sorted_set::zmpop); "sorted-set" "7.0.0" "O(M log N) with M of N members" "Takes members from the first of some keys that has any."
+    "zrandmember" -2 "readonly" (1 1 1) "" Key, Some(sorted_set::zrandmember); "sorted-set" "6.2.0" "O(M log N) with M of N members" "Members chosen at random."
+    "zscan" -3 "readonly" (1 1 1) "" Key, Some(sorted_set::zscan); "sorted-set" "2.8.0" "O(1) for a step; O(N) with N members for all" "Members and scores, step by step."
+    "zunion" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zunion); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that any of some keys has."
+    "zunionstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zunionstore); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that any of some keys has."
+    "zinter" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zinter); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that all of some keys have."
+    "zinterstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zinterstore); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that all of some keys have."
+    "zintercard" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zintercard); "sorted-set" "7.0.0" "O(N log N) with N members of all keys" "Counts the members that all of some keys have."
+    "zdiff" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zdiff); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that only the first of some keys has."
+    "zdiffstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zdiffstore); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "Stores the members that only the first of some keys has."
 
     // Geo.
+    "geoadd" -5 "write denyoom" (1 1 1) "" Key, Some(geo::geoadd); "geo" "3.2.0" "O(log N) for each named member, with N members" "Adds members with positions, or moves them."
+    "geopos" -2 "readonly" (1 1 1) "" Key, Some(geo::geopos); "geo" "3.2.0" "O(log N) for each named member, with N members" "The positions of members."
+    "geohash" -2 "readonly" (1 1 1) "" Key, Some(geo::geohash); "geo" "3.2.0" "O(log N) for each named member, with N members" "The positions of members as geohashes."
+    "geodist" -4 "readonly" (1 1 1) "" Key, Some(geo::geodist); "geo" "3.2.0" "O(log N) with N members" "The distance between two members."
+    "geosearch" -7 "readonly" (1 1 1) "" Key, Some(geo::geosearch); "geo" "6.2.0" "O(N log N) with N members near the area" "The members in a circle, a box or a polygon."
+    "geosearchstore" -8 "write denyoom" (1 2 1) "" Shard, Some(geo::geosearchstore); "geo" "6.2.0" "O(N log N) with N members near the area" "Stores the members in a circle, a box or a polygon."
+    "georadius" -6 "write denyoom movablekeys" (1 1 1) "" Shard, Some(geo::georadius); "geo" "3.2.0" "O(N log N) with N members near the area" "Lists or stores the members around a position."
+    "georadius_ro" -6 "readonly" (1 1 1) "" Key, Some(geo::georadius_ro); "geo" "3.2.10" "O(N log N) with N members near the area" "The members around a position."
+    "georadiusbymember" -5 "write denyoom movablekeys" (1 1 1) "" Shard, Some(geo::georadiusbymember); "geo" "3.2.0" "O(N log N) with N members near the area" "Lists or stores the members around a member."
+    "georadiusbymember_ro" -5 "readonly" (1 1 1) "" Key, Some(geo::georadiusbymember_ro); "geo" "3.2.10" "O(N log N) with N members near the area" "The members around a member."
 
     // HyperLogLog and SORT.
+    "pfadd" -2 "write denyoom fast" (1 1 1) "" Key, Some(hyperloglog::pfadd); "hyperloglog" "2.8.9" "O(N) with N items" "Adds items to a HyperLogLog."
+    "pfcount" -2 "readonly" (1 -1 1) "" Shard, Some(hyperloglog::pfcount); "hyperloglog" "2.8.9" "O(N) with N keys" "Estimates the number of distinct items in HyperLogLogs."
+    "pfmerge" -2 "write denyoom" (1 -1 1) "" Shard, Some(hyperloglog::pfmerge); "hyperloglog" "2.8.9" "O(N) with N keys" "Adds the items of other HyperLogLogs to one."
+    "pfdebug" 3 "write denyoom admin" (2 2 1) "" Key, Some(hyperloglog::pfdebug); "hyperloglog" "2.8.9" "O(1)" "Shows or changes the encoding of a HyperLogLog."
+    "pfselftest" 1 "admin" (0 0 0) "" Session, None; "hyperloglog" "2.8.9" "O(1)" "Checks the encodings and the estimate of HyperLogLogs."
+    "sort" -2 "write denyoom movablekeys" (1 1 1) "set sortedset list dangerous" Shard, Some(sort::sort); "generic" "1.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set, and may store the result."
+    "sort_ro" -2 "readonly movablekeys" (1 1 1) "set sortedset list dangerous" Key, Some(sort::sort_ro); "generic" "7.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set."
 
     // Streams.
 };

@@ -170,6 +170,10 @@ impl Reply for Writer<'_> {
         if self.is_resp3() { self.line(b',', text.as_bytes()) } else { self.bulk(text.as_bytes()) }
     }
 
+    fn decimal(&mut self, digits: &str) {
+        if self.is_resp3() { self.line(b',', digits.as_bytes()) } else { self.bulk(digits.as_bytes()) }
+    }
+
     fn boolean(&mut self, value: bool) {
         self.out.extend_from_slice(match (self.is_resp3(), value) {
             (true, true) => b"#t\r\n",

@@ -1,6 +1,6 @@
 //! Commands that the session itself runs: they concern the connection, not data.
 
-use gridkv_engine::command::{Spec, introspect, number};
+use gridkv_engine::command::{Spec, introspect, number, test_hyperloglog};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 
@@ -98,6 +98,7 @@ impl Session {
                 _ => self.refuse("ERR wrong number of arguments for 'ping' command", loudness, back, out),
             },
             "echo" => self.say(loudness, out, |w| w.bulk(args[1])),
+            "pfselftest" => self.say(loudness, out, |w| test_hyperloglog(w)),
             "hello" => self.hello(args, loudness, back, out),
             "auth" => self.auth(args, loudness, back, out),
             "quit" => {

@@ -164,6 +164,10 @@ impl Session {
         let text = match denial {
             _ if lacks_database => "NOPERM No permissions to access database",
             RightsDenial::Command => &*format!("NOPERM User {name} has no permissions to run the '{command}' command"),
+            RightsDenial::Key(at) if spec.key_pattern(args) == Some(at) => {
+                let option = String::from_utf8_lossy(args[at - 1]).to_ascii_uppercase();
+                &*format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
+            }
             RightsDenial::Key(_) => "NOPERM No permissions to access a key",
         };
         self.refuse(text, loudness, back, out);

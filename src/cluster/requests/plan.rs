@@ -93,7 +93,8 @@ pub(super) fn transaction<'f>(
 }
 
 pub(super) fn class(spec: &Spec, args: &[&[u8]]) -> CommandClass {
-    if !spec.flags.contains(Flags::WRITE) {
+    // A read waits for the uncommitted changes of its own keys only, and the keys of a pattern are not known.
+    if !spec.flags.contains(Flags::WRITE) && spec.key_pattern(args).is_none() {
         return CommandClass::Read;
     }
     match spec.name {

@@ -1,0 +1,322 @@
+//! SORT and SORT_RO: the elements of a list, a set or a sorted set, ordered as numbers or as bytes.
+//!
+//! The patterns of BY and GET name a key for each element. Such a key must be in the shard of the sorted one, which is
+//! the only shard that is surely here. Reading those keys needs the store, so it cannot pause; with GET, which reads
+//! after the sorting, neither can the sorting.
+
+use std::ops::Range;
+
+use super::CommandContext;
+use super::elements::{bulk_or_null, integer, parts_of};
+use super::failure::{CommandFailure, or_error};
+use super::long::{self, WorkMeter};
+use super::number::parse_double;
+use super::ranking::ElementRanking;
+use super::sorted_set::is;
+use crate::collection::CollectionKind::{Hash, List, Set, SortedSet};
+use crate::collection::{Collection, Element};
+use crate::database::Database;
+use crate::hash::{KeyHash, ShardId, hash_tag};
+use crate::store::Store;
+
+const ELSEWHERE: CommandFailure = CommandFailure::Text(
+    "ERR the keys of a BY or GET pattern of SORT must be in the shard of the sorted key; give both one hash tag, as in \
+     SORT {user}:ids BY {user}:age:*",
+);
+const TOO_MUCH: CommandFailure =
+    CommandFailure::Text("ERR the patterns of SORT read more than 256 MiB; sort fewer elements, or use LIMIT");
+const MAX_FETCHED_BYTES: usize = 256 << 20;
+/// What a lookup counts for, beside its key and its value.
+const LOOKUP_BYTES: usize = 64;
+
+/// What BY or GET makes of an element.
+#[derive(Clone, Copy, Debug)]
+enum SortPattern<'a> {
+    /// `#`
+    Itself,
+    /// A pattern without a star.
+    Nothing,
+    /// `before*after` or `before*after->field`.
+    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
+}
+
+impl<'a> SortPattern<'a> {
+    fn parse(text: &'a [u8], store: &Store, home: ShardId) -> Result<SortPattern<'a>, CommandFailure> {
+        let Some(star) = memchr::memchr(b'*', text) else {
+            return Ok(if text == b"#" { SortPattern::Itself } else { SortPattern::Nothing });
+        };
+        let arrow = memchr::memmem::find(&text[star..], b"->").map(|at| star + at).filter(|at| at + 2 < text.len());
+        let key = &text[..arrow.unwrap_or(text.len())];
+        hash_tag(key).filter(|tag| !tag.contains(&b'*')).ok_or(ELSEWHERE)?;
+        locate_in(home, store, key)?;
+        Ok(SortPattern::Key { before: &key[..star], after: &key[star + 1..], field: arrow.map(|at| &text[at + 2..]) })
+    }
+}
+
+fn locate_in(home: ShardId, store: &Store, key: &[u8]) -> Result<KeyHash, CommandFailure> {
+    Some(store.locate(key)).filter(|hash| store.keyspace().shard(*hash) == home).ok_or(ELSEWHERE)
+}
+
+/// Copies of what patterns have found.
+#[derive(Debug, Default)]
+struct FetchedValues {
+    bytes: Vec<u8>,
+    places: Vec<Option<Range<usize>>>,
+}
+
+impl FetchedValues {
+    /// Applies each pattern to each element.
+    fn new<'e>(
+        ctx: &mut CommandContext<'_>,
+        home: ShardId,
+        elements: impl Iterator<Item = Element<'e>>,
+        patterns: &[SortPattern<'_>],
+    ) -> Result<FetchedValues, CommandFailure> {
+        let (mut all, mut spent, database) = (FetchedValues::default(), 0, Database::of(ctx.args[1]).0);
+        for (element, pattern) in elements.flat_map(|element| patterns.iter().map(move |pattern| (element, pattern))) {
+            let value = match *pattern {
+                SortPattern::Itself => Some(element.name),
+                SortPattern::Nothing => None,
+                SortPattern::Key { before, after, field } => {
+                    let key = [before, element.name, after].concat();
+                    spent += key.len() + field.map_or(0, <[u8]>::len);
+                    fetch(ctx, home, &database.inner(&key), field)?
+                }
+            };
+            spent += LOOKUP_BYTES + value.map_or(0, <[u8]>::len);
+            if spent > MAX_FETCHED_BYTES {
+                return Err(TOO_MUCH);
+            }
+            all.places.push(value.map(|value| all.bytes.len()..all.bytes.len() + value.len()));
+            all.bytes.extend_from_slice(value.unwrap_or_default());
+        }
+        Ok(all)
+    }
+
+    fn get(&self, nth: usize) -> Option<&[u8]> {
+        self.places[nth].clone().map(|place| &self.bytes[place])
+    }
+}
+
+/// A string, or a field of a hash. A key of another type counts as missing.
+fn fetch<'c>(
+    ctx: &'c mut CommandContext<'_>,
+    home: ShardId,
+    key: &[u8],
+    field: Option<&[u8]>,
+) -> Result<Option<&'c [u8]>, CommandFailure> {
+    // An element before the pattern's hash tag may have a tag of its own.
+    let (hash, now) = (locate_in(home, ctx.store, key)?, ctx.now);
+    ctx.store.bring(hash, key)?;
+    Ok(match (ctx.store.kind_of(hash, key, now), field) {
+        (None, None) => ctx.store.get(hash, key, now).map(|entry| entry.value),
+        (Some(Hash), Some(field)) => {
+            let found = ctx.store.collection(key, Hash, now)?.and_then(|fields| fields.get(field));
+            found.filter(|found| found.lives(now)).map(|found| found.value)
+        }
+        _ => None,
+    })
+}
+
+#[derive(Debug, Default)]
+struct SortOrder {
+    keeps_order: bool,
+    is_descending: bool,
+    compares_bytes: bool,
+    /// By rank; `None` if the elements are their own weights.
+    weights: Option<FetchedValues>,
+    /// The places in the order that are wanted.
+    limit: Range<usize>,
+}
+
+impl SortOrder {
+    async fn ranks(self, source: &Collection) -> Result<Vec<usize>, CommandFailure> {
+        let (source, mut meter) = (source.view(), WorkMeter::default());
+        if self.keeps_order {
+            let mut ranks = Vec::with_capacity(self.limit.len());
+            for nth in self.limit {
+                ranks.push(if self.is_descending && source.kind() != Set { source.len() - 1 - nth } else { nth });
+                meter.tick().await;
+            }
+            return Ok(ranks);
+        }
+        let mut ranking = ElementRanking::new(self.limit.end, self.is_descending);
+        for (rank, element) in source.iter().enumerate() {
+            let weight = self.weights.as_ref().map_or(Some(element.name), |weights| weights.get(rank));
+            let key = if self.compares_bytes { (0, weight) } else { (numeric(weight)?, Some(element.name)) };
+            ranking.add(key, rank);
+            meter.tick().await;
+        }
+        Ok(ranking.finish(self.limit.start).await)
+    }
+}
+
+/// An integer that ascends with a number. A missing or empty one is 0.
+fn numeric(weight: Option<&[u8]>) -> Result<i64, CommandFailure> {
+    let number = weight.filter(|text| !text.is_empty()).map_or(Some(0.0), |text| parse_double(text.trim_ascii_start()));
+    let number = number.ok_or(CommandFailure::Text("ERR One or more scores can't be converted into double"))?;
+    Ok(number.abs().to_bits() as i64 * number.signum() as i64)
+}
+
+#[derive(Debug)]
+enum SortResult {
+    Elements(Collection, Vec<usize>),
+    Values(FetchedValues),
+}
+
+impl SortResult {
+    fn len(&self) -> usize {
+        match self {
+            SortResult::Elements(_, ranks) => ranks.len(),
+            SortResult::Values(values) => values.places.len(),
+        }
+    }
+
+    fn get(&self, nth: usize) -> Option<&[u8]> {
+        match self {
+            SortResult::Elements(source, ranks) => source.view().at(ranks[nth]).map(|element| element.name),
+            SortResult::Values(values) => values.get(nth),
+        }
+    }
+}
+
+/// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE target]`
+pub(super) fn sort(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| run(ctx, true));
+}
+
+/// `SORT_RO`: the same without STORE.
+pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| run(ctx, false));
+}
+
+fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailure> {
+    let (key, mut options, hash) = (ctx.args[1], &ctx.args[2..], ctx.store.locate(ctx.args[1]));
+    let (mut order, home) = (SortOrder::default(), ctx.store.keyspace().shard(hash));
+    let (mut by, mut gets, mut target, mut limit) = (None, Vec::new(), None, [0, -1]);
+    while let Some(word) = options.split_off_first() {
+        let mut value = || options.split_off_first().copied().ok_or(CommandFailure::SYNTAX);
+        match word {
+            _ if is(word, "asc") || is(word, "desc") => order.is_descending = is(word, "desc"),
+            _ if is(word, "alpha") => order.compares_bytes = true,
+            _ if is(word, "limit") => {
+                let (offset, count) = (value()?, value()?);
+                limit = [integer(offset)?, integer(count)?];
+            }
+            _ if is(word, "by") => match SortPattern::parse(value()?, ctx.store, home)? {
+                pattern @ SortPattern::Key { .. } => by = Some(pattern),
+                _ => order.keeps_order = true,
+            },
+            _ if is(word, "get") => gets.push(SortPattern::parse(value()?, ctx.store, home)?),
+            _ if may_store && is(word, "store") => target = Some(value()?),
+            _ => return Err(CommandFailure::SYNTAX),
+        }
+    }
+    let kind = ctx.store.kind_of(hash, key, ctx.now).filter(|kind| matches!(kind, Set | SortedSet)).unwrap_or(List);
+    let source = ctx.store.collection(key, kind, ctx.now)?.map_or_else(|| Collection::new(kind, 0), |it| it.freeze());
+    let len = source.view().len();
+    let [offset, count] = [limit[0].max(0), limit[1]].map(|number| usize::try_from(number).unwrap_or(len).min(len));
+    order.limit = offset..len.min(offset + count);
+    if order.keeps_order && kind == Set && target.is_some() {
+        // What is stored must not depend on the shape of a set.
+        (order.keeps_order, order.compares_bytes) = (false, true);
+    } else if let Some(by) = by.filter(|_| !order.keeps_order) {
+        order.weights = Some(FetchedValues::new(ctx, home, source.view().iter(), &[by])?);
+    }
+    if gets.is_empty() {
+        let work = if order.keeps_order { order.limit.len() } else { len };
+        return deliver(ctx, work, target, async move {
+            let ranks = order.ranks(&source).await?;
+            Ok(SortResult::Elements(source, ranks))
+        });
+    }
+    let sorted = long::finish(order.ranks(&source))?.into_iter().filter_map(|rank| source.view().at(rank));
+    let result = SortResult::Values(FetchedValues::new(ctx, home, sorted, &gets)?);
+    deliver(ctx, result.len(), target, async move { Ok(result) })
+}
+
+/// Replies with a result, or stores it as a list.
+fn deliver(
+    ctx: &mut CommandContext<'_>,
+    work: usize,
+    target: Option<&[u8]>,
+    result: impl Future<Output = Result<SortResult, CommandFailure>> + Send + 'static,
+) -> Result<(), CommandFailure> {
+    let Some(target) = target else {
+        return long::compute(ctx, work, async move {
+            let result = result.await?;
+            Ok(parts_of(
+                result.len(),
+                |out, len| out.array(len),
+                move |part, out| part.for_each(|nth| bulk_or_null(out, result.get(nth))),
+            ))
+        });
+    };
+    let (mut draft, mut meter) = (ctx.store.new_draft(target, List), WorkMeter::default());
+    long::compute_and_store(ctx, work, target, async move {
+        let result = result.await?;
+        for nth in 0..result.len() {
+            draft.put(Element::plain(result.get(nth).unwrap_or_default()));
+            meter.tick().await;
+        }
+        Ok((draft, long::integer(result.len() as i64)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rights::{Rights, RightsDenial};
+    use super::super::{resolve, testing::Console};
+    use super::*;
+
+    #[test]
+    fn elements_are_sorted_as_numbers_or_as_bytes() {
+        Console::new().script(
+            r#"
+            rpush l 10 -2 9 -1.5           => (integer) 4
+            sort l                         => ["-2", "-1.5", "9", "10"]
+            sort l alpha desc limit 1 2    => ["10", "-2"]
+            sort l by none desc limit -1 2 => ["-1.5", "9"]
+            sort_ro l store t              => ERR syntax error
+            sadd s b a                     => (integer) 2
+            sort s                         => ERR One or more scores can't be converted into double
+            sort s by none store l         => (integer) 2
+            lrange l 0 -1                  => ["a", "b"]
+            "#,
+        );
+    }
+
+    #[test]
+    fn patterns_read_in_the_database_and_the_shard_of_the_key_or_are_refused() {
+        let mut console = Console::new();
+        console.script(
+            r#"
+            rpush "\xff\x01{t}" a b c                        => (integer) 3
+            mset "\xff\x01{t}a" 2 "\xff\x01{t}b" -1 {t}c 9   => OK
+            hset "\xff\x01b{t}" f v                          => (integer) 1
+            sort "\xff\x01{t}" by {t}* get # get *{t}->f     => ["b", "v", "c", (nil), "a", (nil)]
+            sort "\xff\x01{t}" by {t}* limit 0 1 get *{t}    => [(nil)]
+            rpush {t} {u}                                    => (integer) 1
+            "#,
+        );
+        for pattern in ["w*", "{u}*", "{t*}", "*->{t}", "*{t}"] {
+            assert_eq!(console.run(&format!("sort {{t}} by {pattern}")), ELSEWHERE.to_string(), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn patterns_need_the_right_to_read_all_keys_and_a_target_the_right_to_write_it() {
+        for (rules, line, denied) in [
+            ("~a*", "sort a by none", None),
+            ("~a*", "sort a by a*", Some(3)),
+            ("~a* %W~*", "sort_ro a desc get a*", Some(4)),
+            ("%R~*", "sort a by a* get a*", None),
+            ("%R~* %W~b", "sort a store b store c", Some(5)),
+        ] {
+            let mut rights = Rights::all();
+            ["resetkeys"].into_iter().chain(rules.split(' ')).for_each(|rule| rights.apply(rule.as_bytes()).unwrap());
+            let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            assert_eq!(rights.check(resolve(&args).unwrap(), &args).err(), denied.map(RightsDenial::Key), "{line}");
+        }
+    }
+}
