@@ -19,6 +19,7 @@
 //! | `table` | how entries are found, and how a table grows without a pause |
 //! | [`journal`] | the format of recorded changes |
 //! | [`collection`] | the structure of hashes, lists, sets, sorted sets and streams, and their edits |
+//! | `stream` | which elements hold the entries and groups of a stream |
 //! | [`backend`] | where entries are stored, behind one trait |
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
@@ -48,6 +49,7 @@ pub mod record;
 pub mod reply;
 pub mod store;
 #[doc(hidden)]
+mod stream;
 pub mod system;
 mod table;
 

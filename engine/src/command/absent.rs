@@ -19,9 +19,8 @@ pub(super) static ABSENT: &[Absence] = &[
         "blmove", "blmpop", "blpop", "brpop", "brpoplpush",
     ] },
     Absence { why: "no command waits for data; poll with ZPOPMIN, ZPOPMAX or ZMPOP", names: &["bzmpop", "bzpopmax", "bzpopmin"] },
-    Absence { why: "GridKV holds byte strings only, no streams", names: &[
-        "xack", "xackdel", "xadd", "xautoclaim", "xclaim", "xdel", "xdelex", "xgroup", "xinfo", "xlen", "xpending", "xrange",
-        "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim", "xcfgset", "xidmprecord", "xnack",
+    Absence { why: "streams have the commands of Valkey 9, not those that Redis 8 has added", names: &[
+        "xackdel", "xdelex", "xcfgset", "xidmprecord", "xnack",
     ] },
     Absence { why: "GridKV holds byte strings only, no arrays", names: &[
         "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",

@@ -19,7 +19,8 @@ const AS_IN_REDIS: &str = "\
     append bitcount bitfield bitfield_ro bitpos client|getname client|id client|setinfo client|setname dbsize decr \
     decrby delex delifeq digest discard echo expire expireat expiretime flushall flushdb get getbit getdel getex \
     getrange getset incr incrby keys lastsave move multi object|refcount persist pexpire pexpireat pexpiretime ping \
-    psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch";
+    psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch \
+    xack xdel xgroup xlen xpending xrange xrevrange xsetid";
 
 /// Commands, and how they differ on every node.
 #[rustfmt::skip]
@@ -39,6 +40,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
     ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
+    ("xread xreadgroup", "All keys must be in one shard. With `BLOCK` they answer if there are entries, and are refused where Redis would wait."),
+    ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size."),
+    ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
+    ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
     ("select", "Always 16 databases."),
     ("hello info", "Report Redis 7.2.0; `INFO` adds `gridkv_version`. The mode is `cluster` unless the node has `--peer-listen none`. Fields about features that GridKV lacks are 0."),
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),

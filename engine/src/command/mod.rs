@@ -44,6 +44,7 @@ pub mod scan;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 mod table;
 #[cfg(any(test, feature = "testing"))]

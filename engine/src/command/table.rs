@@ -8,7 +8,7 @@
 use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
 use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
-use super::{bitfield, bits, compare, counter, dump, expire, keys, string};
+use super::{bitfield, bits, compare, counter, dump, expire, keys, stream, string};
 use super::{geo, hyperloglog, sort, sorted_set};
 use super::{hash, hash_expiry, list, set};
 
@@ -391,6 +391,31 @@ const ROWS: &[Spec] = &commands! {
     "sort_ro" -2 "readonly movablekeys" (1 1 1) "set sortedset list dangerous" Key, Some(sort::sort_ro); "generic" "7.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set."
 
     // Streams.
+    "xadd" -5 "write denyoom fast" (1 1 1) "" Key, Some(stream::xadd); "stream" "5.0.0" "O(log N)" "Appends an entry to a stream, and may trim it."
+    "xlen" 2 "readonly fast" (1 1 1) "" Key, Some(stream::xlen); "stream" "5.0.0" "O(log N)" "The number of entries of a stream."
+    "xrange" -4 "readonly" (1 1 1) "" Key, Some(stream::xrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs."
+    "xrevrange" -4 "readonly" (1 1 1) "" Key, Some(stream::xrevrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs, the newest first."
+    "xdel" -3 "write fast" (1 1 1) "" Key, Some(stream::xdel); "stream" "5.0.0" "O(log N) for each entry" "Removes entries by their IDs."
+    "xtrim" -4 "write" (1 1 1) "" Key, Some(stream::xtrim); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
+    "xsetid" -3 "write denyoom fast" (1 1 1) "" Key, Some(stream::xsetid); "stream" "5.0.0" "O(log N)" "Sets the last ID and the counters of a stream."
+    "xread" -4 "readonly movablekeys" (1 0 1) "blocking" Shard, Some(stream::xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
+    "xreadgroup" -7 "write movablekeys" (1 0 1) "blocking" Shard, Some(stream::xreadgroup); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
+    "xack" -4 "write fast" (1 1 1) "" Key, Some(stream::xack); "stream" "5.0.0" "O(log N) for each entry" "Acknowledges pending entries."
+    "xpending" -3 "readonly" (1 1 1) "" Key, Some(stream::xpending); "stream" "5.0.0" "O(log N) for each entry" "The entries that a group has delivered and nobody has acknowledged."
+    "xclaim" -6 "write fast" (1 1 1) "" Key, Some(stream::xclaim); "stream" "5.0.0" "O(log N) for each entry" "Gives pending entries to another consumer."
+    "xautoclaim" -6 "write fast" (1 1 1) "" Key, Some(stream::xautoclaim); "stream" "6.2.0" "O(log N) for each entry" "Finds idle pending entries, and gives them to a consumer."
+    "xgroup" -2 "" (0 0 0) "" Session, None; "stream" "5.0.0" "Depends on the subcommand." "Container of the commands about consumer groups."
+    "xgroup|create" -5 "write denyoom" (2 2 1) "" Key, Some(stream::create); "stream" "5.0.0" "O(log N)" "Creates a group."
+    "xgroup|setid" -5 "write" (2 2 1) "" Key, Some(stream::set_id); "stream" "5.0.0" "O(log N)" "Sets after which ID a group goes on."
+    "xgroup|destroy" 4 "write" (2 2 1) "" Key, Some(stream::destroy); "stream" "5.0.0" "O(log N)" "Removes a group, with its consumers and pending entries."
+    "xgroup|createconsumer" 5 "write denyoom" (2 2 1) "" Key, Some(stream::create_consumer); "stream" "6.2.0" "O(log N)" "Adds a consumer to a group."
+    "xgroup|delconsumer" 5 "write" (2 2 1) "" Key, Some(stream::delete_consumer); "stream" "5.0.0" "O(log N) for each entry" "Removes a consumer and its pending entries."
+    "xgroup|help" 2 "loading stale" (0 0 0) "" Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
+    "xinfo" -2 "" (0 0 0) "" Session, None; "stream" "5.0.0" "Depends on the subcommand." "Container of the commands that describe streams."
+    "xinfo|stream" -3 "readonly" (2 2 1) "" Key, Some(stream::info_stream); "stream" "5.0.0" "O(log N + M) with M entries returned" "The counters of a stream, and with FULL its entries and groups."
+    "xinfo|groups" 3 "readonly" (2 2 1) "" Key, Some(stream::info_groups); "stream" "5.0.0" "O(log N) for each group" "The groups of a stream."
+    "xinfo|consumers" 4 "readonly" (2 2 1) "" Key, Some(stream::info_consumers); "stream" "5.0.0" "O(log N) for each consumer" "The consumers of a group."
+    "xinfo|help" 2 "loading stale" (0 0 0) "" Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
 };
 
 #[cfg(test)]

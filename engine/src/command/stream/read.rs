@@ -1,0 +1,304 @@
+//! Reading entries: by range, after an ID, and as a consumer of a group.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::replies::{FrozenStream, chain, once};
+use super::{
+    GroupEdit, count_or_all, find_group, first, growth_for, integer, is, parse_id, range_end, range_start, shown,
+};
+use crate::Millis;
+use crate::collection::{CollectionDraft, CollectionKind::Stream};
+use crate::command::CommandContext;
+use crate::command::failure::{
+    CommandFailure::{self, Message, Text},
+    or_error,
+};
+use crate::command::long::{self, ReplyParts, WorkMeter};
+use crate::command::number::parse_i64;
+use crate::database::Database;
+use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
+
+/// Of one `XREADGROUP`, whose reply holds a frozen view of each.
+const MOST_STREAMS: usize = 4096;
+const WOULD_BLOCK: CommandFailure =
+    Text("ERR there are no new entries, and waiting with BLOCK is not supported: poll without BLOCK");
+
+/// `XLEN key`
+pub(in crate::command) fn xlen(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let stream = ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView);
+        ctx.out.integer(stream.map_or(0, |stream| stream.entries().len() as i64));
+        Ok(())
+    });
+}
+
+/// `XRANGE key start end [COUNT count]`
+pub(in crate::command) fn xrange(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| range(ctx, [ctx.args[2], ctx.args[3]], false));
+}
+
+/// `XREVRANGE key end start [COUNT count]`
+pub(in crate::command) fn xrevrange(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| range(ctx, [ctx.args[3], ctx.args[2]], true));
+}
+
+fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bool) -> Result<(), CommandFailure> {
+    let (ids, mut count) = (range_start(start)?..=range_end(end)?, usize::MAX);
+    for option in ctx.args[4..].chunks(2) {
+        match option {
+            [word, number] if is(word, "count") => count = integer(number)?.max(0) as usize,
+            _ => return Err(CommandFailure::SYNTAX),
+        }
+    }
+    match ctx.store.collection(ctx.args[1], Stream, ctx.now)?.map(StreamView) {
+        None => ctx.out.array(0),
+        Some(_) if count == 0 => ctx.out.null_array(),
+        Some(stream) => {
+            let all = stream.entries_in(ids);
+            let ranks = if is_reversed { all.end - all.len().min(count)..all.end } else { first(all, count) };
+            long::reply_parts(ctx.out, ranks.len(), FrozenStream::of(stream).entries(ranks, is_reversed));
+        }
+    }
+    Ok(())
+}
+
+/// The arguments of `XREAD` and `XREADGROUP`.
+#[derive(Debug, Default)]
+struct StreamsRequest<'a> {
+    count: i64,
+    blocks: bool,
+    skips_pending: bool,
+    /// The group and the consumer.
+    reader: Option<[&'a [u8]; 2]>,
+    keys: &'a [&'a [u8]],
+    ids: &'a [&'a [u8]],
+}
+
+impl<'a> StreamsRequest<'a> {
+    fn parse(mut args: &'a [&'a [u8]], has_group: bool, now: Millis) -> Result<StreamsRequest<'a>, CommandFailure> {
+        let mut request = StreamsRequest::default();
+        let misplaced = |option| {
+            Message(format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."))
+        };
+        loop {
+            args = match args {
+                [word, timeout, more @ ..] if is(word, "block") => {
+                    match parse_i64(timeout).ok_or(Text("ERR timeout is not an integer or out of range"))? {
+                        ..0 => return Err(Text("ERR timeout is negative")),
+                        timeout if timeout > i64::MAX - now as i64 => return Err(Text("ERR timeout is out of range")),
+                        _ => request.blocks = true,
+                    }
+                    more
+                }
+                [word, count, more @ ..] if is(word, "count") => {
+                    request.count = integer(count)?;
+                    more
+                }
+                [word, _, _, ..] if is(word, "group") && !has_group => return Err(misplaced("GROUP")),
+                [word, ..] if is(word, "noack") && !has_group => return Err(misplaced("NOACK")),
+                [word, group, consumer, more @ ..] if is(word, "group") => {
+                    request.reader = Some([group, consumer]);
+                    more
+                }
+                [word, more @ ..] if is(word, "noack") => {
+                    request.skips_pending = true;
+                    more
+                }
+                [word, _, ..] if is(word, "streams") => break,
+                _ => return Err(CommandFailure::SYNTAX),
+            };
+        }
+        (request.keys, request.ids) = args[1..].split_at(args.len() / 2);
+        if request.keys.len() == request.ids.len() {
+            return Ok(request);
+        }
+        let (name, sign) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
+        Err(Message(format!(
+            "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{sign}' must be specified."
+        )))
+    }
+}
+
+fn entries_after(stream: StreamView<'_>, id: EntryId) -> Range<usize> {
+    id.next().map_or(0..0, |next| stream.entries_in(next..=EntryId::MAX))
+}
+
+/// The beginning of a reply with so many streams.
+fn streams_header(len: usize) -> ReplyParts {
+    once(move |out| match len {
+        0 => out.null_array(),
+        _ if out.is_resp3() => out.map(len),
+        _ => out.array(len),
+    })
+}
+
+fn key_header(inner: &[u8]) -> ReplyParts {
+    let key = Database::of(inner).1.to_vec();
+    once(move |out| {
+        if !out.is_resp3() {
+            out.array(2);
+        }
+        out.bulk(&key);
+    })
+}
+
+/// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`
+pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let request = StreamsRequest::parse(&ctx.args[1..], false, ctx.now)?;
+        let (mut parts, mut entries, mut frozen) = (Vec::new(), 0, BTreeMap::new());
+        for (key, id) in request.keys.iter().zip(request.ids) {
+            let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView);
+            let after = match *id {
+                b"$" => EntryId::MAX,
+                b"+" => EntryId(stream.and_then(StreamView::top).unwrap_or_default().0.saturating_sub(1)),
+                b">" => {
+                    return Err(Text(
+                        "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                    ));
+                }
+                id => parse_id(id)?,
+            };
+            let Some(stream) = stream else { continue };
+            let ranks = first(entries_after(stream, after), count_or_all(request.count));
+            if !ranks.is_empty() {
+                entries += ranks.len();
+                // One copy of a packed stream, however often the request names it.
+                let frozen = frozen.entry(key).or_insert_with(|| FrozenStream::of(stream)).clone();
+                parts.extend([key_header(key), frozen.entries(ranks, false)]);
+            }
+        }
+        if parts.is_empty() && request.blocks {
+            return Err(WOULD_BLOCK);
+        }
+        parts.insert(0, streams_header(parts.len() / 2));
+        long::reply_parts(ctx.out, entries, chain(parts));
+        Ok(())
+    });
+}
+
+/// What `XREADGROUP` does in one stream.
+struct GroupDelivery {
+    group: ConsumerGroup,
+    reader: Arc<[Vec<u8>; 2]>,
+    /// The consumer's pending entries from this ID on; otherwise new entries.
+    history: Option<EntryId>,
+    count: usize,
+    skips_pending: bool,
+    now: Millis,
+    /// The reply before the entries; empty if the reply leaves the stream out.
+    parts: Vec<ReplyParts>,
+}
+
+impl GroupDelivery {
+    fn due(&self, stream: StreamView<'_>) -> Range<usize> {
+        let Some(start) = self.history else { return first(entries_after(stream, self.group.last), self.count) };
+        let Some(consumer) = self.group.consumer(stream, &self.reader[1]) else { return 0..0 };
+        first(self.group.pending_in(stream, Some(consumer.number), start..=EntryId::MAX), self.count)
+    }
+}
+
+impl GroupEdit for GroupDelivery {
+    async fn apply(mut self, draft: &mut CollectionDraft) -> ReplyParts {
+        let (mut group, delivered_at, mut meter) = (self.group, self.now, WorkMeter::default());
+        let mut consumer = group.greet(draft, &self.reader[1], self.now);
+        let (due, len) = (self.due(StreamView(draft.view())), draft.view().len());
+        // New pending entries move the entries up.
+        let moved = |rank: usize, draft: &CollectionDraft| (rank + draft.view().len()).saturating_sub(len);
+        let (counters, mut ids) = (StreamView(draft.view()).counters(), Vec::new());
+        for rank in due.clone() {
+            let stream = StreamView(draft.view());
+            if self.history.is_some() {
+                let entry = group.pending_at(stream, rank);
+                ids.push(entry.id);
+                if stream.entry(entry.id).is_some() {
+                    group.assign(
+                        draft,
+                        PendingEntry { delivered_at, deliveries: entry.deliveries.wrapping_add(1), ..entry },
+                    );
+                }
+            } else if let Some(id) = stream.0.at(moved(rank, draft)).map(EntryId::of) {
+                counters.advance(&mut group, id);
+                if !self.skips_pending {
+                    group.assign(draft, PendingEntry { id, consumer: consumer.number, delivered_at, deliveries: 1 });
+                    consumer.active_at = Some(self.now);
+                }
+            }
+            meter.tick().await;
+        }
+        group.store(draft, &self.reader[0]);
+        group.store_consumer(draft, &self.reader[1], consumer);
+        if !self.parts.is_empty() {
+            let frozen = FrozenStream::of(StreamView(draft.view()));
+            self.parts.push(match self.history {
+                Some(_) => frozen.entries_of(ids),
+                None => frozen.entries(moved(due.start, draft)..moved(due.end, draft), false),
+            });
+        }
+        chain(self.parts)
+    }
+}
+
+/// Where a consumer's history begins; `None` for new entries.
+fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
+    match id {
+        b">" => Ok(None),
+        b"$" | b"+" => Err(Message(format!(
+            "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+             by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty \
+             result set.",
+            shown(id)
+        ))),
+        _ => Ok(parse_id(id)?.next()),
+    }
+}
+
+/// `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]`
+pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
+    const PLACE: &str = " in XREADGROUP with GROUP option";
+    or_error(ctx, |ctx| {
+        let StreamsRequest { count, blocks, skips_pending, reader, keys, ids } =
+            StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
+        let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
+        if keys.len() > MOST_STREAMS {
+            return Err(Message(format!("ERR XREADGROUP reads at most {MOST_STREAMS} streams: send several commands")));
+        }
+        let mut has_answer = false;
+        for (key, id) in keys.iter().zip(ids) {
+            let (stream, group) =
+                find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], PLACE)?;
+            has_answer |= history_start(id)?.is_some() || stream.top() > Some(group.last);
+        }
+        if blocks && !has_answer {
+            return Err(WOULD_BLOCK);
+        }
+        let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
+        let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);
+        for (key, id) in keys.iter().zip(ids) {
+            // Making room for an earlier stream may have evicted this one.
+            let Some((view, _)) = ctx.store.raw_collection(ctx.store.locate(key), key) else { continue };
+            let (stream, group) = find_group(Some(StreamView(view)), [key, name], PLACE)?;
+            let (history, reader) = (history_start(id)?, Arc::clone(&reader));
+            let mut delivery = GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() };
+            let (due, growth) = (delivery.due(stream).len(), growth_for(stream, group, consumer));
+            let is_listed = due > 0 || history.is_some();
+            if is_listed && keys.len() == 1 {
+                delivery.parts = vec![streams_header(1), key_header(key)];
+                return delivery.finish(ctx, key, growth, due);
+            }
+            delivery.parts.extend(is_listed.then(|| key_header(key)));
+            match delivery.apply_now(ctx, key, growth) {
+                Ok(part) => parts.push(part),
+                // What was delivered must reach the consumer. Its next call meets the refusal.
+                Err(_) if entries > 0 => break,
+                Err(failure) => return Err(failure),
+            }
+            (streams, entries) = (streams + usize::from(is_listed), entries + due);
+        }
+        parts.insert(0, streams_header(streams));
+        long::reply_parts(ctx.out, entries, chain(parts));
+        Ok(())
+    });
+}

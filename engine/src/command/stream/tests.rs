@@ -1,0 +1,99 @@
+//! Streams through their commands.
+
+use crate::collection::CollectionKind;
+use crate::command::testing::Console;
+
+fn filled(entries: usize) -> Console {
+    let mut console = Console::new();
+    (1..=entries).for_each(|n| _ = console.run(&format!("xadd s {n} sixteen-byte-key {n:016}")));
+    console
+}
+
+#[test]
+fn ids_only_rise() {
+    Console::new().script(
+        r#"
+        xadd s nomkstream * f v => (nil)
+        xadd s 0-* f v => "0-1"
+        xadd s * f v => "1000000-0"
+        xadd s maxlen 0 * f v => "1000000-1"
+        xadd s * f v => "1000000-2"
+        xdel s 1000000-2 7 => (integer) 1
+        xadd s 1000000-2 f v => ERR The ID specified in XADD is equal or smaller than the target stream top item
+        xsetid s 2000000-18446744073709551615 => OK
+        xadd s * f v => "2000001-0"
+        xread block 5 streams s t + 0 => [["s", [["2000001-0", ["f", "v"]]]]]
+        xread streams s $ => (nil array)
+        xread block 5 streams s $ => ERR there are no new entries, and waiting with BLOCK is not supported: poll without BLOCK
+        "#,
+    );
+}
+
+#[test]
+fn fields_come_back_with_and_without_a_schema() {
+    let (mut console, long) = (Console::new(), "x".repeat(600));
+    for (count, field) in (1..10).flat_map(|count| ["", &long].map(|field| (count, field))) {
+        for value in ["", "v", r"\xf8", r"\xff", &long] {
+            let pairs = vec![format!(r#""{field}", "{value}""#); count].join(", ");
+            let id = console.run(&format!("xadd s * {}", pairs.replace(',', "")));
+            assert_eq!(console.run("xrevrange s + - count 1"), format!("[[{id}, [{pairs}]]]"));
+        }
+    }
+}
+
+#[test]
+fn approximate_trimming_removes_whole_blocks() {
+    filled(1000).script(
+        "xtrim s maxlen 555 => (integer) 445
+         xtrim s maxlen ~ 444 => (integer) 55
+         xtrim s minid ~ 999 limit 250 => (integer) 200
+         xtrim s minid 750 => (integer) 49
+         xtrim s maxlen ~ 0 => (integer) 251
+         exists s => (integer) 1",
+    );
+}
+
+#[test]
+fn pending_entries_move_between_consumers() {
+    Console::new().script(
+        r#"
+        xgroup create s g $ mkstream => OK
+        xadd s 1 f a => "1-0"
+        xadd s 2 f b => "2-0"
+        xreadgroup group g ann streams s > => [["s", [["1-0", ["f", "a"]], ["2-0", ["f", "b"]]]]]
+        wait 10
+        xclaim s g bob 11 1 => []
+        xclaim s g bob 10 1 => [["1-0", ["f", "a"]]]
+        xpending s g => [(integer) 2, "1-0", "2-0", [["ann", "1"], ["bob", "1"]]]
+        xpending s g idle 5 - + 9 => [["2-0", "ann", (integer) 10, (integer) 1]]
+        xpending s g - + 9 bob => [["1-0", "bob", (integer) 0, (integer) 2]]
+        xdel s 2 => (integer) 1
+        xreadgroup group g ann streams s 0 => [["s", [["2-0", (nil array)]]]]
+        xautoclaim s g ann 0 - count 1 justid => ["2-0", ["1-0"], []]
+        xautoclaim s g ann 0 2 => ["0-0", [], ["2-0"]]
+        xack s g 1 1 2 => (integer) 1
+        xinfo groups s => [{"name": "g", "consumers": (integer) 2, "pending": (integer) 0, \
+            "last-delivered-id": "2-0", "entries-read": (integer) 2, "lag": (integer) 0}]
+        "#,
+    );
+}
+
+#[test]
+fn a_long_stream_is_small_and_its_groups_leave_nothing_behind() {
+    let mut console = filled(1500);
+    let size = |console: &mut Console| {
+        let view = console.store.collection(b"s", CollectionKind::Stream, 0).unwrap().unwrap();
+        (view.len(), view.memory_bytes())
+    };
+    let (elements, bytes) = size(&mut console);
+    assert!(bytes < 1500 * 27 + 8192, "{bytes}");
+    console.run("xgroup create s g 0");
+    assert_eq!(console.run("xreadgroup group g ann streams s >"), console.run("xread streams s 0"));
+    assert!(console.run("xautoclaim s g bob 0 101 count 1200").starts_with(r#"["1301-0", [["101-0""#));
+    console.script(
+        r#"xgroup delconsumer s g bob => (integer) 1200
+           xpending s g => [(integer) 300, "1-0", "1500-0", [["ann", "300"]]]
+           xgroup destroy s g => (integer) 1"#,
+    );
+    assert_eq!(size(&mut console).0, elements);
+}

@@ -1,0 +1,221 @@
+//! Adding and removing entries: `XADD`, `XTRIM`, `XDEL`, `XSETID`.
+
+use super::{NO_KEY, count_or_all, id_part, is, not_negative, parse_id};
+use crate::Millis;
+use crate::collection::{CollectionDraft, CollectionKind::Stream};
+use crate::command::CommandContext;
+use crate::command::failure::{
+    CommandFailure::{self, Text},
+    or_error,
+};
+use crate::store::Growth;
+use crate::stream::{self, BLOCK_ENTRIES, EntryId, StreamHeader, StreamView};
+
+/// Most entries that approximate trimming removes without `LIMIT`.
+const USUAL_LIMIT: usize = 100 * BLOCK_ENTRIES;
+
+#[derive(Clone, Copy, Debug)]
+enum TrimThreshold {
+    Length(usize),
+    Id(EntryId),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum WantedId {
+    #[default]
+    Any,
+    At(Millis),
+    Exactly(EntryId),
+}
+
+impl WantedId {
+    fn after(self, last: EntryId, now: Millis) -> Result<EntryId, CommandFailure> {
+        let next =
+            last.next().ok_or(Text("ERR The stream has exhausted the last possible ID, unable to add more items"))?;
+        match self {
+            WantedId::Any => Ok(next.max(EntryId::new(now, 0))),
+            WantedId::At(time) if time >= next.time() => Ok(next.max(EntryId::new(time, 0))),
+            WantedId::Exactly(id) if id >= next => Ok(id),
+            _ => Err(Text("ERR The ID specified in XADD is equal or smaller than the target stream top item")),
+        }
+    }
+}
+
+/// The options of `XADD`; `XTRIM` has the first three.
+#[derive(Debug, Default)]
+struct AddOptions {
+    threshold: Option<TrimThreshold>,
+    is_approximate: bool,
+    limit: Option<u64>,
+    needs_stream: bool,
+    id: WantedId,
+}
+
+impl AddOptions {
+    /// Takes the arguments up to the first field.
+    fn take(args: &mut &[&[u8]], adds: bool) -> Result<AddOptions, CommandFailure> {
+        let mut options = AddOptions::default();
+        while let Some(&word) = args.split_off_first() {
+            match *args {
+                _ if adds && word == b"*" => break,
+                [sign, more @ ..] if is(word, "maxlen") || is(word, "minid") => {
+                    if options.threshold.is_some() {
+                        return Err(Text(
+                            "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                        ));
+                    }
+                    let at = usize::from(matches!(*sign, b"~" | b"=") && !more.is_empty());
+                    options.is_approximate = *sign == b"~";
+                    options.threshold = Some(match is(word, "minid") {
+                        true => TrimThreshold::Id(parse_id(args[at])?),
+                        false => TrimThreshold::Length(
+                            not_negative(args[at], "ERR The MAXLEN argument must be >= 0.")? as usize,
+                        ),
+                    });
+                    *args = &more[at..];
+                }
+                [limit, more @ ..] if is(word, "limit") => {
+                    options.limit = Some(not_negative(limit, "ERR The LIMIT argument must be >= 0.")?);
+                    *args = more;
+                }
+                _ if !adds => return Err(CommandFailure::SYNTAX),
+                _ if is(word, "nomkstream") => options.needs_stream = true,
+                _ => {
+                    options.id = match word.strip_suffix(b"-*") {
+                        Some(time) => WantedId::At(id_part(time)?),
+                        None => WantedId::Exactly(parse_id(word)?),
+                    };
+                    break;
+                }
+            }
+        }
+        Err(Text(match (options.threshold, options.limit) {
+            (None, Some(1..)) => "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            (None, _) if !adds => "ERR syntax error, XTRIM must be called with a trimming strategy",
+            (_, Some(_)) if !options.is_approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            _ => return Ok(options),
+        }))
+    }
+
+    /// Returns the number of removed entries.
+    fn trim(&self, draft: &mut CollectionDraft, mut header: StreamHeader) -> usize {
+        let Some(threshold) = self.threshold else { return 0 };
+        let stream = StreamView(draft.view());
+        let (entries, trimmed) = (stream.entries(), header.trimmed as usize % BLOCK_ENTRIES);
+        let mut count = match threshold {
+            TrimThreshold::Length(len) => entries.len().saturating_sub(len),
+            TrimThreshold::Id(id) => stream.entries_in(id..=id).start - entries.start,
+        };
+        if self.is_approximate {
+            count = count.min(self.limit.map_or(USUAL_LIMIT, |limit| count_or_all(limit as i64)));
+            if count < entries.len() {
+                count = count.saturating_sub((trimmed + count) % BLOCK_ENTRIES);
+            }
+        }
+        if count > 0 {
+            header.removed = header.removed.wrapping_add(count as u64);
+            header.trimmed = if count == entries.len() { 0 } else { ((trimmed + count) % BLOCK_ENTRIES) as u64 };
+            draft.cut(entries.start..entries.start + count);
+            header.store(draft);
+        }
+        count
+    }
+}
+
+/// `XADD key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]`
+pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let mut pairs = &ctx.args[2..];
+        let options = AddOptions::take(&mut pairs, true)?;
+        if pairs.is_empty() || pairs.len() % 2 == 1 {
+            return Err(Text("ERR wrong number of arguments for 'xadd' command"));
+        }
+        if options.id == WantedId::Exactly(EntryId::ZERO) {
+            return Err(Text("ERR The ID specified in XADD must be greater than 0-0"));
+        }
+        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::of(pairs), ctx.now)?;
+        let header = StreamView(writer.view()).header();
+        let id = options.id.after(header.last, ctx.now)?;
+        if writer.view().is_empty() {
+            if options.needs_stream {
+                ctx.out.null();
+                return Ok(());
+            }
+            header.store(&mut writer);
+        }
+        stream::append(&mut writer, id, pairs);
+        options.trim(&mut writer, StreamHeader { last: id, ..header });
+        ctx.out.bulk(&id.text());
+        Ok(())
+    });
+}
+
+/// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
+pub(in crate::command) fn xtrim(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let options = AddOptions::take(&mut &ctx.args[2..], false)?;
+        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+        let header = StreamView(writer.view()).header();
+        ctx.out.integer(options.trim(&mut writer, header) as i64);
+        Ok(())
+    });
+}
+
+/// `XDEL key id [id ...]`
+pub(in crate::command) fn xdel(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+        let ids = if writer.view().is_empty() { &[] } else { &ctx.args[2..] }.iter().map(|arg| parse_id(arg));
+        ids.clone().try_for_each(|id| id.map(drop))?;
+        let (mut header, mut count) = (StreamView(writer.view()).header(), 0);
+        for id in ids.flatten().filter(|id| writer.remove(&id.name())) {
+            header.max_deleted = header.max_deleted.max(id);
+            count += 1;
+        }
+        if count > 0 {
+            StreamHeader { removed: header.removed.wrapping_add(count), ..header }.store(&mut writer);
+        }
+        ctx.out.integer(count as i64);
+        Ok(())
+    });
+}
+
+/// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
+pub(in crate::command) fn xsetid(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| {
+        let (last, mut added, mut max_deleted) = (parse_id(ctx.args[2])?, None, EntryId::ZERO);
+        for option in ctx.args[3..].chunks(2) {
+            match option {
+                [word, count] if is(word, "entriesadded") => {
+                    added = Some(not_negative(count, "ERR entries_added must be positive")?)
+                }
+                [word, id] if is(word, "maxdeletedid") => max_deleted = parse_id(id)?,
+                _ => return Err(CommandFailure::SYNTAX),
+            }
+            if last < max_deleted {
+                return Err(Text("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id"));
+            }
+        }
+        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+        let stream = Some(writer.view()).filter(|view| !view.is_empty()).map(StreamView).ok_or(NO_KEY)?;
+        let mut header = StreamHeader { last, ..stream.header() };
+        if last < header.max_deleted {
+            return Err(Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+        }
+        if Some(last) < stream.top() {
+            return Err(Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
+        }
+        if let Some(added) = added {
+            let too_few = Text("ERR The entries_added specified in XSETID is smaller than the target stream length");
+            header.removed = added.checked_sub(stream.entries().len() as u64).ok_or(too_few)?;
+        }
+        if max_deleted != EntryId::ZERO {
+            header.max_deleted = max_deleted;
+        }
+        header.store(&mut writer);
+        ctx.out.ok();
+        Ok(())
+    });
+}
