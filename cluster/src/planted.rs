@@ -83,6 +83,8 @@ pub enum Bug {
     PageOvertakes,
     /// A page shows changes that are not committed.
     PageShowsTail,
+    /// A long collection misses the changes that are made while its pieces travel.
+    TransferMissesEdits,
     /// In the last stage of a move, commits need only the old set.
     MoveCommitsOldOnly,
     /// The cluster switches to the log without comparing digests.
@@ -165,6 +167,9 @@ impl Bug {
         Bug::AnswersBeforeSync,
         Bug::OldVoterVotes,
     ];
+
+    /// Those of collections.
+    pub const OF_COLLECTIONS: [Bug; 1] = [Bug::TransferMissesEdits];
 
     /// Those of the hot-key cache.
     pub const OF_CACHE: [Bug; 4] =

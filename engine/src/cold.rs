@@ -12,6 +12,7 @@
 //! Pure. Not here: files ([`crate::disk`]), and which values leave memory ([`crate::evict`]).
 
 use crate::Millis;
+use crate::collection::CollectionKind;
 use crate::hlc::Version;
 
 /// Values shorter than this stay in memory, because a record without its value would hardly be smaller.
@@ -83,6 +84,38 @@ impl ColdPlace {
     /// The place of a number from [`ColdPlace::to_bits`]; the highest bit is ignored.
     pub fn from_bits(bits: u64) -> ColdPlace {
         ColdPlace(bits & (u64::MAX >> 1))
+    }
+}
+
+/// What memory knows of a value on disk, besides its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ColdShape {
+    pub(crate) len: usize,
+    /// Set if the value is a packed collection.
+    pub(crate) kind: Option<CollectionKind>,
+}
+
+impl ColdShape {
+    const LEN_BITS: u32 = 29;
+    /// No packed collection is longer.
+    pub(crate) const LONGEST_PACKED: usize = 0xffff;
+
+    /// Of the `len` of the journal's record of a cold value.
+    pub(crate) fn of(word: u32) -> ColdShape {
+        let kind = CollectionKind::from_number((word >> Self::LEN_BITS) as u8);
+        ColdShape { len: (word & ((1 << Self::LEN_BITS) - 1)) as usize, kind }
+    }
+
+    pub(crate) fn to_word(self) -> u32 {
+        self.len as u32 | self.kind.map_or(0, |kind| kind as u32) << Self::LEN_BITS
+    }
+
+    /// Whether a value on disk can have this word.
+    pub(crate) fn is_valid(word: u32) -> bool {
+        match ColdShape::of(word) {
+            ColdShape { len, kind: None } => len > 0 && len == word as usize,
+            ColdShape { len, .. } => (LEAST_COLD..=Self::LONGEST_PACKED).contains(&len),
+        }
     }
 }
 

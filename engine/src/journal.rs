@@ -11,8 +11,9 @@
 //!            clear  5 0 shard:u16
 //!            end    6 0 0:u16 entries:u64            ends a snapshot
 //!            after  7 0 0:u16 length:u64             begins a log: the one before was that long
-//!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only
-//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs of format 2 only
+//!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only.
+//!                     The high three bits of `value_len` are the kind of a packed collection, or 0
+//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs only
 //!            edits 11 as put; the value is a change of a collection (`collection/change.rs`)
 //!   frame    "GKVF" len:u32 check:u64 position:u64 synced:u64 hlc:u64, then `len` bytes of records
 //! ```
@@ -29,9 +30,12 @@
 //!
 //! Not here: files ([`crate::disk`]), and the choice of changes (the store).
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cold::ColdPlace;
+use crate::cold::{ColdPlace, ColdShape};
 use crate::collection::CollectionChange;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
@@ -90,7 +94,7 @@ pub enum JournalChange<'a> {
     Cold {
         /// Its key.
         key: &'a [u8],
-        /// Length of its value.
+        /// Length of its value. From bit 29 on it has the kind of a packed collection.
         len: u32,
         /// Version and expiry.
         meta: Meta,
@@ -282,7 +286,7 @@ impl<'a> Changes<'a> {
                     return Err(MalformedChange("its key is too long"));
                 }
                 let len = self.u32()? as usize;
-                if len > MAX_VALUE_LEN && kind != EDITS {
+                if len > MAX_VALUE_LEN && kind <= 3 {
                     return Err(MalformedChange("its value is too long"));
                 }
                 if flags & !(EXPIRES | TOMBSTONE) != 0 {
@@ -292,7 +296,7 @@ impl<'a> Changes<'a> {
                 let expires_at = if flags & EXPIRES != 0 { self.u64()? } else { 0 };
                 let meta = Meta { version, expires_at, tombstone: flags & TOMBSTONE != 0 };
                 if kind == 9 {
-                    if meta.tombstone || len == 0 || len == MAX_VALUE_LEN {
+                    if meta.tombstone || !ColdShape::is_valid(len as u32) {
                         return Err(MalformedChange("such a value is never on disk only"));
                     }
                     let place = ColdPlace::from_bits(self.u64()?);
@@ -410,6 +414,8 @@ pub struct Journal {
     follows_log: bool,
     records: Vec<u8>,
     spill: Option<Spill>,
+    /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
+    pub(crate) has_collections: Rc<Cell<bool>>,
 }
 
 /// Receives collected records in the middle of a turn.
@@ -430,7 +436,7 @@ impl Journal {
 
     /// Stops collecting, and drops `spill`.
     pub fn stop(&mut self) {
-        *self = Journal::default();
+        *self = Journal { has_collections: self.has_collections.clone(), ..Journal::default() };
     }
 
     /// Whether there are no records to take.
@@ -465,6 +471,13 @@ impl Journal {
                 self.spill();
             }
         }
+    }
+
+    /// [`Journal::note`] for a [`CollectionChange`].
+    #[inline]
+    pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
+        self.has_collections.set(true);
+        self.note(change);
     }
 
     /// Sets whether a replicated log says what is kept, with [`Journal::note_log`]. The backend's own changes are left

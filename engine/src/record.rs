@@ -12,7 +12,8 @@
 //! place is set, the value is only there: the record ends with the place, and `value_len` is the length on disk.
 //! Values of exactly 2^29 bytes, the longest ones, have only bit 29 in `value_len`, and never a place.
 //!
-//! A tombstone has no length. Its bit with a length marks a collection, whose [`Entry`] shows an empty value.
+//! A tombstone has no length. Its bit with a length marks a collection, whose [`Entry`] shows an empty value. With a
+//! place, a collection has its kind in bits 16 to 18 of `value_len`.
 //!
 //! Each record is owned by exactly one table slot, which may move it (`arena.rs`). A new value is written in place
 //! if it needs a block of the same size; otherwise a new record is made. All `unsafe` code that reads and writes
@@ -23,7 +24,7 @@ use std::ptr::NonNull;
 
 use crate::Millis;
 use crate::arena::{self, Arena, block_size};
-use crate::cold::ColdPlace;
+use crate::cold::{ColdPlace, ColdShape};
 use crate::collection::CollectionKind;
 use crate::hlc::{Hlc, Version};
 
@@ -41,6 +42,8 @@ const TOMBSTONE: u32 = 1 << 30;
 const LEN: u32 = TOMBSTONE - 1;
 const PLACED: u32 = 1 << 29;
 const _: () = assert!(MAX_VALUE_LEN == PLACED as usize);
+/// Where a collection with a place has its kind.
+const KIND_SHIFT: u32 = ColdShape::LONGEST_PACKED.count_ones();
 /// In a place: the value is only on disk.
 const COLD: u64 = 1 << 63;
 
@@ -158,9 +161,12 @@ impl Record {
         self.len_word() & !HAS_EXPIRY > TOMBSTONE
     }
 
-    /// The value, if it is a collection's.
+    /// The value, if it is a collection's, and in memory.
     #[inline]
     pub(crate) fn collection_value(&self) -> Option<&[u8]> {
+        if self.len_word() & PLACED != 0 {
+            return (self.is_collection() && !self.is_cold()).then(|| self.placed_value());
+        }
         let (from, len) = (self.key_at() + self.key_len(), (self.len_word() & LEN) as usize);
         // SAFETY: `write_collection` wrote that many bytes there, and `self` is borrowed.
         self.is_collection().then(|| unsafe { std::slice::from_raw_parts(self.block().add(from).as_ptr(), len) })
@@ -169,6 +175,9 @@ impl Record {
     /// `None` for a string or a tombstone.
     #[inline]
     pub(crate) fn collection_kind(&self) -> Option<CollectionKind> {
+        if self.len_word() & (PLACED | TOMBSTONE) == PLACED | TOMBSTONE {
+            return CollectionKind::from_number((self.len_word() >> KIND_SHIFT) as u8);
+        }
         CollectionKind::from_number(self.collection_value()?.last()? >> 4)
     }
 
@@ -239,7 +248,16 @@ impl Record {
     #[inline]
     pub(crate) fn value_len(&self) -> usize {
         let len = self.len_word();
-        (if is_placed(len) { len & (PLACED - 1) } else { len & LEN }) as usize
+        match is_placed(len) {
+            false => (len & LEN) as usize,
+            true if len & TOMBSTONE == 0 => (len & (PLACED - 1)) as usize,
+            true => len as usize & ColdShape::LONGEST_PACKED,
+        }
+    }
+
+    /// The length and the kind of the value, wherever it is.
+    pub(crate) fn shape(&self) -> ColdShape {
+        ColdShape { len: self.value_len(), kind: self.collection_kind() }
     }
 
     /// The place of the value on disk, with the bit [`COLD`]; `None` if it has none.
@@ -304,6 +322,16 @@ impl Record {
         record
     }
 
+    /// With a kind, marks the value of a [placed](Record::placed) record as a packed collection.
+    pub(crate) fn of_kind(mut self, kind: Option<CollectionKind>) -> Record {
+        if let Some(kind) = kind {
+            let (len, marks) = (self.value_len(), TOMBSTONE | PLACED | (kind as u32) << KIND_SHIFT);
+            assert!(self.place().is_some() && len <= ColdShape::LONGEST_PACKED, "the record keeps its size");
+            self.write_header(self.key_len(), len | marks as usize, self.meta());
+        }
+        self
+    }
+
     /// The value, if it is in memory.
     fn held_value(&self) -> Result<&[u8], usize> {
         if self.is_cold() { Err(self.value_len()) } else { Ok(self.entry().value) }
@@ -361,7 +389,7 @@ impl Record {
     #[cold]
     fn live_placed(&self, now: Millis) -> Option<&[u8]> {
         let expires_at = self.expires_at();
-        if expires_at != 0 && expires_at <= now {
+        if expires_at != 0 && expires_at <= now || self.is_collection() {
             return None;
         }
         assert!(!self.is_cold(), "a value is brought into memory before it is read");
@@ -408,14 +436,22 @@ impl Record {
 
     #[cold]
     fn placed_entry(&self) -> Entry<'_> {
-        let len = if self.is_cold() { 0 } else { self.value_len() };
         let Meta { version, expires_at, tombstone } = self.meta();
-        // SAFETY: `placed` wrote that many bytes behind the place, and `self` is borrowed.
-        let value = unsafe {
-            let at = self.block().add(self.key_at() + self.key_len() + 8);
-            std::slice::from_raw_parts(at.as_ptr(), len)
-        };
+        let value = if self.is_collection() { &[] } else { self.placed_value() };
         Entry { key: self.key(), value, version, expires_at, tombstone }
+    }
+
+    /// The value behind the place; empty if there is none.
+    #[cold]
+    fn placed_value(&self) -> &[u8] {
+        if self.place().is_none() || self.is_cold() {
+            return &[];
+        }
+        // SAFETY: `placed` wrote that many bytes behind the place, and `self` is borrowed.
+        unsafe {
+            let at = self.block().add(self.key_at() + self.key_len() + 8);
+            std::slice::from_raw_parts(at.as_ptr(), self.value_len())
+        }
     }
 
     /// Gives the entry new metadata, and extends its value with zeros to `len` bytes: in place if there is room. It has

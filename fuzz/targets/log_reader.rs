@@ -7,8 +7,8 @@
 use gridkv_engine::backend::{FILE_BACKEND, Registry};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::hlc::Hlc;
-use gridkv_engine::journal::{JournalChange, Changes};
-use gridkv_engine::store::{Store, StoreConfig};
+use gridkv_engine::journal::{Changes, JournalChange, OF_COLLECTION};
+use gridkv_engine::store::{Store, StoreConfig, key_of};
 use libfuzzer_sys::fuzz_target;
 
 const SHARDS: ShardCount = ShardCount::MIN;
@@ -25,9 +25,7 @@ fn new_store() -> Store {
 fn snapshot(store: &mut Store) -> Vec<u8> {
     let mut records = Vec::new();
     for shard in 0..SHARDS.get() {
-        let end = store.snapshot(ShardId(shard), KeyHash(0), usize::MAX, &mut |entry| {
-            JournalChange::Put { key: entry.key, value: entry.value, meta: entry.meta() }.write(&mut records);
-        });
+        let end = store.changes(ShardId(shard), KeyHash(0), usize::MAX, &mut |change| change.write(&mut records));
         assert_eq!(end, None);
     }
     records
@@ -44,6 +42,7 @@ fuzz_target!(|input: &[u8]| {
         match change {
             // What is of no shard of this store is left out by who reads files.
             JournalChange::Clear { shard } if shard.0 >= SHARDS.get() => {}
+            JournalChange::Patch { at: OF_COLLECTION, .. } => _ = store.restore(change),
             JournalChange::Patch { at, .. } if at > FARTHEST => {}
             // This store has no files that such a value could lie in.
             JournalChange::Cold { .. } => assert!(store.restore(change).is_err()),
@@ -59,5 +58,10 @@ fuzz_target!(|input: &[u8]| {
     }
     copy.restored(Hlc::ZERO);
     copy.invariants();
-    assert_eq!((snapshot(&mut copy), copy.last_hlc()), (records, store.last_hlc()));
+    assert_eq!((copy.len(), copy.last_hlc()), (store.len(), store.last_hlc()));
+    for key in Changes::new(&records).flatten().filter_map(|change| key_of(&change)) {
+        let hash = store.locate(key);
+        assert_eq!(copy.raw(hash, key), store.raw(hash, key));
+        assert!(copy.raw_collection(hash, key) == store.raw_collection(hash, key));
+    }
 });

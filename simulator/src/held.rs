@@ -9,6 +9,7 @@ use std::rc::Rc;
 use gridkv_cluster::ids::{LogPosition, NodeNo};
 use gridkv_cluster::log::RequestError;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::store::PendingCollections;
 use rkyv::util::AlignedVec;
 
 use crate::files::FrameFile;
@@ -52,6 +53,7 @@ pub struct RunningSnapshot {
     pub from: u64,
     /// The next entry. `None` after the last one.
     pub next: Option<(ShardId, KeyHash)>,
+    pub pending: PendingCollections,
     /// It counts when the log is synced up to there.
     pub needs: u64,
 }

@@ -199,9 +199,11 @@ impl Rule {
             | Bug::HastyReplicaRead
             | Bug::ReadIndexIsCommit
             | Bug::ReplicaExpires => &[Linearizable, Durability],
-            Bug::UndoForgotten | Bug::ChangeLeftOut | Bug::PageOvertakes | Bug::PageShowsTail => {
-                &[Linearizable, Durability, EqualCopies]
-            }
+            Bug::UndoForgotten
+            | Bug::ChangeLeftOut
+            | Bug::PageOvertakes
+            | Bug::PageShowsTail
+            | Bug::TransferMissesEdits => &[Linearizable, Durability, EqualCopies],
             Bug::PromotionAsksNobody
             | Bug::LongestLogWins
             | Bug::ServesBeforeFirstCommit

@@ -174,6 +174,13 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_collections() {
+        for options in [Options::of_log(4, 6), Options::of_log_on_disk(5, 7)] {
+            assert_eq!(run(&options.with_collections(), Planted::default()).violation, None);
+        }
+    }
+
+    #[test]
     fn the_same_seed_gives_the_same_run() {
         for seed in [7, 8] {
             let [first, second] = [0, 1].map(|_| run(&Options::draw(seed, 10).with_planes(), Planted::default()));

@@ -70,6 +70,9 @@ struct Args {
     /// Under the log: more nodes than copies, with hot-key caches.
     #[arg(long, conflicts_with_all = ["week", "disks"])]
     cache: bool,
+    /// Under the log: most keys have collections, which are longer than a page. Also with `--disks`.
+    #[arg(long, conflicts_with = "week")]
+    collections: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -124,6 +127,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.collections => Bug::OF_COLLECTIONS.to_vec(),
             Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
             Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
@@ -141,8 +145,8 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if args.cache && args.replication != Mode::Log {
-        eprintln!("--cache needs --replication log");
+    if (args.cache || args.collections) && args.replication != Mode::Log {
+        eprintln!("--cache and --collections need --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -239,6 +243,11 @@ fn draw(seed: u64, args: &Args) -> Options {
 }
 
 fn draw_world(seed: u64, args: &Args) -> Options {
+    let options = draw_world_of_strings(seed, args);
+    if args.collections { options.with_collections() } else { options }
+}
+
+fn draw_world_of_strings(seed: u64, args: &Args) -> Options {
     if args.cache {
         return Options::of_log_with_cache(seed, args.seconds());
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use gridkv_cluster::map::{Map, NodeStorage};
+use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
 use gridkv_engine::disk::{self, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
@@ -69,6 +69,14 @@ impl NodeFiles {
             () => NodeStorage::EmptyDisk,
         };
         let known = own.as_ref().and_then(|own| own.remembered.known());
+        let mode = config.cluster.as_ref().and_then(|cluster| cluster.replication);
+        if known.is_none() && mode == Some(ReplicationMode::Leaderless) && place.has_had_collections() {
+            return Err(refusal(
+                &data.dir,
+                "has been used for collections, and a leaderless cluster stores strings only",
+                "start with --replication log, or with an empty --dir",
+            ));
+        }
         let logged_cluster = known.filter(Map::has_log).map_or(0, |map| map.cluster);
         Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster })
     }
@@ -87,7 +95,7 @@ pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
     let is_damaged = || match disk::check(&data.dir) {
         Ok(reports) => reports.iter().any(|report| matches!(report.state, FileState::Faulty(_))),
         // Its layout is missing, or makes no sense.
-        Err(DiskError::Layout { .. }) => !is_of_later_format(&data.dir),
+        Err(DiskError::Layout { .. }) => !DataDirectory::is_of_later_format(&data.dir),
         Err(_) => false,
     };
     let is_about_files = matches!(error, Error::Start(why) if why.to_string().contains(&*data.dir.to_string_lossy()));
@@ -108,12 +116,6 @@ pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
 
 fn is_log(file: fs::DirEntry) -> bool {
     file.path().extension().is_some_and(|kind| kind == "log" || kind == "snapshot") || file.file_name() == "files"
-}
-
-/// Whether a newer program has made the layout. That is no damage.
-fn is_of_later_format(data: &Path) -> bool {
-    let text = fs::read_to_string(data.join("layout")).unwrap_or_default();
-    text.lines().filter_map(|line| line.strip_prefix("format = ")?.parse::<u32>().ok()).any(|format| format > 2)
 }
 
 /// Refuses a backup, and to begin a data directory one level from an existing one: `--dir DIR` keeps its data in

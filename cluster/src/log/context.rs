@@ -70,6 +70,8 @@ pub(super) struct LogCommons {
     pub(super) usage: LogUsage,
     /// Hashes that the next turn will look up.
     pub(super) wanted: Vec<KeyHash>,
+    /// Shards that go on in the next turn.
+    pub(super) unfinished: Vec<ShardId>,
     /// Whether the driver runs requests itself, unrecorded.
     pub(super) is_solo: bool,
     /// Set if the store's journal outlasts the process.

@@ -74,6 +74,7 @@ impl ShardCopy {
     /// Begins a full sync, or begins it again.
     pub(super) fn begin_sync(&mut self, cx: &mut ShardContext<'_>, differed: bool) {
         let claim = self.sync.as_ref().map_or(self.log.last(), |sync| sync.claim);
+        self.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
         self.sync = Some(FullSync::new(cx.store, cx.shard, claim, differed));
         self.note_state(cx.store, cx.core, cx.shard);
     }
@@ -90,13 +91,13 @@ impl ShardCopy {
     pub(super) fn apply_until(&mut self, cx: &mut ShardContext<'_>, index: u64) {
         while self.applied < index.min(self.log.commit()) {
             self.applied += 1;
-            let (record, cursor) = (self.log.record(self.applied), self.sync.as_ref().map(|sync| sync.cursor));
-            let fits = match record.kind {
-                RecordKind::Check => cursor.is_some() || record.word() == digest_word(&cx.store.digest(cx.shard)),
+            let record = self.log.record(self.applied);
+            let fits = match (record.kind, &mut self.sync) {
+                (RecordKind::Check, sync) => sync.is_some() || record.word() == digest_word(&cx.store.digest(cx.shard)),
                 _ if cx.core.planted.has(Bug::ChangeLeftOut) && self.applied.is_multiple_of(23) => true,
                 _ if record.changes.is_empty() => true,
-                _ if cursor.is_some() => cx.store.journaled(|it| it.replay(cx.shard, record.changes, cursor)).is_ok(),
-                _ => cx.store.replay(cx.shard, record.changes, None).is_ok(),
+                (_, Some(sync)) => sync.replay(cx, record.changes).is_ok(),
+                (_, None) => cx.store.replay(cx.shard, record.changes, None).is_ok(),
             };
             if fits {
                 self.note_applied(cx);

@@ -19,6 +19,7 @@ use super::context::{RETRY_MS, ShardContext};
 use super::links::LinkIndex;
 use super::record::RecordKind;
 use super::sync::WantedPage;
+use super::transfer::OutgoingTransfer;
 use super::wire::{Ack, Append, LogSection, LogStanding, pack_origins};
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{MAX_COPIES, Stage, majority};
@@ -54,6 +55,7 @@ pub(super) struct LogFollower {
     /// How long it took to confirm the index before, if it has lacked one ever since.
     took_ms: Millis,
     pub(super) page: Option<Box<WantedPage>>,
+    pub(super) transfer: OutgoingTransfer,
 }
 
 impl LogFollower {
@@ -76,6 +78,7 @@ impl LogFollower {
             lacks: None,
             took_ms: 0,
             page: None,
+            transfer: OutgoingTransfer::default(),
         }
     }
 
@@ -173,8 +176,9 @@ impl LogFollower {
         if let Some(page) = self.page.take_if(|_| cx.core.links.has_room(self.link)) {
             let shows = if cx.core.planted.has(Bug::PageShowsTail) { log.last().index } else { log.commit() };
             cx.store.commit(cx.shard, shows);
-            self.page = (!page.answer(cx, self.link, log.commit())).then_some(page);
+            self.page = (!page.answer(cx, self.link, log.commit(), &mut self.transfer)).then_some(page);
         }
+        self.transfer.send(cx, self.link);
     }
 }
 
@@ -192,7 +196,7 @@ pub(super) struct Followers {
 
 impl Followers {
     /// Follows the shard's placement.
-    pub(super) fn on_map(&mut self, cx: &ShardContext<'_>) {
+    pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>) {
         let (placement, me, planted) = (cx.placement(), cx.view.me, cx.core.planted);
         let is_joint = placement.stage == Stage::ReadNew && !planted.has(Bug::MoveCommitsOldOnly);
         let new = if is_joint { placement.new_set() } else { Vec::new() };
@@ -211,6 +215,7 @@ impl Followers {
             let is_pair = (0..2).all(|at| usize::from(counts[at]) >= self.needs[at]) && counts != [false; 2];
             self.all.push(LogFollower { link, counts, is_pair, ..old.unwrap_or_else(|| LogFollower::new(node, link)) });
         }
+        known.iter_mut().for_each(|gone| gone.transfer.end(cx.store));
     }
 
     #[inline]

@@ -60,6 +60,7 @@ mod sync;
 #[cfg(test)]
 mod testing;
 mod tombstones;
+mod transfer;
 mod waiters;
 mod wire;
 

@@ -157,6 +157,7 @@ impl Primary {
             self.check(cx, copy, (NodeNo(0), 0));
             is_due = true;
         }
+        self.followers.all.iter_mut().for_each(|follower| follower.transfer.expire(now, cx.store));
         self.followers.on_tick(now, &copy.log) | is_due
     }
 

@@ -6,7 +6,7 @@
 //! Not here: which records conflict (`backlog`), and pages (`sync`).
 
 use gridkv_engine::journal::Changes;
-use gridkv_engine::store::key_of;
+use gridkv_engine::store::{ChangeRehearsal, key_of};
 
 use super::backlog::{LogCursor, RecordLog};
 use super::context::ShardContext;
@@ -14,7 +14,9 @@ use super::copy::ShardCopy;
 use super::links::LinkIndex;
 use super::memory::is_too_full_to_fill;
 use super::sync::SyncPage;
+use super::transfer::piece_bytes;
 use super::wire::{Ack, Append, LogSection, unpack_origins};
+use crate::ids::LogPosition;
 use crate::planted::Bug;
 
 /// A replica in one term.
@@ -26,12 +28,14 @@ pub(super) struct LogReplica {
     owes_standing: bool,
     /// Its disk is full, so it has refused the last records.
     is_refusing: bool,
+    /// A committed record with long changes of collections, which is not applied yet.
+    rehearsal: Option<Box<(LogPosition, ChangeRehearsal)>>,
 }
 
 impl LogReplica {
     /// It tells the primary where it stands without being asked: the question may have come before the map.
     pub(super) fn new() -> LogReplica {
-        LogReplica { verified: 0, owes_ack: false, owes_standing: true, is_refusing: false }
+        LogReplica { verified: 0, owes_ack: false, owes_standing: true, is_refusing: false, rehearsal: None }
     }
 
     /// Whether the primary sends it records.
@@ -72,9 +76,17 @@ impl LogReplica {
                 }
                 None => self.owes_standing = true,
             },
-            LogSection::Page { number, commit, next, kept, changes } => {
+            LogSection::Page { number, commit, next, has_pieces, kept, changes } => {
                 if let Some(sync) = copy.sync.as_mut().filter(|_| commit >= copy.applied) {
-                    sync.on_page(number, SyncPage { commit, next, kept: kept.to_vec(), changes: changes.to_vec() });
+                    sync.on_page(
+                        number,
+                        SyncPage { commit, next, has_pieces, kept: kept.to_vec(), changes: changes.to_vec() },
+                    );
+                }
+            }
+            LogSection::Piece { page, offset, is_last, bytes } => {
+                if let Some(transfer) = copy.sync.as_mut().and_then(|sync| sync.transfer.as_mut()) {
+                    transfer.on_piece((page, offset), is_last, bytes);
                 }
             }
             _ => {}
@@ -116,7 +128,7 @@ impl LogReplica {
     pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         match copy.sync.is_some() {
             true => self.sync(cx, copy, primary),
-            false => copy.apply_until(cx, u64::MAX),
+            false => self.apply(cx, copy),
         }
         let Some(primary) = primary else { return };
         if std::mem::take(&mut self.owes_standing) {
@@ -129,30 +141,66 @@ impl LogReplica {
         }
     }
 
+    /// Applies the committed records, up to one that needs further turns.
+    #[inline]
+    fn apply(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
+        while copy.applied < copy.log.commit() {
+            let index = copy.applied + 1;
+            if copy.log.records(copy.applied, index).len() <= cx.core.limits.page_bytes {
+                copy.apply_until(cx, index);
+            } else if !self.apply_long(cx, copy, index) {
+                return cx.core.unfinished.push(cx.shard);
+            }
+        }
+    }
+
+    /// Rehearses a slice of a long record, and applies the record after the last one. Returns whether it has.
+    #[cold]
+    fn apply_long(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, index: u64) -> bool {
+        let position = copy.log.position(index).expect("what is not applied is in the log");
+        let begun = self.rehearsal.take().filter(|begun| begun.0 == position);
+        let (was_begun, mut rehearsal) = (begun.is_some(), begun.map(|begun| begun.1).unwrap_or_default());
+        if !cx.store.rehearse(&mut rehearsal, copy.log.record(index).changes, piece_bytes(cx)) {
+            self.rehearsal = Some(Box::new((position, rehearsal)));
+            return false;
+        }
+        cx.store.offer_rehearsal(rehearsal);
+        copy.apply_until(cx, index);
+        cx.store.offer_rehearsal(ChangeRehearsal::default());
+        // A write may wait until all replicas have applied it.
+        self.owes_ack |= was_begun;
+        true
+    }
+
     #[cold]
     fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         let Some(sync) = &mut copy.sync else { return };
-        let has_place = sync.is_asking() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
+        self.rehearsal = None;
+        let has_place = sync.is_running() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
         let overtakes = cx.core.planted.has(Bug::PageOvertakes);
-        match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {
+        let is_done = match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {
             Some(commit) => {
                 if !overtakes {
                     copy.log.commit_until(commit);
                     copy.apply_until(cx, commit);
                 }
-                match copy.sync.as_mut().map_or(Ok(false), |sync| sync.install(cx)) {
-                    Ok(false) => {}
-                    Ok(true) => {
-                        (copy.sync, self.owes_ack) = (None, true);
-                        cx.core.stats.syncs += 1;
-                        copy.note_state(cx.store, cx.core, cx.shard);
-                        // Its next answer may confirm a `Sync` that it has never seen.
-                        cx.core.wants_sync = true;
-                    }
-                    Err(_) => return copy.on_mismatch(cx),
-                }
+                copy.sync.as_mut().map_or(Ok(false), |sync| sync.install(cx))
             }
-            None => sync.expire(cx.now.mono),
+            None => {
+                sync.expire(cx.now.mono);
+                sync.step_transfer(cx)
+            }
+        };
+        match is_done {
+            Ok(false) => {}
+            Ok(true) => {
+                (copy.sync, self.owes_ack) = (None, true);
+                cx.core.stats.syncs += 1;
+                copy.note_state(cx.store, cx.core, cx.shard);
+                // Its next answer may confirm a `Sync` that it has never seen.
+                cx.core.wants_sync = true;
+            }
+            Err(_) => return copy.on_mismatch(cx),
         }
         if copy.sync.as_ref().is_some_and(|sync| sync.is_asking()) {
             return;

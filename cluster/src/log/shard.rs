@@ -125,10 +125,11 @@ impl LoggedShard {
     fn end_role(&mut self, cx: &mut ShardContext<'_>) {
         if let LogRole::Primary(mut primary) = std::mem::replace(&mut self.role, LogRole::Outside) {
             primary.waiters.expire(cx, u64::MAX);
+            primary.followers.all.iter_mut().for_each(|follower| follower.transfer.end(cx.store));
             self.copy.step_down(cx);
         }
         self.copy.log.drop_part();
-        self.copy.sync.iter_mut().for_each(|sync| sync.forget_question());
+        self.copy.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
         self.requests.on_term();
     }
 
@@ -182,8 +183,9 @@ impl LoggedShard {
             }
         }
         if std::mem::replace(&mut self.losses, placement.losses) != placement.losses {
-            if self.copy.sync.is_some() {
+            if let Some(sync) = &mut self.copy.sync {
                 // It counts as it is.
+                sync.abandon_page(cx);
                 self.copy = ShardCopy::default();
             }
             self.copy.on_loss();
@@ -262,6 +264,9 @@ impl LoggedShard {
                     LogSection::Ack(ack) => follower.on_ack(&ack, self.copy.log.last().index),
                     LogSection::Standing(standing) => {
                         follower.on_standing(cx, &mut self.copy.log, &standing, head.echo_round)
+                    }
+                    LogSection::PieceWanted { page, offset, len } => {
+                        follower.transfer.on_wanted(cx, follower.link, (page, offset), len)
                     }
                     LogSection::PageWanted { number, from, until, versions } if cx.view.shard(from) == self.id => {
                         let versions = unpack_versions(versions);
@@ -392,7 +397,7 @@ impl LoggedShard {
             backlog_bytes: self.copy.log.bytes(),
             tail_bytes: 0,
             incoming_bytes: self.incoming.bytes(),
-            syncs: usize::from(self.copy.sync.as_ref().is_some_and(|sync| sync.is_asking())),
+            syncs: usize::from(self.copy.sync.as_ref().is_some_and(|sync| sync.is_running())),
         };
         if let LogRole::Primary(primary) = &mut self.role {
             primary.counted_tail = Primary::tail_bytes(cx, &self.copy);

@@ -90,6 +90,7 @@ impl LogShards {
             is_solo: false,
             disk: None,
             wants_sync: false,
+            unfinished: Vec::new(),
             cold: ColdReads::default(),
             hot: HotKeyCache::default(),
             spare: Vec::new(),
@@ -402,6 +403,9 @@ impl LogShards {
                     self.confirming.push(at);
                 }
             }
+        }
+        while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
+            self.mark(at);
         }
         self.core.cold.release(store);
         self.trim(now, store, out);

@@ -11,27 +11,30 @@
 //! A question lists the versions that the replica has in a range, so only entries that differ travel. A page shows the
 //! committed state at one index, and is installed when exactly the records up to it are applied.
 //!
-//! Not here: when it begins (`replica`, `copy`), and how a store makes a page.
+//! Not here: when it begins (`replica`, `copy`), collections longer than a page (`transfer`), and how a store makes
+//! a page.
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
-use gridkv_engine::store::{HashRange, PageObstacle, Store, StoreError};
+use gridkv_engine::store::{CommittedPage, HashRange, PageObstacle, Store, StoreError};
 
 use super::cold;
 use super::context::{RETRY_MS, ShardContext};
 use super::links::LinkIndex;
+use super::transfer::{IncomingTransfer, OutgoingTransfer, TransferState};
 use super::wire::{LogSection, pack_version};
 use crate::ids::LogPosition;
 
 /// The longest wait for a page. One entry may have 64 MiB.
-const LONGEST_WAIT_MS: Millis = 12_800;
+pub(super) const LONGEST_WAIT_MS: Millis = 12_800;
 
 /// A page that has come.
 #[derive(Clone, Debug)]
 pub(super) struct SyncPage {
     pub(super) commit: u64,
     pub(super) next: Option<KeyHash>,
+    pub(super) has_pieces: bool,
     pub(super) kept: Vec<u8>,
     pub(super) changes: Vec<u8>,
 }
@@ -57,12 +60,14 @@ pub(super) struct FullSync {
     pub(super) differed: bool,
     question: Option<PageQuestion>,
     wait_ms: Millis,
+    /// The long collections at the cursor. There is no question meanwhile.
+    pub(super) transfer: Option<IncomingTransfer>,
 }
 
 impl FullSync {
     pub(super) fn new(store: &Store, shard: ShardId, claim: LogPosition, differed: bool) -> Box<FullSync> {
         let cursor = store.keyspace().first_hash(shard);
-        Box::new(FullSync { cursor, claim, differed, question: None, wait_ms: 2 * RETRY_MS })
+        Box::new(FullSync { cursor, claim, differed, question: None, wait_ms: 2 * RETRY_MS, transfer: None })
     }
 
     /// Whether a page is expected. No record may be applied meanwhile: the page could be older.
@@ -70,9 +75,42 @@ impl FullSync {
         self.question.is_some()
     }
 
-    /// The primary has changed.
-    pub(super) fn forget_question(&mut self) {
+    /// Whether it counts among the syncs of its core that run.
+    pub(super) fn is_running(&self) -> bool {
+        self.is_asking() || self.transfer.as_ref().is_some_and(IncomingTransfer::is_asking)
+    }
+
+    /// Gives up the page that is under way. Call it before the sync is dropped, and when the primary has changed.
+    pub(super) fn abandon_page(&mut self, cx: &mut ShardContext<'_>) {
         self.question = None;
+        if self.transfer.take().is_some() {
+            // Only the backends in memory have parts, and they do not fail.
+            let _ = cx.store.journaled(|store| store.drop_parts(cx.shard, self.cursor));
+        }
+    }
+
+    /// Applies the changes of a record, as far as the sync has come.
+    pub(super) fn replay(&mut self, cx: &mut ShardContext<'_>, changes: &[u8]) -> Result<(), StoreError> {
+        cx.store.journaled(|store| store.replay(cx.shard, changes, Some(self.cursor)))?;
+        if self.transfer.as_mut().is_some_and(|transfer| !transfer.defer(cx, self.cursor, changes)) {
+            self.abandon_page(cx);
+        }
+        Ok(())
+    }
+
+    /// Does a step of the transfer, if there is one. Returns whether that has ended the sync.
+    pub(super) fn step_transfer(&mut self, cx: &mut ShardContext<'_>) -> Result<bool, StoreError> {
+        match self.transfer.as_mut().map(|transfer| transfer.step(cx)).transpose()? {
+            None | Some(TransferState::Running) => {}
+            Some(TransferState::Lost) => self.abandon_page(cx),
+            Some(TransferState::Done) => {
+                let next = self.cursor.next().filter(|next| cx.view.shard(*next) == cx.shard);
+                (self.cursor, self.transfer) = (next.unwrap_or(self.cursor), None);
+                cx.core.stats.synced_entries += 1;
+                return Ok(next.is_none());
+            }
+        }
+        Ok(false)
     }
 
     /// Gives up a question that has taken too long.
@@ -82,8 +120,11 @@ impl FullSync {
         }
     }
 
-    /// Asks for the page at the cursor.
+    /// Asks for the page at the cursor, or for its next piece.
     pub(super) fn ask(&mut self, cx: &mut ShardContext<'_>, primary: LinkIndex) {
+        if let Some(transfer) = &mut self.transfer {
+            return transfer.ask(cx, primary);
+        }
         let (mut versions, mut packed) = (Vec::new(), Vec::new());
         let until = cx.store.versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut |hash, version| {
             versions.push((hash, version));
@@ -100,6 +141,7 @@ impl FullSync {
     pub(super) fn on_page(&mut self, number: u64, page: SyncPage) {
         let Some(question) = self.question.as_mut().filter(|question| question.number == number) else { return };
         let is_within = match (page.next, question.until) {
+            (Some(last), until) if page.has_pieces => last >= self.cursor && until.is_none_or(|until| last < until),
             (Some(next), until) => next > self.cursor && until.is_none_or(|until| next <= until),
             (None, until) => until.is_none(),
         };
@@ -115,17 +157,21 @@ impl FullSync {
 
     /// Installs the page that has come. Returns whether it was the last.
     pub(super) fn install(&mut self, cx: &mut ShardContext<'_>) -> Result<bool, StoreError> {
-        let Some(PageQuestion { versions, page: Some(page), .. }) = self.question.take() else { return Ok(false) };
+        let Some(PageQuestion { number, versions, page: Some(page), .. }) = self.question.take() else {
+            return Ok(false);
+        };
+        let end = if page.has_pieces { page.next.and_then(KeyHash::next) } else { page.next };
         for (at, (hash, version)) in versions.into_iter().enumerate() {
             let is_kept = page.kept.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 != 0);
-            if !is_kept && page.next.is_none_or(|next| hash < next) {
+            if !is_kept && end.is_none_or(|end| hash < end) {
                 cx.store.journaled(|store| store.drop_version(cx.shard, hash, version))?;
             }
         }
-        let entries = cx.store.journaled(|store| store.replay(cx.shard, &page.changes, page.next))?;
+        let entries = cx.store.journaled(|store| store.replay(cx.shard, &page.changes, end))?;
         cx.core.stats.synced_entries += entries as u64;
         cx.core.stats.synced_bytes += page.changes.len() as u64;
         (self.cursor, self.wait_ms) = (page.next.unwrap_or(self.cursor), 2 * RETRY_MS);
+        self.transfer = page.has_pieces.then(|| IncomingTransfer::new([number, page.commit]));
         Ok(page.next.is_none())
     }
 }
@@ -140,17 +186,31 @@ pub(super) struct WantedPage {
 
 impl WantedPage {
     /// Sends the page, which shows the state at `commit`. Returns false if it must wait for values on disk.
-    pub(super) fn answer(&self, cx: &mut ShardContext<'_>, to: LinkIndex, commit: u64) -> bool {
+    pub(super) fn answer(
+        &self,
+        cx: &mut ShardContext<'_>,
+        to: LinkIndex,
+        commit: u64,
+        transfer: &mut OutgoingTransfer,
+    ) -> bool {
+        if transfer.is_as_new_as(self.number) {
+            return true;
+        }
+        transfer.end(cx.store);
         let Some(ticket) = cx.core.cold.ticket_for((cx.shard, None)) else { return false };
-        let (mut kept, mut changes) = (vec![0u8; self.versions.len().div_ceil(8)], Vec::new());
+        let mut kept = vec![0u8; self.versions.len().div_ceil(8)];
         let mut has = |hash, version| {
             self.versions.binary_search(&(hash, version)).map(|at| kept[at / 8] |= 1 << (at % 8)).is_ok()
         };
         let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries, ticket);
         let mut missing = 0;
-        match cx.store.committed_page(cx.shard, self.range, size, &mut has, &mut changes) {
-            Ok(next) => {
-                cx.send(to, &LogSection::Page { number: self.number, commit, next, kept: &kept, changes: &changes })
+        match cx.store.committed_page(cx.shard, self.range, size, &mut has) {
+            Ok(CommittedPage { changes, next, pending, .. }) => {
+                let (number, has_pieces) = (self.number, !pending.is_empty());
+                cx.send(to, &LogSection::Page { number, commit, next, has_pieces, kept: &kept, changes: &changes });
+                if has_pieces {
+                    transfer.begin(cx.now.mono, [number, commit], pending);
+                }
             }
             Err(PageObstacle::Awaited(values)) => missing = values,
             // If nobody can replace it, the replica asks in vain until the key is written again.

@@ -14,6 +14,7 @@
 //! | `Fetch` | a new primary lacks records | `Append`, or `Standing` if they are gone |
 //! | `Restart` | you are behind the backlog: follow from here, and sync | `Standing` |
 //! | `PageWanted` | I have these versions in this range | `Page` |
+//! | `PieceWanted` | I have so many bytes of the long collections of that page | `Piece` |
 //! | `Forward` | run this request | `Reply` |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `Reads` | these keys were read here | |
@@ -204,12 +205,27 @@ pub(super) enum LogSection<'a> {
         versions: &'a [u8],
     },
     /// The committed state at `commit`, up to `next`. `kept` has a bit for each version of the question that is right.
+    /// With `has_pieces` the page includes the hash `next`, whose long collections follow in pieces.
     Page {
         number: u64,
         commit: u64,
         next: Option<KeyHash>,
+        has_pieces: bool,
         kept: &'a [u8],
         changes: &'a [u8],
+    },
+    /// `page` is the `number` and the `commit` of a page.
+    PieceWanted {
+        page: [u64; 2],
+        offset: u64,
+        len: usize,
+    },
+    /// Without bytes: the primary has given the transfer up.
+    Piece {
+        page: [u64; 2],
+        offset: u64,
+        is_last: bool,
+        bytes: &'a [u8],
     },
     Forward(Forward<'a>),
     Reply {
@@ -271,8 +287,8 @@ impl<'a> LogSection<'a> {
                 put(to, [number, from.0, until.map_or(0, |until| until.0)]);
                 versions
             }
-            LogSection::Page { number, commit, next, kept, changes } => {
-                head(to, 8, u8::from(next.is_some()), kept.len() + changes.len());
+            LogSection::Page { number, commit, next, has_pieces, kept, changes } => {
+                head(to, 8, bits(next.is_some(), has_pieces), kept.len() + changes.len());
                 put(to, [number, commit, next.map_or(0, |next| next.0), kept.len() as u64]);
                 to.extend_from_slice(kept);
                 changes
@@ -295,6 +311,15 @@ impl<'a> LogSection<'a> {
             LogSection::Reads { hashes } => {
                 head(to, 13, 0, hashes.len());
                 hashes
+            }
+            LogSection::PieceWanted { page: [number, commit], offset, len } => {
+                head(to, 14, 0, 0);
+                return put(to, [number, commit, offset, len as u64]);
+            }
+            LogSection::Piece { page: [number, commit], offset, is_last, bytes } => {
+                head(to, 15, u8::from(is_last), bytes.len());
+                put(to, [number, commit, offset]);
+                bytes
             }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index } => {
@@ -352,7 +377,14 @@ impl<'a> LogSection<'a> {
             8 => {
                 let [number, commit, next, kept] = take(message)?;
                 let (kept, changes) = payload(message)?.split_at_checked(kept as u32 as usize).ok_or(LogWireError)?;
-                LogSection::Page { number, commit, next: first.then_some(KeyHash(next)), kept, changes }
+                LogSection::Page {
+                    number,
+                    commit,
+                    next: first.then_some(KeyHash(next)),
+                    has_pieces: first && second,
+                    kept,
+                    changes,
+                }
             }
             9 => {
                 use RequestKind::{Barrier, Blind, Check, Clear, Conditional, Read, Sync};
@@ -378,6 +410,14 @@ impl<'a> LogSection<'a> {
                 LogSection::At { round, index }
             }
             13 => LogSection::Reads { hashes: payload(message)? },
+            14 => {
+                let [number, commit, offset, len] = take(message)?;
+                LogSection::PieceWanted { page: [number, commit], offset, len: len as usize }
+            }
+            15 => {
+                let [number, commit, offset] = take(message)?;
+                LogSection::Piece { page: [number, commit], offset, is_last: first, bytes: payload(message)? }
+            }
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -418,7 +458,7 @@ mod tests {
 
     use super::*;
 
-    fn each_kind_of_section() -> [LogSection<'static>; 13] {
+    fn each_kind_of_section() -> [LogSection<'static>; 16] {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
         let (hash, demand) = (KeyHash(7), Demand::Copies(2));
         [
@@ -436,12 +476,15 @@ mod tests {
             LogSection::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
             LogSection::Fetch { after: 1, offset: 2 },
             LogSection::PageWanted { number: 1, from: hash, until: None, versions: bytes },
-            LogSection::Page { number: 1, commit: 2, next: Some(hash), kept: b"k", changes: bytes },
+            LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: false, kept: b"k", changes: bytes },
             LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
             LogSection::Where,
             LogSection::At { round: 1, index: 2 },
             LogSection::Reads { hashes: b"one hash" },
+            LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: true, kept: b"", changes: b"" },
+            LogSection::PieceWanted { page: [1, 2], offset: 3, len: 4 },
+            LogSection::Piece { page: [1, 2], offset: 3, is_last: true, bytes },
         ]
     }
 

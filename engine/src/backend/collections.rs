@@ -52,6 +52,15 @@ pub(crate) struct LargeCollections {
 }
 
 impl LargeCollections {
+    /// The collection of a record, unless it is only on disk.
+    #[inline]
+    pub(super) fn view<'a>(&'a self, shard: ShardId, record: &'a Record, seed: u64) -> Option<CollectionView<'a>> {
+        Some(match place_of(record) {
+            Some(place) => self.shards[usize::from(shard.0)].places[place].as_ref()?.view(),
+            None => CollectionView::packed(LeafView::new(record.collection_value()?), seed),
+        })
+    }
+
     #[inline]
     fn take(&mut self, shard: ShardId, place: usize) -> Option<Collection> {
         let shard = &mut self.shards[usize::from(shard.0)];
@@ -122,19 +131,17 @@ impl LargeCollections {
 }
 
 impl InMemory {
-    /// The collection of one of its records.
+    /// The collection of one of its records, unless it is only on disk.
     #[inline]
     pub(crate) fn view<'a>(&'a self, shard: ShardId, record: &'a Record) -> Option<CollectionView<'a>> {
-        Some(match place_of(record) {
-            Some(place) => self.large.shards[usize::from(shard.0)].places[place].as_ref()?.view(),
-            None => CollectionView::packed(LeafView::new(record.collection_value()?), self.keyspace.seed),
-        })
+        self.large.view(shard, record, self.keyspace.seed)
     }
 
     /// Puts the collection of a key into `into`, to be edited: a copy of a packed one, or a large one itself. In that
     /// case it returns what `into` had, and the key must get a collection back, or be removed, before it is read.
     #[inline]
     pub(crate) fn lend_collection(&mut self, hash: KeyHash, key: &[u8], into: &mut Collection) -> Option<Collection> {
+        self.bring(hash, key);
         let record = self.record(hash, key).expect("the caller has seen it");
         let Some(place) = place_of(record) else {
             into.load(LeafView::new(record.collection_value().expect("the caller has seen it")));
@@ -152,6 +159,7 @@ impl InMemory {
         meta: Meta,
     ) -> Option<Meta> {
         self.large.reclaim(FREED_BY_WRITE);
+        self.journal.iter().for_each(|journal| journal.has_collections.set(true));
         let (at, shard) = (self.index(hash), self.keyspace.shard(hash));
         let InMemory { tables, large, arena, tier, keyspace, .. } = self;
         let (known, mut reference) = (tables[at].get_mut(hash, key), [0; 5]);

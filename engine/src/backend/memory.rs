@@ -8,7 +8,7 @@ use super::collections::LargeCollections;
 use super::tiered::{Tier, TierSize, no_keeper};
 use super::{Backend, BackendConfig, BackendError, EntryFacts, Old, ValuePart};
 use crate::arena::Arena;
-use crate::collection::CollectionPages;
+use crate::collection::{CollectionPages, CollectionView};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Journal, JournalChange};
@@ -213,6 +213,31 @@ impl InMemory {
         Some(old)
     }
 
+    /// [`Backend::changes`]. A collection without a place on disk goes to `pages`, which returns whether to go on.
+    pub(crate) fn changes_with(
+        &self,
+        shard: ShardId,
+        from: KeyHash,
+        mut left: usize,
+        look: &mut dyn FnMut(JournalChange<'_>),
+        mut pages: impl FnMut((&[u8], CollectionView<'_>, Meta), &mut dyn FnMut(JournalChange<'_>)) -> bool,
+    ) -> Option<KeyHash> {
+        walk(&self.tables, (self.keyspace, self.bits, self.first), shard, from, false, &mut |_, record| {
+            let (key, meta) = (record.key(), record.meta());
+            let work = if let Some(place) = record.place() {
+                look(JournalChange::Cold { key, len: record.shape().to_word(), meta, place });
+                0
+            } else if let Some(view) = self.view(shard, record) {
+                if pages((key, view, meta), look) { view.len() / 4 + view.memory_bytes() / CHANGE_BYTES } else { left }
+            } else {
+                look(JournalChange::Put { key, value: record.entry().value, meta });
+                record.value_len() / CHANGE_BYTES
+            };
+            left = left.saturating_sub(work).saturating_sub(1);
+            left > 0
+        })
+    }
+
     /// Records a change, if there is a journal.
     #[inline]
     pub(super) fn note<'a>(&mut self, change: impl FnOnce() -> JournalChange<'a>) {
@@ -291,7 +316,9 @@ fn old(record: &Record) -> Old {
 
 /// Calls `look` with the entry of a record, after its value was read from disk, if it is only there.
 fn show(record: &Record, tier: &mut Option<Box<Tier>>, look: &mut dyn FnMut(Entry<'_>)) {
-    let (Some(place), true) = (record.place(), record.is_cold()) else { return look(record.entry()) };
+    let (Some(place), true) = (record.place(), record.is_cold() && !record.is_collection()) else {
+        return look(record.entry());
+    };
     let value = match tier.as_mut().and_then(|tier| tier.keeper.as_mut()) {
         Some(keeper) => keeper.load(place, record.key(), record.value_len()),
         None => Err(no_keeper()),
@@ -477,24 +504,10 @@ impl Backend for InMemory {
         limit: usize,
         look: &mut dyn FnMut(JournalChange<'_>),
     ) -> Option<KeyHash> {
-        let space = (self.keyspace, self.bits, self.first);
-        let mut left = limit;
-        let mut change = |_, record: &Record| {
-            let (key, meta) = (record.key(), record.meta());
-            if let Some(view) = self.view(shard, record) {
-                CollectionPages::new(view.freeze(), meta).show_all(key, look);
-                left = left.saturating_sub(1 + view.len() / 4);
-                return left > 0;
-            }
-            look(match record.place() {
-                Some(place) => JournalChange::Cold { key, len: record.value_len() as u32, meta, place },
-                None => JournalChange::Put { key, value: record.entry().value, meta },
-            });
-            let copied = if record.place().is_some() { 0 } else { record.value_len() };
-            left = left.saturating_sub(1 + copied / CHANGE_BYTES);
-            left > 0
-        };
-        walk(&self.tables, space, shard, from, false, &mut change)
+        self.changes_with(shard, from, limit, look, |(key, view, meta), look| {
+            CollectionPages::new(view.freeze(), meta).show_all(key, look);
+            true
+        })
     }
 
     fn by_hash(&mut self, _: ShardId, hash: KeyHash, look: &mut dyn FnMut(Entry<'_>)) {

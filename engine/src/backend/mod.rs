@@ -35,7 +35,7 @@ pub use registry::{
     DEFAULT_BACKEND, FILE_BACKEND, MakeBackend, Registry, SCRATCH_BACKEND, TIERED_BACKEND, TIERED_NAMES,
 };
 pub use tiered::WantedEntries;
-pub(crate) use tiered::{UnloadedValue, Warmed, can_leave};
+pub(crate) use tiered::{UnloadedValue, WalkedValue, Warmed, can_leave};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]

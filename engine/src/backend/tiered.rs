@@ -4,7 +4,8 @@
 //! bring it into memory first. Not here: which values leave memory (`store/eviction.rs`).
 
 use super::memory::{InMemory, place, walk};
-use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues, LEAST_COLD, LeavingValue};
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues, LEAST_COLD, LeavingValue};
+use crate::collection::{CollectionKind, CollectionView, LeafView};
 use crate::hash::{KeyHash, ShardId};
 use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};
 
@@ -32,6 +33,15 @@ pub(crate) struct UnloadedValue<'a> {
     pub(crate) place: ColdPlace,
     pub(crate) len: usize,
     pub(crate) keeper: &'a mut dyn ColdValues,
+}
+
+/// What a walk that reads no disk shows besides an entry.
+pub(crate) enum WalkedValue<'a> {
+    /// The entry has the value.
+    InEntry,
+    Collection(CollectionView<'a>),
+    /// With the kind of a packed collection.
+    Cold(UnloadedValue<'a>, Option<CollectionKind>),
 }
 
 /// Since when a value is in memory.
@@ -62,9 +72,12 @@ impl TierSize {
     }
 }
 
-/// Whether the value is in memory and could be on disk instead.
+/// Whether the value is in memory and could be on disk instead. The record of a large collection is too short for that,
+/// and fields with deadlines stay for the sweep.
 pub(crate) fn can_leave(record: &Record) -> bool {
-    !record.is_cold() && !record.is_collection() && (LEAST_COLD..MAX_VALUE_LEN).contains(&record.value_len())
+    !record.is_cold()
+        && (LEAST_COLD..MAX_VALUE_LEN).contains(&record.value_len())
+        && record.collection_value().is_none_or(|packed| !LeafView::new(packed).may_have_deadlines())
 }
 
 impl Tier {
@@ -124,15 +137,16 @@ impl InMemory {
         let at = self.index(hash);
         let Some(known) = self.tables[at].get_mut(hash, key) else { return };
         let (before, after) = (TierSize::of(known), TierSize::of(&record));
+        self.large.release(self.keyspace.shard(hash), known);
         known.replace(record);
         self.tier.iter_mut().for_each(|tier| tier.count(at, before, after));
     }
 
-    /// The place, length and metadata of a value that is only on disk.
-    pub(crate) fn cold_value(&mut self, hash: KeyHash, key: &[u8]) -> Option<(ColdPlace, usize, Meta)> {
+    /// The place, shape and metadata of a value that is only on disk.
+    pub(crate) fn cold_value(&mut self, hash: KeyHash, key: &[u8]) -> Option<(ColdPlace, ColdShape, Meta)> {
         self.tier.as_ref()?;
         let record = self.table(hash).get(hash, key).filter(|record| record.is_cold())?;
-        Some((record.place()?, record.value_len(), record.meta()))
+        Some((record.place()?, record.shape(), record.meta()))
     }
 
     /// Whether the value of a key is only on disk. `candidate` is the record that probably has the key.
@@ -143,21 +157,23 @@ impl InMemory {
 
     /// Brings a value into memory, if it is only on disk. Without `waits`, only if that takes no time.
     pub(crate) fn warm(&mut self, hash: KeyHash, key: &[u8], waits: bool) -> Result<Warmed, ColdError> {
-        let Some((place, len, meta)) = self.cold_value(hash, key) else { return Ok(Warmed::Before) };
+        let Some((place, ColdShape { len, kind }, meta)) = self.cold_value(hash, key) else {
+            return Ok(Warmed::Before);
+        };
         let keeper = self.keeper().ok_or_else(no_keeper)?;
         let value = match keeper.load_at_once(place, key, len) {
             Some(value) => value?,
             None if waits => keeper.load(place, key, len)?,
             None => return Ok(Warmed::No),
         };
-        self.swap(hash, key, Record::placed(&self.arena, key, Ok(&value), meta, place));
+        self.swap(hash, key, Record::placed(&self.arena, key, Ok(&value), meta, place).of_kind(kind));
         Ok(Warmed::Now)
     }
 
     /// As [`InMemory::warm`], for callers that cannot handle an error. They come after a check, so that an error is
     /// rare.
     #[inline]
-    pub(super) fn bring(&mut self, hash: KeyHash, key: &[u8]) {
+    pub(crate) fn bring(&mut self, hash: KeyHash, key: &[u8]) {
         if self.is_tiered() {
             self.warm(hash, key, true).unwrap_or_else(|error| panic!("a value cannot be read: {error}"));
         }
@@ -165,7 +181,7 @@ impl InMemory {
 
     /// Has a value read that is only on disk, for the request `ticket`. Returns its length if it must be waited for.
     pub(crate) fn ask(&mut self, hash: KeyHash, key: &[u8], ticket: u64) -> Option<usize> {
-        let (place, len, _) = self.cold_value(hash, key)?;
+        let (place, ColdShape { len, .. }, _) = self.cold_value(hash, key)?;
         self.keeper()?.ask(place, key, len, ticket).then_some(len)
     }
 
@@ -206,21 +222,24 @@ impl InMemory {
         failed.filter(|_| awaited.values == 0).map_or(Ok(awaited), Err)
     }
 
-    /// Visits a shard like [`Backend::visit_while`](super::Backend::visit_while), but reads no disk: for a cold value
-    /// `look` gets an empty one, and its place, its length and its keeper.
+    /// Visits a shard like [`Backend::visit_while`](super::Backend::visit_while), but reads no disk.
     pub(crate) fn visit_without_loading(
         &mut self,
         shard: ShardId,
         from: KeyHash,
-        look: &mut dyn FnMut(KeyHash, Entry<'_>, Option<UnloadedValue<'_>>) -> bool,
+        look: &mut dyn FnMut(KeyHash, Entry<'_>, WalkedValue<'_>) -> bool,
     ) -> Option<KeyHash> {
-        let InMemory { tables, tier, keyspace, bits, first, .. } = self;
+        let InMemory { tables, large, tier, keyspace, bits, first, .. } = self;
         let mut keeper = tier.as_mut().and_then(|tier| tier.keeper.as_mut());
         walk(tables, (*keyspace, *bits, *first), shard, from, true, &mut |hash, record| {
-            let cold = record.place().filter(|_| record.is_cold()).zip(keeper.as_mut());
-            let cold =
-                cold.map(|(place, keeper)| UnloadedValue { place, len: record.value_len(), keeper: &mut ***keeper });
-            look(hash, record.entry(), cold)
+            let value = match record.place().filter(|_| record.is_cold()).zip(keeper.as_mut()) {
+                Some((place, keeper)) => {
+                    let ColdShape { len, kind } = record.shape();
+                    WalkedValue::Cold(UnloadedValue { place, len, keeper: &mut ***keeper }, kind)
+                }
+                None => large.view(shard, record, keyspace.seed).map_or(WalkedValue::InEntry, WalkedValue::Collection),
+            };
+            look(hash, record.entry(), value)
         })
     }
 
@@ -237,18 +256,20 @@ impl InMemory {
         if !can_leave(record) {
             return Ok(false);
         }
-        let (value, len, meta) = (record.entry().value, record.value_len(), record.meta());
+        let (ColdShape { len, kind }, meta) = (record.shape(), record.meta());
+        let value = record.collection_value().unwrap_or(record.entry().value);
         let place = match record.place() {
             Some(place) => place,
             None => keeper.store(LeavingValue { key, value, version: meta.version, expires_at: meta.expires_at })?,
         };
-        self.swap(hash, key, Record::placed(&self.arena, key, Err(len), meta, place));
+        self.swap(hash, key, Record::placed(&self.arena, key, Err(len), meta, place).of_kind(kind));
         Ok(true)
     }
 
     /// Adds an entry whose value is on disk. Replaces one with the same key.
-    pub(crate) fn put_cold(&mut self, hash: KeyHash, key: &[u8], len: usize, meta: Meta, place: ColdPlace) {
-        let record = Record::placed(&self.arena, key, Err(len), meta, place);
+    pub(crate) fn put_cold(&mut self, hash: KeyHash, key: &[u8], shape: ColdShape, meta: Meta, place: ColdPlace) {
+        self.journal.iter().filter(|_| shape.kind.is_some()).for_each(|journal| journal.has_collections.set(true));
+        let record = Record::placed(&self.arena, key, Err(shape.len), meta, place).of_kind(shape.kind);
         let at = self.index(hash);
         if self.tables[at].get(hash, key).is_some() {
             return self.swap(hash, key, record);

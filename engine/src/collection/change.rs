@@ -121,6 +121,9 @@ impl<'a> CollectionChange<'a> {
 
 pub(super) const MALFORMED_EDIT: MalformedChange = MalformedChange("an edit does not fit its collection");
 
+/// Bits of the time in the version of a part. It lies in the first weeks of 1970.
+const PARTIAL_BITS: u32 = 48;
+
 /// A frozen collection, as the changes that build it.
 #[derive(Clone, Debug)]
 pub struct CollectionPages {
@@ -140,16 +143,34 @@ impl CollectionPages {
         CollectionPages { collection, meta, done: 0, page: Vec::new() }
     }
 
-    /// The version of a collection that has only its first so many elements. No clock makes it.
-    fn partial(elements: usize) -> Version {
-        Version { hlc: Hlc(elements as u64), node: if elements == 0 { 0 } else { u16::MAX } }
+    /// The version of the collection while it has only its first so many elements. No clock makes it. Some bits of the
+    /// true version keep the pages of one view from continuing those of another.
+    fn partial(&self, elements: usize) -> Version {
+        let view = self.meta.version.hlc.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (96 - PARTIAL_BITS);
+        if elements == 0 { Version::ZERO } else { Version { hlc: Hlc(view << 32 | elements as u64), node: u16::MAX } }
+    }
+
+    /// Whether a collection of this version lacks pages.
+    #[inline]
+    pub fn is_partial(version: Version) -> bool {
+        version.node == u16::MAX && version.hlc.0 >> PARTIAL_BITS == 0
+    }
+
+    /// Whether the last page has been made.
+    pub fn is_done(&self) -> bool {
+        self.done == self.collection.view().len()
+    }
+
+    /// The frozen collection.
+    pub fn into_collection(self) -> Collection {
+        self.collection
     }
 
     /// The next page, of about so many bytes.
     pub fn next_page<'a>(&'a mut self, key: &'a [u8], bytes: usize) -> Option<JournalChange<'a>> {
         let view = Some(self.collection.view()).filter(|view| self.done < view.len())?;
         self.page.clear();
-        self.page.extend_from_slice(&head(view.kind(), Self::partial(self.done)));
+        self.page.extend_from_slice(&head(view.kind(), self.partial(self.done)));
         for element in view.range(self.done..view.len()) {
             CollectionEdit::Put(element).write(view.kind(), &mut self.page);
             self.done += 1;
@@ -157,7 +178,7 @@ impl CollectionPages {
                 break;
             }
         }
-        let version = if self.done < view.len() { Self::partial(self.done) } else { self.meta.version };
+        let version = if self.done < view.len() { self.partial(self.done) } else { self.meta.version };
         Some(CollectionChange::record(key, &self.page, Meta { version, ..self.meta }))
     }
 

@@ -10,7 +10,7 @@
 //!
 //! The directory is at the end, so an append moves no body. A lookup searches the tags, adds up lengths, and reads one
 //! body. A tag is a byte of an unseeded hash: names with equal tags cost a walk through one leaf, no more. In a record
-//! there is no gap.
+//! there is no gap. Cold files have the bytes of records, so these are a stored format.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -19,6 +19,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::cold::is_cold_name;
+use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest};
 use super::{DataDirectory, DiskError, FileRole, SHARDS_FILE, make_directory, number_in, write_whole};
 use crate::Millis;
@@ -27,7 +28,8 @@ use crate::Millis;
 pub(super) const LIST: &str = "backup";
 /// The folder of all backups.
 const FOLDER: &str = "backups";
-pub(super) const FORMAT: u64 = 1;
+/// The formats of a list: of a backup with strings only, and of one that may have collections.
+pub(super) const FORMATS: [u64; 2] = [1, 2];
 /// Longest name.
 const MAX_NAME: usize = 100;
 
@@ -161,7 +163,7 @@ impl DataDirectory {
     fn link(&self, to: &Path, made: Millis, has_history: bool, cuts: &[LogCut]) -> Result<BackupSummary, DiskError> {
         let names = self.names()?;
         let newest = Newest::new(&names);
-        let mut list = format!("format = {FORMAT}\nmade = {made}\n");
+        let mut list = format!("made = {made}\n");
         let mut summary = BackupSummary { path: to.to_owned(), files: 0, bytes: 0, made };
         for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
             let cut = cuts.iter().find(|cut| (cut.name.start, cut.name.first) == (name.start, name.first));
@@ -203,8 +205,9 @@ impl DataDirectory {
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
         write_whole(&to.join("layout"), &text)?;
+        let format = FORMATS[usize::from(FormatFeature::Collections.is_in(&text))];
         // Without its list the folder is no backup.
-        write_whole(&to.join(LIST), &list)?;
+        write_whole(&to.join(LIST), &format!("format = {format}\n{list}"))?;
         Ok(summary)
     }
 }

@@ -17,10 +17,10 @@ use super::read::{CountedShards, LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
 use super::{DataDirectory, DiskError, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
-use crate::cold::{ColdPlace, ColdValues};
+use crate::cold::{ColdPlace, ColdShape, ColdValues};
 use crate::hlc::Hlc;
 use crate::journal::{FrameChanges, JournalChange};
-use crate::store::{Store, StoreConfig};
+use crate::store::{Store, StoreConfig, with_loaded};
 
 /// Pause while a snapshot waits for the disk.
 const FOR_THE_DISK: Duration = Duration::from_millis(1);
@@ -83,7 +83,7 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
             JournalChange::Cold { key, len, place: at, .. }
                 if counts[usize::from(shard_of(place.keyspace, &change))] =>
             {
-                cold.examine(at, key, len as usize);
+                cold.examine(at, key, ColdShape::of(len).len);
             }
             _ => {}
         };
@@ -214,21 +214,20 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
                     if !shards.has(shard_of(keyspace, &change)) && !strays.has(name, &shards, &change) {
                         continue;
                     }
-                    let value;
-                    let change = match change {
+                    let restored = match change {
                         // Values that are not in memory come into it.
                         JournalChange::Cold { key, len, meta, place } => {
-                            let Ok(loaded) = cold.load(place, key, len as usize) else {
-                                salvaged.lost_bytes += u64::from(len);
+                            let ColdShape { len, kind } = ColdShape::of(len);
+                            let Ok(value) = cold.load(place, key, len) else {
+                                salvaged.lost_bytes += len as u64;
                                 continue;
                             };
-                            value = loaded;
-                            JournalChange::Put { key, value: &value, meta }
+                            with_loaded((key, &value, meta), kind, |change| store.restore(change))
                         }
-                        change => change,
+                        change => store.restore(change),
                     };
                     // What does not fit into the state is left out.
-                    salvaged.records += u64::from(store.restore(change).is_ok());
+                    salvaged.records += u64::from(restored.is_ok());
                 }
             }
             let (to, len) = (frames.position(), frames.len());

@@ -7,13 +7,14 @@
 //!
 //! Not here: the threads that do the work (`writers.rs`).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
+use super::format::FormatFeature;
 use super::names::{FileKind, Name};
 use super::read::{self, NoteReader, Restored};
 use super::space::{LogSpace, is_full};
@@ -64,6 +65,8 @@ pub struct Log {
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
+    /// Whether the store's journal has had a collection; `None` once the format allows them.
+    has_collections: Option<Rc<Cell<bool>>>,
 }
 
 /// The file that is appended to.
@@ -154,6 +157,7 @@ impl Log {
             latest: Hlc::ZERO,
             cold,
             stats,
+            has_collections: store.journal().map(|journal| journal.has_collections.clone()),
         };
         log.look_for_room();
         log.wait_for_appends();
@@ -173,7 +177,7 @@ impl Log {
     /// is not possible.
     #[doc(hidden)]
     pub fn allow_notes(&self) {
-        self.writers.allow_notes();
+        self.writers.allow(FormatFeature::Notes);
     }
 
     /// Takes the records, and has them appended as one frame. [`Log::appended`] tells when that is done.
@@ -192,6 +196,9 @@ impl Log {
 
     /// Passes a frame to the thread. Returns its length.
     fn queue(&mut self, records: Vec<u8>, hlc: Hlc) -> u64 {
+        if self.has_collections.take_if(|has| has.get()).is_some() {
+            self.writers.allow(FormatFeature::Collections);
+        }
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
         // How much of this file is known to be on disk.

@@ -42,6 +42,7 @@ mod device;
 mod direct;
 mod durable;
 mod entries;
+mod format;
 mod history;
 mod list;
 mod log;
@@ -95,6 +96,7 @@ pub use self::{DataDirectory as Place, SnapshotStep as Step};
 
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
+use self::format::{FormatFeature, LAST_FORMAT};
 use self::history::FileHistory;
 use self::list::FileList;
 use self::names::{FileKind, Name, Newest};
@@ -106,8 +108,6 @@ use crate::system::Cpus;
 
 /// Number of the format of all files.
 const FORMAT: u32 = 1;
-/// The format of a directory whose logs may have notes. The headers of its files still say [`FORMAT`].
-const FORMAT_WITH_NOTES: u32 = 2;
 /// Bytes of a file's header.
 const HEAD: usize = 64;
 const LOG_MAGIC: [u8; 8] = *b"GRIDKV L";
@@ -324,25 +324,6 @@ impl DataDirectory {
         let is_empty = |name| fs::metadata(self.path(name)).is_ok_and(|file| file.len() <= (HEAD + FRAME_HEAD) as u64);
         let names = self.names()?;
         Ok(!names.iter().all(is_empty))
-    }
-
-    /// Keeps versions from the directory that cannot read notes.
-    fn allow_notes(&self) -> Result<(), DiskError> {
-        let (_one, path) = (self.shortening.lock().unwrap_or_else(PoisonError::into_inner), self.dir.join("layout"));
-        let text = fs::read_to_string(&path).map_err(DiskError::io("reading", &path))?;
-        if number_in(&text, "format") == Some(FORMAT_WITH_NOTES.into()) {
-            return Ok(());
-        }
-        let _loan = self.lend_for_append();
-        let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
-        write_whole(&path, &format!("format = {FORMAT_WITH_NOTES}\n{}", others.collect::<String>()))
-    }
-
-    /// Whether a node of a cluster with the replicated log has used the directory.
-    #[doc(hidden)]
-    pub fn has_notes(&self) -> bool {
-        let text = fs::read_to_string(self.dir.join("layout")).unwrap_or_default();
-        number_in(&text, "format") == Some(FORMAT_WITH_NOTES.into())
     }
 
     /// Where the threads of the calling core run.
@@ -574,9 +555,10 @@ fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Res
     let wrong = |why: String| DiskError::Layout { path: path.to_owned(), why };
     let number = |name: &str| number_in(text, name).ok_or_else(|| wrong(format!("the number '{name}' is missing")));
     let format = number("format")?;
-    if ![FORMAT, FORMAT_WITH_NOTES].map(u64::from).contains(&format) {
-        let known = format!("{FORMAT} and {FORMAT_WITH_NOTES}");
-        return Err(wrong(format!("its format is {format}, but this version reads only the formats {known}")));
+    if !(1..=LAST_FORMAT).contains(&format) {
+        return Err(wrong(format!(
+            "its format is {format}, but this version reads only the formats 1 to {LAST_FORMAT}"
+        )));
     }
     let (of, found) = (number("shards")?, number("seed")?);
     if of != u64::from(shards.get()) {
@@ -588,7 +570,7 @@ fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Res
     // Directories of older versions do not have this line.
     let by_slots = number("by_slots").is_ok_and(|by_slots| by_slots == 1);
     // No header of a file would show this fault.
-    if !by_slots && format == u64::from(FORMAT_WITH_NOTES) {
+    if !by_slots && FormatFeature::Notes.is_in(text) {
         return Err(wrong("it is damaged: its format needs the line `by_slots = 1`".to_owned()));
     }
     Ok(Keyspace { seed: found, shards, by_slots })

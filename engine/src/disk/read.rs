@@ -15,10 +15,11 @@ use super::backup::{self, listed_files};
 use super::cold::ColdFiles;
 use super::names::{Age, FileKind, Name, Newest};
 use super::{DataDirectory, DiskError, FileHead, HEAD};
+use crate::cold::ColdShape;
 use crate::hash::Keyspace;
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, ShardNote};
-use crate::store::Store;
+use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, OF_COLLECTION, ShardNote};
+use crate::store::{Store, key_of};
 
 /// Bytes read at once.
 const BUFFER: usize = 1 << 20;
@@ -64,10 +65,11 @@ pub(super) fn read(
             return Ok(());
         }
         if let (JournalChange::Cold { key, len, place, .. }, Some(cold)) = (change, cold) {
-            cold.borrow().require(place, key, len as usize)?;
+            cold.borrow().require(place, key, ColdShape::of(len).len)?;
         }
         let more = match change {
             JournalChange::Put { value, .. } => value.len(),
+            JournalChange::Patch { at: OF_COLLECTION, bytes, .. } => bytes.len(),
             JournalChange::Patch { at, bytes, .. } => at as usize + bytes.len(),
             _ => 0,
         };
@@ -225,7 +227,7 @@ impl<'a> DiskReading<'a> {
                     end = Some(entries);
                 }
                 is_first = false;
-                entries += u64::from(matches!(change, JournalChange::Put { .. } | JournalChange::Cold { .. }));
+                entries += u64::from(key_of(&change).is_some());
                 look(&source, change)?;
             }
             if frame.len > 0 {

@@ -78,8 +78,8 @@ fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
         _ => DiskError::io("reading", &path)(error),
     })?;
     let format = number_in(&list, "format");
-    if format != Some(backup::FORMAT) {
-        let why = format!("its format is {format:?}, but this version reads only format {}", backup::FORMAT);
+    if !backup::FORMATS.map(Some).contains(&format) {
+        let why = format!("its format is {format:?}, but this version reads only the formats {:?}", backup::FORMATS);
         return Err(DiskError::Layout { path, why });
     }
     // The lists of older backups name no cold files.

@@ -10,6 +10,8 @@
 //!                                       removes the files that it replaces
 //!   Step::Done
 //! ```
+//!
+//! A long collection is frozen when the walk meets it, and fills the next slices with its pages.
 
 use std::fs::File;
 use std::io;
@@ -19,19 +21,23 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use super::cold::{ColdCensus, PresentPieces};
+use super::format::FormatFeature;
 use super::log::{Log, OpenLog};
 use super::names::{FileKind, Name};
 use super::writers::{LogFile, SyncState};
 use super::{DataDirectory, DiskError, HEAD, device};
+use crate::cold::ColdShape;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalChange, JournalFrame};
-use crate::store::Store;
+use crate::store::{PendingCollections, Store};
 
 /// Target size of a slice in bytes.
 const SLICE_BYTES: usize = 256 << 10;
 /// Most entries of a slice. It takes far less than half a millisecond.
 const SLICE_ENTRIES: usize = 512;
+/// Bytes of a page of a collection, which takes about as long.
+const PAGE_BYTES: usize = 64 << 10;
 /// Limit of slices queued for the thread.
 const SLICES: usize = 8;
 
@@ -45,7 +51,9 @@ pub struct Snapshot {
     at: Option<(ShardId, KeyHash)>,
     /// Limit of entries for the next slice.
     limit: usize,
+    /// Each page of a collection counts.
     entries: u64,
+    pending: PendingCollections,
     /// Bytes of the logs that it replaces.
     covers: u64,
     /// [`Log::written`] at its last slice of entries.
@@ -75,6 +83,7 @@ enum Slice {
     /// The end, and what must be on disk before the snapshot counts.
     Last {
         entries: u64,
+        has_collections: bool,
         hlc: Hlc,
         log: Arc<LogFile>,
         cold: Option<(Vec<PathBuf>, PresentPieces)>,
@@ -115,6 +124,7 @@ impl Snapshot {
             at: None,
             limit: 1,
             entries: 0,
+            pending: PendingCollections::default(),
             covers: 0,
             needs: 0,
             waiting: None,
@@ -146,6 +156,7 @@ impl Snapshot {
                 return Ok(SnapshotStep::Done(bytes));
             }
             Ok(Said::Failed(error)) => {
+                self.pending.release(store);
                 log.stats.failed_snapshots += 1;
                 return Err(error);
             }
@@ -160,28 +171,53 @@ impl Snapshot {
             return Ok(self.send(slice));
         }
         let (Some((shard, from)), Some(_)) = (self.at, &self.slices) else { return Ok(SnapshotStep::Wait) };
-        if shard.0 == store.owned().end {
+        if shard.0 == store.owned().end && self.pending.is_empty() {
             // The sync at the end covers only what the files have. It fails if the log has.
             if log.appended() < self.needs && !log.has_failed() {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let last = Slice::Last { entries: self.entries, hlc: log.time_of(store.last_hlc()), log: log.file(), cold };
+            let has_collections = store.journal().is_some_and(|journal| journal.has_collections.get());
+            let last = Slice::Last {
+                entries: self.entries,
+                has_collections,
+                hlc: log.time_of(store.last_hlc()),
+                log: log.file(),
+                cold,
+            };
             return Ok(self.send(last));
         }
         if self.large.strong_count() > 0 {
             return Ok(SnapshotStep::Wait);
         }
         let mut records = Vec::with_capacity(SLICE_BYTES);
-        let mut entries = 0;
-        let next = store.changes(shard, from, self.limit, &mut |change| {
-            change.write(&mut records);
-            entries += 1;
+        match self.pending.is_empty() {
+            true => self.walk(store, (shard, from), &mut records),
+            false => self.pending.next_page(store, PAGE_BYTES, &mut |page| {
+                page.write(&mut records);
+                self.entries += 1;
+            }),
+        }
+        self.needs = log.written();
+        if records.is_empty() {
+            return Ok(SnapshotStep::More);
+        }
+        let records = Arc::new(records);
+        if records.len() > SLICES * SLICE_BYTES / 2 {
+            self.large = Arc::downgrade(&records);
+        }
+        Ok(self.send(Slice::Records(records, store.last_hlc())))
+    }
+
+    /// Writes the records of the next entries.
+    fn walk(&mut self, store: &mut Store, (shard, from): (ShardId, KeyHash), records: &mut Vec<u8>) {
+        let next = store.changes_in_slices((shard, from), (self.limit, PAGE_BYTES), &mut self.pending, &mut |change| {
+            change.write(records);
+            self.entries += 1;
             if let JournalChange::Cold { key, len, place, .. } = change {
-                self.census.add(place, key, len as usize);
+                self.census.add(place, key, ColdShape::of(len).len);
             }
         });
-        (self.entries, self.needs) = (self.entries + entries, log.written());
         self.limit = match records.len() {
             much if much > SLICE_BYTES => (self.limit / 2).max(1),
             little if little < SLICE_BYTES / 4 => (self.limit * 2).min(SLICE_ENTRIES),
@@ -193,14 +229,6 @@ impl Snapshot {
             None if behind.0 == store.owned().end => (behind, KeyHash(0)),
             None => (behind, store.keyspace().first_hash(behind)),
         });
-        if records.is_empty() {
-            return Ok(SnapshotStep::More);
-        }
-        let records = Arc::new(records);
-        if records.len() > SLICES * SLICE_BYTES / 2 {
-            self.large = Arc::downgrade(&records);
-        }
-        Ok(self.send(Slice::Records(records, store.last_hlc())))
     }
 
     /// Whether the new log has begun. Notes in the older ones go with them.
@@ -290,7 +318,10 @@ fn write_entries(
             Slice::Records(records, hlc) => {
                 append(&records, hlc).map_err(DiskError::io("writing", &path))?;
             }
-            Slice::Last { entries, hlc, log, cold } => {
+            Slice::Last { entries, has_collections, hlc, log, cold } => {
+                if has_collections {
+                    place.allow(FormatFeature::Collections)?;
+                }
                 // The snapshot refers to them, and the logs that have the same values are removed.
                 if let Some((files, pieces)) = cold {
                     pieces.wait().map_err(DiskError::io("writing cold files in", place.dir()))?;

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use super::cpus::WriterCpus;
 use super::device;
+use super::format::FormatFeature;
 use super::space::{LogSpace, is_full};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalFrame};
@@ -67,7 +68,7 @@ enum LogJob {
     /// Gives that space back.
     Release,
     /// Raises the format of the directory.
-    AllowNotes,
+    Allow(FormatFeature),
     /// Dropped when everything before is appended.
     Tell(Sender<()>),
 }
@@ -224,8 +225,8 @@ impl LogWriters {
         self.ask(LogJob::Release);
     }
 
-    pub(super) fn allow_notes(&self) {
-        self.ask(LogJob::AllowNotes);
+    pub(super) fn allow(&self, feature: FormatFeature) {
+        self.ask(LogJob::Allow(feature));
     }
 
     /// Waits until all frames so far are appended, or the log has failed.
@@ -332,8 +333,8 @@ fn append_all(
                 shared.hold(&mut space, end);
             }
             LogJob::Release => space.release(),
-            LogJob::AllowNotes => {
-                if let Err(error) = space.place.allow_notes() {
+            LogJob::Allow(feature) => {
+                if let Err(error) = space.place.allow(feature) {
                     shared.fail(error.to_string());
                     return wake();
                 }

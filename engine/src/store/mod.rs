@@ -79,16 +79,17 @@ use recording::Recordings;
 
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
-pub use collections::{CollectionWriter, Growth};
+pub use collections::{ChangeRehearsal, CollectionWriter, Growth, PendingCollections};
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
-pub use pages::{HashRange, PageObstacle};
+pub use pages::{CommittedPage, HashRange, PageObstacle};
 pub use present::{CopyEnd, CopyRoom};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
 pub use stamps::KeyStamp;
+pub(crate) use tiers::with_loaded;
 pub use tombstones::{Purged, Shed};
 pub use walk::Digested;
 
@@ -262,6 +263,10 @@ pub struct Store {
     recordings: Recordings,
     /// Its memory serves one edit of a collection after the other.
     draft: Option<Box<CollectionDraft>>,
+    /// See [`Store::set_leaderless`].
+    is_leaderless: bool,
+    /// See [`Store::offer_rehearsal`].
+    rehearsed: Vec<collections::RehearsedChange>,
 }
 
 impl std::fmt::Debug for Store {
@@ -313,6 +318,8 @@ impl Store {
             stats: StoreStats::default(),
             recordings: Recordings::default(),
             draft: None,
+            is_leaderless: false,
+            rehearsed: Vec::new(),
         };
         store.set_eviction(eviction);
         store

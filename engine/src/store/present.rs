@@ -6,7 +6,7 @@
 use super::expiry::lives;
 use super::{PageObstacle, Store};
 use crate::Millis;
-use crate::backend::{Backend, UnloadedValue};
+use crate::backend::{Backend, UnloadedValue, WalkedValue};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::journal::JournalChange;
@@ -80,7 +80,9 @@ impl Store {
             true
         };
         match self.tiered() {
-            Some(tables) => tables.visit_without_loading(shard, from, &mut look),
+            Some(tables) => tables.visit_without_loading(shard, from, &mut |hash, entry, value| {
+                look(hash, entry, if let WalkedValue::Cold(cold, None) = value { Some(cold) } else { None })
+            }),
             None => self.backend.visit_while(shard, from, &mut |hash, entry| look(hash, entry, None)),
         };
         let obstacle = match damaged {

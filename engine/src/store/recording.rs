@@ -219,14 +219,17 @@ impl Store {
         if self.has_backlog() {
             return;
         }
-        if let Some((view, meta)) = self.raw_collection(hash, key) {
+        let cold = self.tiered().and_then(|tables| tables.cold_value(hash, key));
+        if cold.is_none()
+            && let Some((view, meta)) = self.raw_collection(hash, key)
+        {
             let frozen = view.freeze();
             let mut unedited = CollectionDraft::new(frozen.clone());
             let inverse = CollectionChange::record(key, unedited.invert(Version::ZERO).0, meta);
             return self.save_edits(shard, hash, inverse, Some(frozen));
         }
-        let inverse = match self.tiered().and_then(|tables| tables.cold_value(hash, key)) {
-            Some((place, len, meta)) => JournalChange::Cold { key, len: len as u32, meta, place },
+        let inverse = match cold {
+            Some((place, shape, meta)) => JournalChange::Cold { key, len: shape.to_word(), meta, place },
             None => match self.backend.get(shard, hash, key) {
                 Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
                 None => JournalChange::Remove { key },

@@ -173,8 +173,8 @@ impl Store {
         self.reads.doomed = None;
         match inverse {
             JournalChange::Cold { key, len, meta, place } => {
-                let value = self.load_former(place, key, len)?;
-                return self.write_anew(entry.hash, key, &value, meta);
+                let former = self.load_former(place, (key, len, meta))?;
+                return Changes::new(&former).flatten().try_for_each(|it| self.replay_one(shard, entry.hash, it));
             }
             JournalChange::Patch { at: OF_COLLECTION, .. } => return self.replay_edits(entry.hash, inverse),
             JournalChange::Patch { key, .. } => self.bring(entry.hash, key)?,
@@ -257,10 +257,9 @@ mod tests {
 
             let (mut synced, mut from) = (logged(ShardRole::Closed).0, Some(KeyHash(0)));
             while let Some(at) = from {
-                let mut page = Vec::new();
-                let size = (page_bytes, 3, 0);
-                from = primary.committed_page(shard, (at, None), size, &mut |_, _| false, &mut page).unwrap();
-                synced.replay(shard, &page, None).unwrap();
+                let page = primary.committed_page(shard, (at, None), (page_bytes, 3, 0), &mut |_, _| false).unwrap();
+                synced.replay(shard, &page.changes, None).unwrap();
+                from = page.next;
             }
             prop_assert_eq!(&contents(&mut synced), &states[committed]);
 

@@ -11,7 +11,8 @@ use super::limit::RECLAIMED_AT_ONCE;
 use super::tiers::unreadable;
 use super::{Store, StoreError};
 use crate::backend::{Backend, BackendError, ValuePart};
-use crate::collection::CollectionChange;
+use crate::cold::ColdShape;
+use crate::collection::{CollectionChange, CollectionPages};
 use crate::database::is_marked;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
@@ -56,7 +57,7 @@ impl Store {
                 let Some(tables) = self.tiered() else {
                     return Err(BackendError("a value is in a file of the backend `tiered`".into()).into());
                 };
-                tables.put_cold(hash, key, len as usize, meta, place);
+                tables.put_cold(hash, key, ColdShape::of(len), meta, place);
             }
             JournalChange::Remove { key } => {
                 let hash = self.locate(key);
@@ -72,15 +73,18 @@ impl Store {
         Ok(())
     }
 
-    /// Ends the restoring: counts all entries, and sets the clock to `hlc` at least.
+    /// Ends the restoring: drops parts of collections, counts all entries, and sets the clock to `hlc` at least.
     pub fn restored(&mut self, hlc: Hlc) {
         let bits = self.config.keyspace.shards.bits();
         let mut last = hlc;
         for at in 0..self.shards.len() {
             let shard = ShardId(self.config.owned.start + at as u16);
             let state = &mut self.shards[at];
-            let mut graves = Graves::default();
+            let (mut graves, mut parts) = (Graves::default(), Vec::new());
             self.backend.list(shard, KeyHash(0), usize::MAX, &mut |hash, entry| {
+                if CollectionPages::is_partial(entry.version) {
+                    return parts.push((hash, entry.key.to_vec()));
+                }
                 last = last.max(entry.version.hlc);
                 state.digest.add(hash, entry.version, bits);
                 state.live += u64::from(!entry.tombstone);
@@ -96,6 +100,10 @@ impl Store {
                 }
             });
             state.graves = graves;
+            for (hash, key) in parts {
+                // Only the backends in memory have parts, and they do not fail.
+                let _ = self.backend.remove(shard, hash, &key);
+            }
         }
         self.clock.resume(last);
         self.eviction.restored = (self.backend.len() > 0).then_some(last);

@@ -9,8 +9,11 @@
 
 use super::{Store, StoreError};
 use crate::backend::{BackendDispatch, BackendError, InMemory, WantedEntries, Warmed};
-use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues};
+use crate::collection::{CollectionKind, CollectionPages, CollectionView, LeafView};
 use crate::hash::KeyHash;
+use crate::journal::JournalChange;
+use crate::record::Meta;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
 /// of commands always have room, and whoever evicts one soon finds it.
@@ -22,6 +25,20 @@ const MOST_BROUGHT: usize = 256;
 
 pub(super) fn unreadable(error: ColdError) -> StoreError {
     BackendError(error.to_string()).into()
+}
+
+/// Calls `take` with the change that gives a key a value which was read from disk.
+pub(crate) fn with_loaded<T>(
+    (key, value, meta): (&[u8], &[u8], Meta),
+    kind: Option<CollectionKind>,
+    take: impl FnOnce(JournalChange<'_>) -> T,
+) -> T {
+    if kind.is_none() {
+        return take(JournalChange::Put { key, value, meta });
+    }
+    // Only a tree needs the seed.
+    let mut pages = CollectionPages::new(CollectionView::packed(LeafView::new(value), 0).freeze(), meta);
+    take(pages.next_page(key, usize::MAX).expect("a stored collection has an element"))
 }
 
 impl Store {
@@ -65,7 +82,7 @@ impl Store {
 
     /// The length of a key's value, if that is only on disk.
     pub fn cold_len(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
-        self.tiered()?.cold_value(hash, key).map(|(_, len, _)| len)
+        self.tiered()?.cold_value(hash, key).map(|(_, shape, _)| shape.len)
     }
 
     /// Most bytes of values that requests should have brought from disk at once.
@@ -191,10 +208,17 @@ impl Store {
         if let BackendDispatch::InMemory(tables) = &self.backend { tables.tier_size().placed } else { 0 }
     }
 
-    /// Reads a value that an entry once had. Waits for the disk.
-    pub(super) fn load_former(&mut self, place: ColdPlace, key: &[u8], len: u32) -> Result<Vec<u8>, StoreError> {
+    /// Reads a value that an entry once had, and returns the record that restores the entry. Waits for the disk.
+    pub(super) fn load_former(
+        &mut self,
+        place: ColdPlace,
+        (key, len, meta): (&[u8], u32, Meta),
+    ) -> Result<Vec<u8>, StoreError> {
         let keeper = self.tiered().and_then(InMemory::keeper).expect("only a keeper gives places");
-        keeper.load(place, key, len as usize).map_err(unreadable)
+        let (ColdShape { len, kind }, mut record) = (ColdShape::of(len), Vec::new());
+        let value = keeper.load(place, key, len).map_err(unreadable)?;
+        with_loaded((key, &value, meta), kind, |change| change.write(&mut record));
+        Ok(record)
     }
 
     /// Where the value of a key is on disk, if it is there.

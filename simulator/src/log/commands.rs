@@ -11,6 +11,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::store::{Store, StoreError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use crate::options::LogOptions;
 use crate::values::{bytes_of, value_of};
@@ -66,6 +67,9 @@ impl ShardKeys {
             } else if let Some(number) = entry.value.first_chunk() {
                 contents.last_change = contents.last_change.max(u64::from_le_bytes(*number) as RunNo);
             }
+            if let Some((view, _)) = store.raw_collection(*hash, name) {
+                contents.entries[key] = collections::hash_of(view, seed) | 1;
+            }
         }
         contents
     }
@@ -114,6 +118,12 @@ impl CommandRunner<'_> {
         let after = |ms: Millis| if ms == 0 { 0 } else { wall + ms };
         let found = notes.before.entries[op.keys[0]];
         match op.command {
+            LogCommand::Get | LogCommand::Swap | LogCommand::Append | LogCommand::SetRange
+                if store.kind_of(hash, key, wall).is_some() =>
+            {
+                reply.extend(found.to_le_bytes())
+            }
+            LogCommand::Edit => collections::edit(store, (hash, key), value_of(&value), wall)?,
             LogCommand::Get => reply.extend(store.value(hash, key, wall)?.unwrap_or_default()),
             LogCommand::GetAll => {
                 for (hash, key) in &keys.0 {

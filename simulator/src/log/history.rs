@@ -40,6 +40,8 @@ pub enum LogCommand {
     Append,
     /// `SETRANGE`.
     SetRange,
+    /// Edits of a collection, which replaces a string.
+    Edit,
     /// `PEXPIRE`; `PERSIST` for 0.
     Expire(Millis),
     /// `RENAME` to the second key.

@@ -8,6 +8,7 @@
 //!
 //! Not here: the driver of a core, and the checks that look into nodes (`world/log/`).
 
+mod collections;
 pub mod commands;
 pub mod history;
 pub mod serial;

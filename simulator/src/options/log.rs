@@ -16,6 +16,7 @@ pub const MOST_KEYS: usize = 12;
 /// The random streams of these options.
 const LOG: u64 = 20;
 const CACHE: u64 = 40;
+const COLLECTIONS: u64 = 50;
 /// Time in which a cluster usually has its first copies.
 const FOUNDING_MS: Millis = 2_500;
 const HOUR_MS: i64 = 3_600_000;
@@ -53,6 +54,8 @@ pub struct LogOptions {
     pub clears: u64,
     /// The share of requests with another level than the default.
     pub other_levels: u64,
+    /// The share of writes that edit a collection.
+    pub collections: u64,
     /// Set if the copies are on disk.
     pub disks: Option<DiskOptions>,
 }
@@ -109,6 +112,17 @@ impl Options {
             log.shards.truncate(2);
         }
         options
+    }
+
+    /// The same world with collections, many of which are longer than a page.
+    pub fn with_collections(mut self) -> Options {
+        let r = &mut Random::new(self.seed, COLLECTIONS);
+        if let Some(log) = &mut self.log {
+            (log.collections, log.limits.page_bytes) = (*r.pick(&[500, 900, 980]), *r.pick(&[200, 400, 2000]));
+            (log.keys, log.reads) = (log.keys.min(3), log.reads.min(450));
+            log.shards.truncate(2);
+        }
+        self
     }
 
     /// The same world with a new primary many times a second, of which the cores hear at different times. Several terms
@@ -176,6 +190,7 @@ impl LogOptions {
             clears: *r.pick(&[0, 0, 3, 30]),
             other_levels: *r.pick(&[0, 200, 600]),
             calm_ms: if r.chance(100) { 12_000 } else { 500 },
+            collections: 0,
             disks: None,
         }
     }

@@ -20,6 +20,8 @@ use crate::data::owners::Owners;
 
 /// Time between two checks whether further shards fit.
 const ROOM_MS: Millis = 200;
+const HAS_COLLECTIONS: &str = "its data has collections, and its leaderless cluster stores strings only: put the node's \
+                               own data back, or send this data to a cluster with the log by `gridkv-node import`";
 
 impl ClusterPart {
     /// Keeps a map that must wait for requests on disk. Returns all other news.
@@ -61,6 +63,9 @@ impl ClusterPart {
                 let keyspace = Keyspace { seed: map.seed, ..owners.keyspace() };
                 if state.store.keyspace() != keyspace {
                     self.reseed(state, keyspace)?;
+                }
+                if !state.store.set_leaderless(!map.has_log()) {
+                    return Err(Error::Failed(HAS_COLLECTIONS));
                 }
                 owners.set_seed(map.seed);
                 self.adopt(state, links, &map, me);

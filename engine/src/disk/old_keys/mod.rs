@@ -331,12 +331,11 @@ impl DataDirectory {
         let KeyMarks { until: Some(until), decided: None, .. } = KeyMarks::read(self)? else { return Ok(0) };
         let mut count = 0;
         for shard in store.owned().map(ShardId) {
-            store.changes(shard, KeyHash::MIN, usize::MAX, &mut |change| {
-                count += u64::from(marked(&change).is_some_and(|(key, version)| match is_reachable(key) {
-                    true => version <= Some(until),
-                    // It waits for its target.
-                    false => can_move(key),
-                }));
+            store.list_keys(shard, KeyHash::MIN, usize::MAX, 0, &mut |_, entry, _| {
+                // A key that no client can name waits for its target.
+                let is_in_doubt =
+                    || if is_reachable(entry.key) { entry.version.hlc <= until } else { can_move(entry.key) };
+                count += u64::from(is_marked(entry.key) && is_in_doubt());
             });
         }
         Ok(count)

@@ -16,11 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{KeyReport, OldKey};
-use crate::cold::ColdPlace;
+use crate::cold::{ColdPlace, ColdShape};
 use crate::database::{Database, MARK_LEN};
 use crate::hash::{KeyHash, Keyspace, hash_tag};
 use crate::hlc::Hlc;
-use crate::journal::JournalChange;
+use crate::journal::{JournalChange, OF_COLLECTION};
 use crate::record::{MAX_KEY_LEN, Meta};
 
 /// Whether a client can name the entry with this inner key.
@@ -307,8 +307,10 @@ fn apply(slot: &mut Option<TracedEntry>, change: JournalChange<'_>, origin: Reco
     };
     match (change, slot.as_mut()) {
         (JournalChange::Put { value, meta, .. }, _) => *slot = entry(None, value, meta),
+        // The first release had no collections, so none moves. It only matters that the key is taken.
+        (JournalChange::Patch { at: OF_COLLECTION, meta, .. }, _) => *slot = entry(None, &[], meta),
         (JournalChange::Cold { key, len, meta, place }, _) => {
-            *slot = entry(Some((key.to_vec(), len as usize, place)), &[], meta);
+            *slot = entry(Some((key.to_vec(), ColdShape::of(len).len, place)), &[], meta);
         }
         (JournalChange::Remove { .. }, _) => *slot = None,
         (JournalChange::Meta { meta, .. }, Some(entry)) => entry.meta = meta,

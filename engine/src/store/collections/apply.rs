@@ -8,6 +8,7 @@ use crate::hash::KeyHash;
 use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::store::replay::misfit;
+use crate::store::tiers::unreadable;
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -24,6 +25,13 @@ impl Store {
         let known = self.typed_meta(hash, change.key).map(|(meta, kind)| (meta.version, kind));
         if builds && known != Some((change.base, Some(change.kind))) {
             return Ok(None);
+        }
+        if let Some(result) = self.take_rehearsed(change) {
+            let is_sound = !result.view().is_empty();
+            return Ok(Some((LentDraft { draft: Box::new(CollectionDraft::new(result)), spare: None }, is_sound)));
+        }
+        if builds {
+            self.tables().warm(hash, change.key, true).map_err(unreadable)?;
         }
         let mut lent = self.lend_draft((hash, change.key), change.kind, builds);
         lent.draft.begin(change.kind, change.base, false, false);
@@ -51,14 +59,16 @@ impl Store {
         record: JournalChange<'_>,
     ) -> Result<(), StoreError> {
         let change = CollectionChange::of(&record).ok_or_else(|| misfit("its type is unknown"))?;
-        self.clock.resume(change.meta.version.hlc);
+        if !CollectionPages::is_partial(change.meta.version) {
+            self.clock.resume(change.meta.version.hlc);
+        }
         let (LentDraft { mut draft, spare }, is_sound) =
             self.edited(hash, &change)?.ok_or_else(|| misfit("it builds on another version"))?;
         if !is_sound {
             self.take_out(self.shard_of(hash), hash, change.key)?;
             return Err(misfit("an edit makes no sense"));
         }
-        self.journal().into_iter().for_each(|journal| journal.note(record));
+        self.journal().into_iter().for_each(|journal| journal.note_edits(record));
         self.place((hash, change.key), (&mut draft.collection, spare), change.meta);
         self.return_draft(draft);
         Ok(())

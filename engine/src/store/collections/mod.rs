@@ -4,9 +4,12 @@
 //! any time, and is then installed. Either way the key gets one new version, and logs and replicas get the edits. A
 //! collection without elements is removed.
 //!
-//! Not here: applying the changes of a log, and undoing them (`apply.rs`).
+//! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
+//! (`pending.rs`).
 
 mod apply;
+mod pending;
+mod rehearsal;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -14,7 +17,7 @@ mod writer;
 use super::expiry::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::{BackendDispatch, BackendError, InMemory};
+use crate::backend::{BackendDispatch, BackendError, InMemory, WalkedValue};
 use crate::collection::{
     Collection, CollectionChange, CollectionDraft, CollectionKind, CollectionPages, CollectionView, MAX_ELEMENTS,
 };
@@ -23,6 +26,9 @@ use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::record::Meta;
 
+pub use pending::PendingCollections;
+pub use rehearsal::ChangeRehearsal;
+pub(super) use rehearsal::RehearsedChange;
 pub use writer::CollectionWriter;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -88,9 +94,30 @@ impl Store {
     pub fn allows_collections(&self) -> Result<(), StoreError> {
         match self.backend {
             BackendDispatch::Other(_) => Err(refusal(STRINGS_ONLY)),
-            _ if self.config.keep_tombstones => Err(refusal(LEADERLESS)),
+            _ if self.config.keep_tombstones | self.is_leaderless => Err(refusal(LEADERLESS)),
             _ => Ok(()),
         }
+    }
+
+    /// Sets whether the store serves a leaderless cluster. It takes no collections then, even while its node is alone:
+    /// a node that joins would get them as empty strings. Returns false, and changes nothing, if it has one already.
+    /// If it has had one, it walks all entries to find that out.
+    pub fn set_leaderless(&mut self, is_leaderless: bool) -> bool {
+        let (mut has_none, may_have) = (true, self.journal().is_none_or(|journal| journal.has_collections.get()));
+        if let BackendDispatch::InMemory(tables) = &mut self.backend
+            && may_have
+            && is_leaderless
+            && !self.is_leaderless
+        {
+            for shard in self.config.owned.clone().map(ShardId) {
+                tables.visit_without_loading(shard, KeyHash::MIN, &mut |_, _, value| {
+                    has_none &= matches!(value, WalkedValue::InEntry | WalkedValue::Cold(_, None));
+                    has_none
+                });
+            }
+        }
+        self.is_leaderless = is_leaderless && has_none;
+        has_none
     }
 
     #[inline]
@@ -112,8 +139,12 @@ impl Store {
         self.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now))?.1
     }
 
-    /// The collection under a key, even if it has expired. Counts nothing.
+    /// The collection under a key, even if it has expired. Counts nothing. Like [`Store::raw`] it waits for the disk.
     pub fn raw_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<(CollectionView<'_>, Meta)> {
+        if self.is_tiered() {
+            self.typed_meta(hash, key)?.1?;
+            self.tables().bring(hash, key);
+        }
         let BackendDispatch::InMemory(tables) = &self.backend else { return None };
         let record = tables.record(hash, key)?;
         Some((tables.view(self.shard_of(hash), record)?, record.meta()))
@@ -133,6 +164,7 @@ impl Store {
         self.allows_collections()?;
         self.settle(now);
         let hash = self.locate(key);
+        self.bring_collection(hash, key)?;
         let shard = self.shard_of(hash);
         let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("checked above") };
         if tables.counts_uses {
@@ -143,6 +175,13 @@ impl Store {
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|record| !record.is_tombstone()));
         let Some(record) = live else { return Ok(None) };
         tables.view(shard, record).filter(|view| view.kind() == kind).map(Some).ok_or_else(StoreError::wrong_type)
+    }
+
+    /// Brings the value of a key into memory, if it is a collection on disk.
+    #[inline]
+    fn bring_collection(&mut self, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
+        let is_needed = self.is_tiered() && self.is_cold(hash, key) && self.kind_of(hash, key, 0).is_some();
+        if is_needed { self.bring(hash, key) } else { Ok(()) }
     }
 
     /// The metadata of the live collection under a key, which is to be written.
@@ -185,6 +224,7 @@ impl Store {
     ) -> Result<Option<CollectionDraft>, StoreError> {
         self.allows_collections()?;
         let hash = self.locate(key);
+        self.bring_collection(hash, key)?;
         Ok(self.writable(hash, key, kind, now)?.and_then(|_| self.raw_collection(hash, key)).map(|(view, meta)| {
             let mut draft = CollectionDraft::new(view.freeze());
             draft.begin(kind, meta.version, true, false);
@@ -275,6 +315,7 @@ impl Store {
         to: (KeyHash, &[u8]),
         now: Millis,
     ) -> Result<bool, StoreError> {
+        self.bring_collection(from.0, from.1)?;
         let Some((view, meta)) = self.raw_collection(from.0, from.1) else { return Ok(false) };
         let mut draft = CollectionDraft::new(view.freeze());
         self.admit_exchange(to.1.len(), from.1.len(), now)?;
@@ -292,7 +333,7 @@ impl Store {
     /// Notes a change for the log on disk, and for replicas or the feed.
     #[inline]
     fn note_edits(&mut self, shard: ShardId, change: JournalChange<'_>) {
-        self.journal().into_iter().for_each(|journal| journal.note(change));
+        self.journal().into_iter().for_each(|journal| journal.note_edits(change));
         if self.is_recorded(shard) {
             self.note_change(shard, change);
         }

@@ -1,7 +1,8 @@
 //! A primary under random writes, beside its replica and the store that its snapshot and log give.
 
 use super::*;
-use crate::backend::{FILE_BACKEND, Registry};
+use crate::backend::{Registry, TIERED_BACKEND};
+use crate::cold::testing::HeldValues;
 use crate::collection::tests::{EditDice, edit_at_random};
 use crate::hlc::Hlc;
 use crate::journal::Changes;
@@ -11,7 +12,9 @@ const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
 
 fn store() -> Store {
     let config = StoreConfig::default();
-    Store::new(config.clone(), Registry::default().make(FILE_BACKEND, &config.backend()).unwrap())
+    let mut store = Store::new(config.clone(), Registry::default().make(TIERED_BACKEND, &config.backend()).unwrap());
+    store.keep_cold_in(Box::<HeldValues>::default());
+    store
 }
 
 fn write_at_random(dice: &mut EditDice, store: &mut Store, now: Millis) {
@@ -72,4 +75,64 @@ fn replicas_undo_and_a_snapshot_within_the_log_agree_with_the_primary() {
         while store.drop_shard(shard, 100).unwrap() {}
         assert_eq!(store.memory_bytes(), self::store().memory_bytes());
     }
+}
+
+/// What a full sync in short pages brings.
+fn synced_from(primary: &mut Store, shard: ShardId) -> Store {
+    let (mut synced, mut from) = (store(), Some(KeyHash::MIN));
+    while let Some(at) = from {
+        let mut page = primary.committed_page(shard, (at, None), (2000, 2, 0), &mut |_, _| false).unwrap();
+        from = if page.pending.is_empty() { page.next } else { page.next.and_then(KeyHash::next) };
+        while !page.pending.is_empty() {
+            page.pending.next_page(primary, 2000, &mut |it| it.write(&mut page.changes));
+        }
+        synced.replay(shard, &page.changes, None).unwrap();
+    }
+    synced
+}
+
+#[test]
+fn pages_undo_and_rehearsals_give_the_committed_collections_also_from_disk() {
+    let (mut dice, mut primary, mut replica) = (EditDice(0), store(), store());
+    let (shard, mut cooled, mut slices) = (primary.shard_of(primary.locate(KEYS[0])), 0, 0);
+    primary.set_role(shard, ShardRole::Open);
+    let mut cool = |store: &mut Store, key| cooled += usize::from(store.cool(store.locate(key), key));
+    for index in 1..200 {
+        for _ in 0..3 {
+            cool(&mut primary, KEYS[dice.below(3)]);
+            write_at_random(&mut dice, &mut primary, 1000 + index);
+            cool(&mut primary, KEYS[dice.below(3)]);
+        }
+        assert_equal(&mut synced_from(&mut primary, shard), &mut replica);
+        if dice.below(3) == 0 {
+            primary.roll_back(shard, index - 1).unwrap();
+        }
+        cool(&mut replica, KEYS[dice.below(3)]);
+        let mut rehearsal = ChangeRehearsal::default();
+        while !replica.rehearse(&mut rehearsal, primary.untaken_changes(shard), 500) {
+            slices += 1;
+        }
+        replica.offer_rehearsal(rehearsal);
+        replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
+        assert!(replica.rehearsed.is_empty());
+        primary.seal_changes(shard, index);
+        primary.commit(shard, index);
+        assert_equal(&mut primary, &mut replica);
+    }
+    assert!(cooled > 100 && slices > 100, "{cooled}, {slices}");
+}
+
+#[test]
+fn a_cold_collection_keeps_its_kind_and_a_hash_with_deadlines_stays_in_memory() {
+    let (mut store, key, kind) = (store(), KEYS[0], CollectionKind::Hash);
+    let (hash, field) = (store.locate(key), crate::collection::Element::pair(b"field", &[7; 100]));
+    store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field);
+    assert!(store.cool(hash, key) && store.kind_of(hash, key, 1) == Some(kind) && store.is_cold(hash, key));
+    assert!(!store.set_leaderless(true));
+    assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.cool(hash, key));
+    assert_eq!(store.collection(key, kind, 1).unwrap().unwrap().get(b"field"), Some(field));
+    store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field.until(9));
+    assert!(!store.cool(hash, key) && store.cold_bytes() == 0);
+    assert!(store.delete(hash, key, 1).unwrap() && store.set_leaderless(true));
+    assert_eq!(store.allows_collections(), Err(refusal(LEADERLESS)));
 }

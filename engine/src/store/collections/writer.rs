@@ -64,6 +64,7 @@ impl Store {
     ) -> Result<CollectionWriter<'a>, StoreError> {
         let hash = self.locate(key);
         self.admit_growth(hash, key, growth, now)?;
+        self.bring_collection(hash, key)?;
         let (old, shard) = (self.writable(hash, key, kind, now)?, self.shard_of(hash));
         let Meta { version, expires_at, .. } = old.unwrap_or_default();
         let mut lent = self.lend_draft((hash, key), kind, old.is_some());

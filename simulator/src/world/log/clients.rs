@@ -88,6 +88,7 @@ impl World {
                 let ms = r.within(1, most);
                 *r.pick(&[Set(ms), Set(ms), Expire(ms), Expire(0)])
             }
+            () if options.collections > 0 && r.chance(options.collections) => Edit,
             () if r.chance(300) => Set(0),
             () => *r.pick(&[
                 Swap,

@@ -11,13 +11,16 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::planted::Bug;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::journal::JournalChange;
 
 use super::LogEvent;
-use crate::files::FrameFile;
 use crate::held::{CoreOutput, RunningSnapshot};
 use crate::node::Core;
 use crate::options::DiskOptions;
 use crate::world::{MS, What, World};
+
+/// Bytes of a collection in one slice of a snapshot.
+const PAGE_BYTES: usize = 500;
 
 /// An event of a core's disk.
 #[derive(Clone, Copy, Debug)]
@@ -199,13 +202,16 @@ impl World {
         match &mut driver.disk.snapshot {
             None => {
                 let (from, next) = (files.log.end(), first(store.owned().start));
-                driver.disk.snapshot = Some(RunningSnapshot { file: FrameFile::default(), from, next, needs: 0 });
+                let (file, pending) = Default::default();
+                driver.disk.snapshot = Some(RunningSnapshot { file, from, next, pending, needs: 0 });
                 log.note_states(store);
             }
-            Some(RunningSnapshot { file, next: next @ Some(_), needs, .. }) => {
+            Some(RunningSnapshot { file, next, pending, needs, .. }) if next.is_some() || !pending.is_empty() => {
                 let (mut records, limit) = (Vec::new(), self.random.within(1, 6) as usize);
-                while let Some((shard, from)) = next.filter(|_| records.is_empty()) {
-                    *next = match store.changes(shard, from, limit, &mut |change| change.write(&mut records)) {
+                pending.next_page(store, PAGE_BYTES, &mut |page| page.write(&mut records));
+                while let Some((shard, from)) = next.filter(|_| records.is_empty() && pending.is_empty()) {
+                    let write = &mut |change: JournalChange<'_>| change.write(&mut records);
+                    *next = match store.changes_in_slices((shard, from), (limit, PAGE_BYTES), pending, write) {
                         Some(hash) => Some((shard, hash)),
                         None => (shard.0 + 1 < store.owned().end).then(|| (ShardId(shard.0 + 1), KeyHash::MIN)),
                     };

@@ -184,11 +184,16 @@ impl World {
         for turns in 0.. {
             assert!(turns < SPINS, "the work of a core does not end");
             log.turn(now, store, &mut runner, out);
-            if !log.has_work() {
+            // A replica rehearses a long record over many turns, with inputs between them.
+            if !log.has_work() || options.collections > 0 {
                 break;
             }
         }
         let ended = runner.ended;
+        if log.has_work() {
+            driver.is_collecting = true;
+            self.push(500, What::Log(LogEvent::Turn { node, boot, core }));
+        }
         self.note_runs(core, first_run);
         self.look_at_copies(node, core);
         self.look_at_returns(node, core);

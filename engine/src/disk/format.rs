@@ -1,0 +1,70 @@
+//! The format of a directory, which its `layout` names. It is raised before the first record that needs it is written,
+//! and never lowered. So older programs read a directory as long as they can, and refuse it from then on.
+//!
+//! | format | notes of a replicated log | collections |
+//! |---|---|---|
+//! | 1 | | |
+//! | 2 | yes | |
+//! | 3 | | yes |
+//! | 4 | yes | yes |
+//!
+//! The headers of the files say 1 in all of them.
+
+use std::fs;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use super::{DataDirectory, DiskError, number_in, write_whole};
+
+pub(super) const LAST_FORMAT: u64 = 4;
+
+/// Records that format 1 lacks. The number is what they add to the format.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum FormatFeature {
+    Notes = 1,
+    Collections = 2,
+}
+
+impl FormatFeature {
+    /// Whether the text of a layout allows them.
+    pub(super) fn is_in(self, layout: &str) -> bool {
+        number_in(layout, "format").is_some_and(|format| format.saturating_sub(1) & self as u64 != 0)
+    }
+}
+
+fn layout_of(dir: &Path) -> String {
+    fs::read_to_string(dir.join("layout")).unwrap_or_default()
+}
+
+impl DataDirectory {
+    /// Raises the format, if that is needed, and syncs it.
+    pub(super) fn allow(&self, feature: FormatFeature) -> Result<(), DiskError> {
+        let (_one, path) = (self.shortening.lock().unwrap_or_else(PoisonError::into_inner), self.dir.join("layout"));
+        let text = fs::read_to_string(&path).map_err(DiskError::io("reading", &path))?;
+        if feature.is_in(&text) {
+            return Ok(());
+        }
+        let _loan = self.lend_for_append();
+        let format = number_in(&text, "format").unwrap_or(1) + feature as u64;
+        let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
+        write_whole(&path, &format!("format = {format}\n{}", others.collect::<String>()))
+    }
+
+    /// Whether a node of a cluster with the replicated log has used the directory.
+    #[doc(hidden)]
+    pub fn has_notes(&self) -> bool {
+        FormatFeature::Notes.is_in(&layout_of(&self.dir))
+    }
+
+    /// Whether a collection was ever written to the directory.
+    #[doc(hidden)]
+    pub fn has_had_collections(&self) -> bool {
+        FormatFeature::Collections.is_in(&layout_of(&self.dir))
+    }
+
+    /// Whether a newer program has made the layout in `dir`. That is no damage.
+    #[doc(hidden)]
+    pub fn is_of_later_format(dir: &Path) -> bool {
+        number_in(&layout_of(dir), "format") > Some(LAST_FORMAT)
+    }
+}

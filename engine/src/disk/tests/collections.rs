@@ -1,0 +1,165 @@
+//! Collections in logs, snapshots, cold files and backups, and the format that they need.
+
+use super::*;
+use crate::collection::tests::{EditDice, edit_at_random};
+use crate::collection::{Collection, CollectionKind, CollectionPages, Element};
+use crate::journal::{Changes, JournalChange};
+use crate::store::Growth;
+
+const KEYS: usize = 400;
+
+fn fill(node: &mut Node, key: &[u8], kind: CollectionKind, numbers: Range<usize>) {
+    let mut writer = node.core(key).0.store.write_collection(key, kind, Growth::of(&[key]), NOW).unwrap();
+    numbers.for_each(|number| _ = writer.put(Element::plain(format!("{number:100}").as_bytes())));
+}
+
+fn collections(node: &mut Node) -> Vec<(Vec<u8>, Collection, Meta)> {
+    let keys = node.held().into_keys();
+    let frozen = |key: Vec<u8>| {
+        let (core, hash) = node.core(&key);
+        core.store.raw_collection(hash, &key).map(|(view, meta)| (key.clone(), view.freeze(), meta))
+    };
+    keys.filter_map(frozen).collect()
+}
+
+fn assert_has(node: &mut Node, expected: &[(Vec<u8>, Collection, Meta)]) {
+    let found = collections(node);
+    assert_eq!(found.len(), expected.len());
+    assert!(found.iter().zip(expected).all(|(a, b)| (&a.0, a.1.view(), a.2) == (&b.0, b.1.view(), b.2)));
+}
+
+fn format_in(path: &Path) -> Option<u64> {
+    number_in(&fs::read_to_string(path).unwrap(), "format")
+}
+
+fn back_up(node: &Node, name: &str) -> PathBuf {
+    let cuts = || Some(node.cores.iter().map(|core| core.log.borrow().cut()).collect());
+    node.cores[0].log.borrow().place().back_up(name, NOW, cuts).unwrap().path
+}
+
+#[test]
+fn the_format_is_raised_by_the_first_collection_and_by_nothing_else() {
+    let dir = Scratch::new();
+    let mut node = Node::open(&dir, 1).unwrap();
+    let formats = |node: &mut Node, name| {
+        node.keep();
+        [dir.0.join("layout"), back_up(node, name).join(backup::LIST)].map(|path| format_in(&path).unwrap())
+    };
+    node.set(b"string", b"value");
+    fill(&mut node, b"set", CollectionKind::Set, 0..0);
+    node.keep();
+    node.cores[0].begin_snapshot();
+    node.cores[0].finish_snapshot();
+    assert_eq!(formats(&mut node, "strings"), [1, 1]);
+    fill(&mut node, b"set", CollectionKind::Set, 0..1);
+    assert_eq!(formats(&mut node, "set"), [3, 2]);
+    node.cores[0].log.borrow().allow_notes();
+    assert_eq!(formats(&mut node, "notes"), [4, 2]);
+}
+
+#[test]
+fn collections_that_change_during_snapshots_survive_starts_backups_and_salvage() {
+    for dir in [Scratch::new(), Scratch::tiered(1200 << 10)] {
+        let (mut node, mut dice) = (Node::open(&dir, 1).unwrap(), EditDice(0));
+        let key = |number: usize| (format!("k{number}").into_bytes(), CollectionKind::ALL[number % 5]);
+        for (number, (key, kind)) in (0..KEYS).map(key).enumerate() {
+            fill(&mut node, &key, kind, 0..if number == 1 { 2500 } else { 40 });
+        }
+        assert_eq!(node.cores[0].store.cold_bytes() > 0, dir.1 > 0);
+        node.keep();
+        node.cores[0].begin_snapshot();
+        while let Some(step) = node.cores[0].step() {
+            if step != SnapshotStep::Wait {
+                let (key, kind) = key(2 + dice.below(KEYS));
+                fill(&mut node, &key, kind, 40..41);
+                fill(&mut node, b"k1", CollectionKind::List, 0..1);
+            }
+            node.keep();
+        }
+        for (key, kind) in (0..10).map(key) {
+            edit_at_random(
+                &mut dice,
+                &mut node.cores[0].store.write_collection(&key, kind, Growth::NONE, NOW).unwrap(),
+            );
+        }
+        node.keep();
+        let place = node.cores[0].log.borrow().place().clone();
+        let snapshot = place.names().unwrap().into_iter().find(|name| name.kind == FileKind::Snapshot).unwrap();
+        let mut frames = read::LogFrames::open(&place, &snapshot).unwrap();
+        while let Some((_, records)) = frames.next().unwrap() {
+            let pages = Changes::new(records).flatten().filter(|it| crate::store::key_of(it) == Some(b"k1"));
+            assert!(pages.count() == 0 || records.len() < 70_000, "the long list fills several slices");
+        }
+        let (backup, expected) = (back_up(&node, "all"), collections(&mut node));
+        drop((node, place));
+
+        let (restored, salvaged) = (Scratch::tiered(dir.1), Scratch::tiered(dir.1));
+        restore(&backup, &restored.0, None).unwrap();
+        assert_eq!(salvage(&dir.0, &salvaged.0, false).unwrap().lost_bytes, 0);
+        for (dir, cores) in [(&dir, 1), (&restored, 3), (&salvaged, 2)] {
+            assert_eq!(read_entries(&dir.0).unwrap().len(), expected.len() as u64);
+            let mut node = Node::open(dir, cores).unwrap();
+            assert!(!node.cores[0].store.set_leaderless(true));
+            assert_has(&mut node, &expected);
+        }
+    }
+}
+
+#[test]
+fn a_start_drops_a_collection_whose_last_page_is_missing() {
+    let dir = Scratch::new();
+    let mut node = Node::open(&dir, 1).unwrap();
+    fill(&mut node, b"whole", CollectionKind::Set, 0..10);
+    let (expected, mut page) = (collections(&mut node), Vec::new());
+    CollectionPages::new(expected[0].1.clone(), expected[0].2).next_page(b"part", 300).unwrap().write(&mut page);
+    let (core, hash) = node.core(b"part");
+    core.store.replay(core.store.keyspace().shard(hash), &page, None).unwrap();
+    assert_eq!(core.store.len(), 2);
+    node.keep();
+    drop(node);
+    assert_has(&mut Node::open(&dir, 1).unwrap(), &expected);
+}
+
+/// If this fails for a released version, mend the code, never the file.
+#[test]
+fn collections_have_their_recorded_bytes() {
+    use crate::cold::{ColdPlace, ColdShape};
+    use crate::collection::CollectionDraft;
+    use crate::hlc::{Hlc, Version};
+    let (meta, mut written) =
+        (Meta { version: Version { hlc: Hlc::at(NOW), node: 3 }, ..Meta::default() }, String::new());
+    let bytes_of = |change: JournalChange<'_>| {
+        let mut bytes = Vec::new();
+        change.write(&mut bytes);
+        assert_eq!(Changes::new(&bytes).next(), Some(Ok(change)));
+        bytes
+    };
+    for kind in CollectionKind::ALL {
+        let mut draft = CollectionDraft::new(Collection::new(kind, 0));
+        draft.begin(kind, meta.version, true, false);
+        for (name, deadline) in [(b"a", NOW), (b"b", 0), (b"c", 0)] {
+            draft.put(match kind {
+                CollectionKind::Hash => Element::pair(name, b"value").until(deadline),
+                CollectionKind::Stream => Element::pair(name, b"value"),
+                CollectionKind::SortedSet => Element::scored(name, 1.5),
+                _ => Element::plain(name),
+            });
+        }
+        match kind {
+            CollectionKind::List => draft.insert(1, b"d"),
+            CollectionKind::SortedSet => draft.cut(1..2),
+            _ => assert!(draft.remove(b"b")),
+        }
+        let (len, place) = (ColdShape { len: 100, kind: Some(kind) }.to_word(), ColdPlace::new(1, 64, 8));
+        for (what, bytes) in [
+            ("edits", draft.change().unwrap().to_vec()),
+            ("page", bytes_of(CollectionPages::new(draft.view().freeze(), meta).next_page(b"k", 1).unwrap())),
+            ("cold", bytes_of(JournalChange::Cold { key: b"k", len, meta, place })),
+            ("packed", draft.view().leaf().unwrap().parts().concat()),
+        ] {
+            let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+            written += &format!("{} {what} {hex}\n", kind.name());
+        }
+    }
+    assert!(written == include_str!("collections.txt"), "this program writes\n{written}");
+}
