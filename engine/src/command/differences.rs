@@ -61,6 +61,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("wait waitaof", "Wait 60 s at most, also with timeout 0."),
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
     ("zscore", "In all replies a score has the fewest digits that read back as the same number; Valkey's last digits sometimes differ. `-0` is stored as `0`."),
+    ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),
     ("sort sort_ro", "A `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. Patterns read at most 256 MiB, and the core serves nobody else meanwhile. `ALPHA` compares bytes, in any locale."),
     ("pfcount", "Never changes the string: it computes the count each time."),
     ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),

@@ -1,6 +1,6 @@
 //! Binary floating-point numbers, such as scores, as Valkey reads and prints them.
 //!
-//! The digits are the shortest that read back as the same number. Valkey sometimes prints a digit more for that number.
+//! The digits are the shortest that read back as the same number. Valkey sometimes prints other last digits.
 
 /// A number as text.
 #[derive(Clone, Copy, Debug)]

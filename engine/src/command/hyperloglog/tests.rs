@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_is_found_before_and_after_an_addition(junk in prop::collection::vec(any::<u8>(), 1..9), index in 0..REGISTERS) {
+    fn an_addition_hides_no_damage(junk in prop::collection::vec(any::<u8>(), 1..9), index in 0..REGISTERS) {
         let mut hll = [EMPTY, &junk].concat();
         assert!(format::decode(&hll).is_err());
         assert!(format::raise(&mut hll, (index, 1)).and_then(|_| format::decode(&hll)).is_err());
