@@ -54,12 +54,15 @@ pub(crate) async fn debug(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &
             let hash = core.topology.owners.keyspace().locate(&key);
             let look = move |core: &CoreRc| {
                 let state = &mut *core.state.borrow_mut();
-                state.store.peek(hash, &key, state.now).map(|entry| entry.value.len())
+                let len = state.store.describe(hash, &key, state.now)?.value_len;
+                let collection = state.store.raw_collection(hash, &key);
+                Some(collection.map_or(("raw", len), |(view, _)| (view.encoding(), view.memory_bytes())))
             };
             let found = on_core(core, core.topology.owners.owner_of(hash).index(), look).await.flatten();
-            let len = found.ok_or("ERR no such key")?;
+            let (encoding, len) = found.ok_or("ERR no such key")?;
             // A value's address is useless to a client and valuable to an attacker.
-            let text = format!("Value at:0x0 refcount:1 encoding:raw serializedlength:{len} lru:0 lru_seconds_idle:0");
+            let text =
+                format!("Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{len} lru:0 lru_seconds_idle:0");
             Writer::new(protocol, out).simple(&text);
         }
         [what, kind] if word(what, "protocol") => return sample(protocol, kind, out),

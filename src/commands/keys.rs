@@ -12,6 +12,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::Entry;
 use gridkv_engine::reply::Reply;
+use gridkv_engine::store::ValueType;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 
 use crate::clients::Caller;
@@ -45,10 +46,10 @@ struct FoundKeys {
 /// with the next core, each at most once. It ends earlier when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let from = parse_cursor(args[1])?;
-    let options = ScanOptions::parse(&args[2..])?;
+    let (options, wanted) = ScanOptions::parse_typed(&args[2..])?;
     let (next, FoundKeys { keys, reserved: _reserved, .. }) = match options.only {
         Some(Only::Others) => (None, FoundKeys::default()),
-        _ => step(core, caller, from, &options).await?,
+        _ => step(core, caller, from, &options, wanted).await?,
     };
     out.array(2);
     out.bulk(cursor(next).to_string().as_bytes());
@@ -64,6 +65,7 @@ async fn step(
     caller: &Caller,
     from: KeyHash,
     options: &ScanOptions<'_>,
+    wanted: Option<ValueType>,
 ) -> Result<(Option<KeyHash>, FoundKeys), Refused> {
     let pattern: Option<Vec<u8>> = options.pattern.map(<[u8]>::to_vec);
     let only = options.only;
@@ -83,7 +85,7 @@ async fn step(
         let look = move |core: &CoreRc| {
             let CoreState { store, mesh, now, .. } = &mut *core.state.borrow_mut();
             let options = ScanOptions { count, pattern: pattern.as_deref(), only };
-            let next = scan_while(store, database, from, &options, *now, &mut |key| {
+            let next = scan_while(store, database, from, (&options, wanted), *now, &mut |key| {
                 found.keys.push(key.to_vec());
                 found.bytes += 2 * (key.len() + size_of::<Vec<u8>>());
                 let missing = found.bytes.saturating_sub(found.reserved.bytes());

@@ -1,7 +1,7 @@
 //! Which keys a scan or a deletion is about, and the bytes of that in an order.
 //!
 //! ```text
-//!   database:u8, 255 for all │ slots │ prefix │ [pattern]         each of the three: u32 length, bytes
+//!   database:u8, 255 for all │ slots │ prefix │ name of a type │ [pattern]      each of the four: u32 length, bytes
 //! ```
 
 use std::ops::RangeInclusive;
@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use gridkv_engine::command::glob::{self, GlobPattern};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::slot_of;
+use gridkv_engine::store::ValueType;
 
 const ALL_DATABASES: u8 = u8::MAX;
 
@@ -19,6 +20,8 @@ pub(crate) struct KeyChoice {
     /// In rising order; empty for all.
     pub(crate) slots: Vec<RangeInclusive<u16>>,
     pub(crate) prefix: Vec<u8>,
+    /// For scans alone, which ask the store: [`KeyChoice::matcher`] sees only keys.
+    pub(crate) only_type: Option<ValueType>,
     /// It has passed [`glob::check`].
     pub(crate) pattern: Option<Vec<u8>>,
 }
@@ -56,7 +59,11 @@ impl KeyChoice {
         let mut bytes = vec![self.database.map_or(ALL_DATABASES, |database| database.index() as u8)];
         let slots: Vec<u8> =
             self.slots.iter().flat_map(|it| [*it.start(), *it.end()]).flat_map(u16::to_le_bytes).collect();
-        [&slots, &self.prefix].into_iter().chain(&self.pattern).for_each(|field| push_field(&mut bytes, &[field]));
+        let type_name = Vec::from(self.only_type.map_or("", ValueType::name));
+        [&slots, &self.prefix, &type_name]
+            .into_iter()
+            .chain(&self.pattern)
+            .for_each(|field| push_field(&mut bytes, &[field]));
         bytes
     }
 
@@ -68,9 +75,13 @@ impl KeyChoice {
         let range = |&[a, b, c, d]: &[u8; 4]| u16::from_le_bytes([a, b])..=u16::from_le_bytes([c, d]);
         let (slots, []) = take_field(&mut bytes)?.as_chunks() else { return None };
         let (slots, prefix) = (slots.iter().map(range).collect(), take_field(&mut bytes)?.to_vec());
+        let only_type = match take_field(&mut bytes)? {
+            [] => None,
+            name => Some(ValueType::named(name)?),
+        };
         let pattern = take_field(&mut bytes).map(<[u8]>::to_vec);
         let is_valid = bytes.is_empty() && pattern.iter().all(|pattern| glob::check(pattern).is_ok());
-        is_valid.then_some(KeyChoice { database, slots, prefix, pattern })
+        is_valid.then_some(KeyChoice { database, slots, prefix, only_type, pattern })
     }
 }
 

@@ -125,6 +125,13 @@ fn page(store: &mut Store, shard: ShardId, mut question: &[u8], wall: Millis, st
                 }
             });
     }
+    if let Some(wanted) = choice.only_type {
+        let (mut fields, key_at) = (Vec::new(), if stamps { STAMP_LEN } else { 0 });
+        for field in page.chosen().filter(|field| store.type_of(&field[key_at..]) == wanted) {
+            push_field(&mut fields, &[field]);
+        }
+        page.fields = fields;
+    }
     Some(page)
 }
 

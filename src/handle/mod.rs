@@ -410,7 +410,8 @@ impl GridKv {
     /// Reads many keys: those that the read cache lacks with one message per core, all cores in parallel.
     ///
     /// # Errors
-    /// [`Error::Closed`] and [`Error::KeyTooLong`] for the whole call; other errors are per key, in the answer.
+    /// [`Error::Closed`] and [`Error::KeyTooLong`] for the whole call; other errors are per key, in the answer. A key
+    /// that holds a collection has the error that [`GridKv::get`] gives.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         self.read_many(keys).await
     }
@@ -457,7 +458,7 @@ impl GridKv {
         Ok(deleted.as_i64().expect("DELPREFIX answers with a number") as u64)
     }
 
-    /// Streams all pairs whose key starts with `prefix`, in no useful order.
+    /// Streams all pairs whose key starts with `prefix`, in no useful order. Collections are left out.
     ///
     /// A key that exists during the whole scan is seen exactly once. A key that is added or removed meanwhile may or
     /// may not be seen.
@@ -469,7 +470,7 @@ impl GridKv {
         Scan::new(self.clone(), prefix.as_ref())
     }
 
-    /// Streams all keys that start with `prefix`; see [`GridKv::scan`].
+    /// Streams the keys of all types that start with `prefix`; see [`GridKv::scan`].
     pub fn scan_keys(&self, prefix: impl AsRef<[u8]>) -> ScanKeys {
         ScanKeys::new(self.clone(), prefix.as_ref())
     }

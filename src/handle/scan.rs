@@ -14,6 +14,7 @@ use futures_lite::Stream;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::record::MAX_KEY_LEN;
+use gridkv_engine::store::{StoreError, ValueType};
 
 use crate::cluster::Level;
 use crate::commands::keys::first_position;
@@ -91,6 +92,13 @@ fn page(core: &CoreHandle, from: KeyHash, prefix: &[u8], values: bool) -> ScanPa
             pairs.push_back((Bytes::copy_from_slice(key), value));
         }
     });
+    if values {
+        // The walk shows a collection with an empty value.
+        let store = &core.core().state.borrow().store;
+        pairs.retain(|(key, value)| {
+            !value.is_empty() || store.type_of(&Database::FIRST.inner(key)) == ValueType::String
+        });
+    }
     let next = next.or_else(|| first_position(&core.core().topology, core.core().id.index() + 1));
     ScanPage { pairs, next, lacks_values }
 }
@@ -108,13 +116,17 @@ async fn page_of_cluster(core: CoreHandle, from: KeyHash, prefix: Bytes, values:
     Ok(ScanPage { pairs, next: next.map_err(|why| Error::from_reply(why.as_bytes()))?, lacks_values: values })
 }
 
-/// Asks for the values of a page. Keys that are gone meanwhile are left out.
+/// Asks for the values of a page. Collections, and keys that are gone meanwhile, are left out.
 async fn with_values(db: &GridKv, page: ScanPage) -> Result<ScanPage, Error> {
     let keys: Vec<Bytes> = page.pairs.into_iter().map(|(key, _)| key).collect();
     let values = db.get_many(&keys).await?;
     let mut pairs = VecDeque::with_capacity(keys.len());
+    let wrong_type = Error::from(StoreError::wrong_type()).to_string();
     for (key, value) in keys.into_iter().zip(values.iter()) {
-        pairs.extend(value?.map(|value| (key, value)));
+        match value {
+            Err(error) if error.to_string() == wrong_type => {}
+            value => pairs.extend(value?.map(|value| (key, value))),
+        }
     }
     Ok(ScanPage { pairs, ..page })
 }

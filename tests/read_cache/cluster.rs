@@ -6,18 +6,19 @@ use futures_lite::future::block_on;
 use gridkv::config::ClusterConfig;
 use gridkv::{Builder, Bytes, Config, GridKv, Level, SetOptions};
 
-use crate::support::{free_peer_address, until};
+use crate::support::{free_address, free_peer_address, until};
 
 /// Nodes with three copies of each shard, none of which moves.
-fn cluster(nodes: usize, hot_key_cache: usize) -> Vec<GridKv> {
+pub(crate) fn cluster(nodes: usize, hot_key_cache: usize) -> Vec<GridKv> {
     let mut all: Vec<GridKv> = Vec::new();
     for _ in 0..nodes {
         let cluster = Some(ClusterConfig { timeout: Duration::from_secs(20), ..ClusterConfig::default() });
-        let node = Builder::from_config(Config { cluster, listen: None, http: None, ..Config::default() })
-            .cores("1")
-            .unwrap()
-            .shards(32)
-            .unwrap();
+        let node =
+            Builder::from_config(Config { cluster, listen: Some(free_address()), http: None, ..Config::default() })
+                .cores("1")
+                .unwrap()
+                .shards(32)
+                .unwrap();
         let node = node.peer_listen(free_peer_address()).shutdown_timeout(Duration::ZERO).hot_key_cache(hot_key_cache);
         all.push(node.seeds(all.first().map(|first| first.peer_addr().unwrap().to_string())).start().unwrap());
     }
@@ -47,7 +48,7 @@ fn set(node: &GridKv, key: &str, value: &str, level: Level) {
 }
 
 /// Reads a key until this thread's cache answers with that value.
-fn cache_has(node: &GridKv, key: &str, value: Option<&str>) {
+pub(crate) fn cache_has(node: &GridKv, key: &str, value: Option<&str>) {
     until("a read is a hit", || {
         let (before, found) = (hits(node), one(node, key));
         (hits(node) > before && found.as_deref() == value.map(str::as_bytes)).then_some(())

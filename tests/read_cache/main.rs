@@ -8,6 +8,7 @@ mod history;
 mod stress;
 #[path = "../support/mod.rs"]
 mod support;
+mod types;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

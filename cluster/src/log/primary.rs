@@ -365,7 +365,7 @@ pub(super) fn record_upkeep(cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
 }
 
 /// Removes the expired keys that a request names, so that it sees no absence that the log lacks. Returns false if
-/// that is not possible now.
+/// that is not possible now. Of a hash's expired fields it removes one slice: the shard must not wait for a million.
 #[inline]
 fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     if !meets_expired(cx, runner, request) {
@@ -375,7 +375,7 @@ fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, re
     runner.keys(request, &mut |key| {
         let hash = cx.store.locate(key);
         if are_removed && cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall) {
-            are_removed = cx.store.delete(hash, key, cx.now.wall).is_ok();
+            are_removed = cx.store.remove_expired(hash, key, cx.now.wall).is_ok();
         }
     });
     are_removed

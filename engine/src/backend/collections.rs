@@ -9,6 +9,7 @@
 use slab::Slab;
 
 use super::InMemory;
+use super::memory::walk;
 use super::tiered::TierSize;
 use crate::collection::{Collection, CollectionKind, CollectionView, DroppedNodes, LeafView};
 use crate::hash::{KeyHash, ShardId};
@@ -135,6 +136,19 @@ impl InMemory {
     #[inline]
     pub(crate) fn view<'a>(&'a self, shard: ShardId, record: &'a Record) -> Option<CollectionView<'a>> {
         self.large.view(shard, record, self.keyspace.seed)
+    }
+
+    /// Shows the keys of a shard, with their collections in memory, until `look` returns false. Returns where to go on.
+    pub(crate) fn walk_collections(
+        &self,
+        shard: ShardId,
+        from: KeyHash,
+        look: &mut impl FnMut(KeyHash, &[u8], Option<CollectionView<'_>>) -> bool,
+    ) -> Option<KeyHash> {
+        let space = (self.keyspace, self.bits, self.first);
+        walk(&self.tables, space, shard, from, false, &mut |hash, record| {
+            look(hash, record.key(), self.view(shard, record))
+        })
     }
 
     /// Puts the collection of a key into `into`, to be edited: a copy of a packed one, or a large one itself. In that

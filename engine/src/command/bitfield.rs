@@ -172,7 +172,7 @@ impl EditedValue<'_> {
 fn run(ctx: &mut CommandContext<'_>, operations: &[FieldOperation]) -> Result<(), CommandFailure> {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    let value = ctx.store.get(hash, key, ctx.now).map_or(&[][..], |entry| entry.value);
+    let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
     let mut edited = EditedValue { value, edits: BTreeMap::new() };
     let mut replies = Vec::with_capacity(operations.len());
     for FieldOperation { kind, at, change } in operations {

@@ -41,7 +41,7 @@ pub(super) fn setbit(ctx: &mut CommandContext<'_>) {
             _ => return Err(CommandFailure::Text("ERR bit is not an integer or out of range")),
         };
         let hash = ctx.store.locate(key);
-        let entry = ctx.store.peek(hash, key, ctx.now);
+        let entry = ctx.store.peek_string(hash, key, ctx.now)?;
         let (len, old) = entry.map_or((0, false), |entry| (entry.value.len(), bit_at(entry.value, offset)));
         if old != new || offset / 8 >= len {
             let at = offset / 8;
@@ -60,7 +60,7 @@ pub(super) fn getbit(ctx: &mut CommandContext<'_>) {
         let key = ctx.args[1];
         let offset = offset(ctx.args[2])?;
         let hash = ctx.store.locate(key);
-        let bit = ctx.store.get(hash, key, ctx.now).is_some_and(|entry| bit_at(entry.value, offset));
+        let bit = ctx.store.value(hash, key, ctx.now)?.is_some_and(|value| bit_at(value, offset));
         ctx.out.integer(bit.into());
         Ok(())
     });
@@ -75,7 +75,7 @@ pub(super) fn bitcount(ctx: &mut CommandContext<'_>) {
         }
         let wanted = Range::parse(&ctx.args[2..])?;
         let hash = ctx.store.locate(key);
-        let value = ctx.store.get(hash, key, ctx.now).map_or(&[][..], |entry| entry.value);
+        let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
         let found = if wanted.runs_back() { None } else { wanted.bits(value.len()) };
         let count = found.map_or(0, |(first, last)| count(value, first, last));
         ctx.out.integer(count as i64);
@@ -136,7 +136,7 @@ pub(super) fn bitop(ctx: &mut CommandContext<'_>) {
         let operation = BitOperation::named(ctx.args[1], sources.len())?;
         let mut len = 0;
         for key in sources {
-            len = len.max(ctx.store.find(ctx.store.locate(key), key, ctx.now).map_or(0, |entry| entry.value_len));
+            len = len.max(ctx.store.string_len(key, ctx.now)?);
         }
         let hash = ctx.store.locate(target);
         if len == 0 {
@@ -217,11 +217,10 @@ pub(super) fn bitpos(ctx: &mut CommandContext<'_>) {
         };
         let wanted = Range::parse(&ctx.args[3..])?;
         let hash = ctx.store.locate(key);
-        let Some(entry) = ctx.store.get(hash, key, ctx.now) else {
+        let Some(value) = ctx.store.value(hash, key, ctx.now)? else {
             ctx.out.integer(if bit { -1 } else { 0 });
             return Ok(());
         };
-        let value = entry.value;
         let position = wanted.bits(value.len()).and_then(|(first, last)| {
             let behind = (!bit && wanted.end.is_none()).then_some(value.len() * 8);
             position(value, bit, first, last).or(behind)

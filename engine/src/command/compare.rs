@@ -84,9 +84,10 @@ fn parse_digest(text: &[u8]) -> Result<u64, CommandFailure> {
 pub(super) fn digest(ctx: &mut CommandContext<'_>) {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    match ctx.store.get(hash, key, ctx.now) {
-        Some(entry) => ctx.out.bulk(format!("{:016x}", xxh3_64(entry.value)).as_bytes()),
-        None => ctx.out.null(),
+    match ctx.store.value(hash, key, ctx.now) {
+        Ok(Some(value)) => ctx.out.bulk(format!("{:016x}", xxh3_64(value)).as_bytes()),
+        Ok(None) => ctx.out.null(),
+        Err(error) => ctx.out.error(&error.to_string()),
     }
 }
 
@@ -118,8 +119,9 @@ pub(super) fn delifeq(ctx: &mut CommandContext<'_>) {
 fn delete_if(ctx: &mut CommandContext<'_>, condition: ValueCondition<'_>) -> Result<(), CommandFailure> {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    let value = ctx.store.peek(hash, key, ctx.now).map(|entry| entry.value);
-    let deleted = value.is_some() && condition.holds(value) && ctx.store.delete(hash, key, ctx.now)?;
+    let holds = !condition.compares()
+        || ctx.store.peek_string(hash, key, ctx.now)?.is_some_and(|entry| condition.holds(Some(entry.value)));
+    let deleted = holds && ctx.store.delete(hash, key, ctx.now)?;
     ctx.out.integer(deleted.into());
     Ok(())
 }

@@ -98,7 +98,7 @@ pub(super) fn increx(ctx: &mut CommandContext<'_>) {
         }
         let key = ctx.args[1];
         let hash = ctx.store.locate(key);
-        let entry = ctx.store.peek(hash, key, ctx.now);
+        let entry = ctx.store.peek_string(hash, key, ctx.now)?;
         let had = entry.map_or(0, |entry| entry.expires_at);
         let old = entry.map_or(Ok(kind.zero()), |entry| kind.parse(entry.value))?;
         let allowed = options.condition.holds(entry.map(|entry| entry.value));

@@ -32,7 +32,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
     ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
     ("dump restore", "Exchange strings with Redis and Valkey; other types are refused. `IDLETIME` and `FREQ` have no effect."),
-    ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
+    ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. An unknown `TYPE` matches no key. Cursors fit a JavaScript number."),
     ("hscan sscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
     ("hrandfield srandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
     ("hlen", "Never counts an expired field."),

@@ -9,6 +9,7 @@
 use super::failure::{CommandFailure, or_error};
 use super::{CommandContext, glob, number};
 use crate::Millis;
+use crate::collection::CollectionDraft;
 use crate::database::Database;
 use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
@@ -63,7 +64,7 @@ fn total(ctx: &mut CommandContext<'_>, sum: i64) {
 pub(super) fn kind(ctx: &mut CommandContext<'_>) {
     let key = ctx.args[1];
     let found = ctx.store.find(ctx.store.locate(key), key, ctx.now).is_some();
-    ctx.out.simple(if found { "string" } else { "none" });
+    ctx.out.simple(if found { ctx.store.type_of(key).name() } else { "none" });
 }
 
 /// `RENAME key newkey`
@@ -154,6 +155,12 @@ fn copy_options(options: &[&[u8]]) -> Result<bool, CommandFailure> {
 /// Copies value and expiry to another key. False if the source does not exist.
 fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash, &[u8])) -> Result<bool, StoreError> {
     let Some(source) = ctx.store.describe(from.0, from.1, ctx.now) else { return Ok(false) };
+    if let Some(kind) = ctx.store.kind_of(from.0, from.1, ctx.now) {
+        let Some(copy) = ctx.store.collection(from.1, kind, ctx.now)?.map(|view| view.freeze()) else {
+            return Ok(false);
+        };
+        return ctx.store.install(to.1, CollectionDraft::new(copy), source.meta.expires_at, ctx.now).map(|()| true);
+    }
     ctx.store.foresee(to.0, to.1, source.value_len, ctx.now)?;
     let Some(entry) = ctx.store.peek(from.0, from.1, ctx.now) else { return Ok(false) };
     let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
@@ -216,7 +223,11 @@ pub(super) fn flushall(ctx: &mut CommandContext<'_>) {
 
 /// `OBJECT ENCODING key`: the encoding that Redis would report for such a value.
 pub(super) fn object_encoding(ctx: &mut CommandContext<'_>) {
-    object(ctx, |entry, _, out| out.bulk(encoding(entry.value).as_bytes()));
+    let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
+    match ctx.store.kind_of(hash, key, ctx.now).and_then(|_| ctx.store.raw_collection(hash, key)) {
+        Some((view, _)) => ctx.out.bulk(view.encoding().as_bytes()),
+        None => object(ctx, |entry, _, out| out.bulk(encoding(entry.value).as_bytes())),
+    }
 }
 
 fn encoding(value: &[u8]) -> &'static str {
@@ -272,8 +283,9 @@ pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) {
                 return Err(CommandFailure::SYNTAX);
             }
         }
-        match ctx.store.describe(ctx.store.locate(key), key, ctx.now) {
-            Some(entry) => ctx.out.integer((entry.footprint + TABLE_SHARE) as i64),
+        let hash = ctx.store.locate(key);
+        match ctx.store.describe(hash, key, ctx.now) {
+            Some(entry) => ctx.out.integer((entry.footprint + ctx.store.tree_bytes(hash, key) + TABLE_SHARE) as i64),
             None => ctx.out.null(),
         }
         Ok(())

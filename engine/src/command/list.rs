@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, SHORT_WORK, WorkMeter};
+use super::long::{self, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::List;
 use crate::collection::{CollectionDraft, CollectionView};
@@ -55,13 +55,6 @@ impl ListEnd {
             let (rank, item) = if self == Left { items.next() } else { items.next_back() }?;
             Some((rank, item.name))
         })
-    }
-
-    /// A bound on the items that a search from this end reads until it has so many matches. Queues usually find theirs
-    /// near an end, and need not pause.
-    fn reach(self, list: CollectionView<'_>, wanted: &[u8], matches: usize) -> usize {
-        let mut near = self.walk(list).take(SHORT_WORK).filter(|(_, item)| *item == wanted);
-        if list.len() > SHORT_WORK && near.nth(matches - 1).is_some() { SHORT_WORK } else { list.len() }
     }
 
     #[inline]
@@ -266,13 +259,13 @@ pub(super) fn ltrim(ctx: &mut CommandContext<'_>) {
 pub(super) fn linsert(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
-        ctx.store.admit_growth(ctx.store.locate(key), key, Growth::of(&ctx.args[4..]), ctx.now)?;
+        ctx.store.check_write(key, ctx.args[4].len())?;
         let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
             ctx.out.integer(0);
             return Ok(());
         };
         let (pivot, new) = (ctx.args[3].to_vec(), ctx.args[4].to_vec());
-        long::compute_and_store(ctx, Left.reach(list.view(), &pivot, 1), key, async move {
+        long::compute_and_store(ctx, list.view().len(), key, async move {
             let found = search(Left.walk(list.view()), &pivot, 0..1).await;
             let len = found.first().map_or(-1, |rank| {
                 list.insert(rank + usize::from(side == Right), &new);
@@ -312,7 +305,7 @@ pub(super) fn lrem(ctx: &mut CommandContext<'_>) {
             ctx.out.integer(0);
             return Ok(());
         };
-        long::compute_and_store(ctx, end.reach(list.view(), &wanted, most), key, async move {
+        long::compute_and_store(ctx, list.view().len(), key, async move {
             let (ranks, mut meter) = (search(end.walk(list.view()), &wanted, 0..most).await, WorkMeter::default());
             for (removed, &rank) in ranks.iter().enumerate() {
                 let rank = if end == Left { rank - removed } else { rank };
@@ -351,7 +344,7 @@ pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
         };
         let (end, skipped, wanted) = (ListEnd::of_sign(first), first.unsigned_abs() as usize - 1, ctx.args[2].to_vec());
         let matches = skipped..skipped.saturating_add(count.unwrap_or(1));
-        long::compute(ctx, end.reach(list.view(), &wanted, matches.end).min(most_read), async move {
+        long::compute(ctx, list.view().len().min(most_read), async move {
             let ranks = search(end.walk(list.view()).take(most_read), &wanted, matches).await;
             Ok(elements::parts_of(ranks.len(), header, move |step, out| {
                 ranks[step].iter().for_each(|rank| out.integer(*rank as i64));

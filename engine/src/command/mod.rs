@@ -49,6 +49,8 @@ mod string;
 mod table;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+#[cfg(test)]
+mod type_tests;
 
 use std::fmt;
 

@@ -14,7 +14,7 @@ use super::{glob, number};
 use crate::Millis;
 use crate::database::Database;
 use crate::hash::KeyHash;
-use crate::store::Store;
+use crate::store::{Store, ValueType};
 
 /// Keys that a step looks at by default.
 pub const DEFAULT_COUNT: usize = 10;
@@ -34,10 +34,10 @@ pub struct ScanOptions<'a> {
     pub only: Option<Only>,
 }
 
-/// Value types as SCAN needs them: all values here are strings.
+/// Whether `TYPE` asks for strings. [`ScanOptions::parse_typed`] tells all types apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Only {
-    /// Strings: all values match.
+    /// Strings.
     Strings,
     /// Another type: no value matches.
     Others,
@@ -71,6 +71,17 @@ impl<'a> ScanOptions<'a> {
         }
         Ok(options)
     }
+
+    /// The same, with the type that is asked for. `only` then stays set only for a name that is no type.
+    ///
+    /// # Errors
+    /// As [`ScanOptions::parse`].
+    pub fn parse_typed(args: &[&'a [u8]]) -> Result<(ScanOptions<'a>, Option<ValueType>), &'static str> {
+        let options = ScanOptions::parse(args)?;
+        let option = args.as_chunks().0.iter().rfind(|[name, _]| name.eq_ignore_ascii_case(b"type"));
+        let wanted = option.and_then(|[_, name]| ValueType::named(name));
+        Ok((ScanOptions { only: options.only.filter(|_| wanted.is_none()), ..options }, wanted))
+    }
 }
 
 /// The position of a client's cursor.
@@ -101,7 +112,8 @@ pub fn scan_part(
     now: Millis,
     keys: &mut Vec<Vec<u8>>,
 ) -> Option<KeyHash> {
-    scan_while(store, database, from, &ScanOptions { count: limit, pattern, only }, now, &mut |key| {
+    let wanted = only.map(|_| ValueType::String);
+    scan_while(store, database, from, (&ScanOptions { count: limit, pattern, only }, wanted), now, &mut |key| {
         keys.push(key.to_vec());
         true
     })
@@ -115,7 +127,7 @@ pub fn scan_while(
     store: &mut Store,
     database: Database,
     from: KeyHash,
-    options: &ScanOptions<'_>,
+    (options, wanted): (&ScanOptions<'_>, Option<ValueType>),
     now: Millis,
     take: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Option<KeyHash> {
@@ -130,13 +142,20 @@ pub fn scan_while(
         // More each time, while the keys found belong to other databases.
         let slice = (limit - found).max(looked.saturating_sub(found)).min(SLICE);
         looked += slice;
+        let mut untyped = Vec::new();
         next = store.scan(next?, slice, now, &mut |entry| {
             let (of, key) = Database::of(entry.key);
             found += usize::from(of == database);
             if of == database && pattern.as_ref().is_none_or(|pattern| pattern.matches(key)) {
-                goes_on &= take(key);
+                match wanted {
+                    Some(_) => untyped.push(entry.key.to_vec()),
+                    None => goes_on &= take(key),
+                }
             }
         });
+        for key in untyped.iter().filter(|key| Some(store.type_of(key)) == wanted) {
+            goes_on &= take(Database::of(key).1);
+        }
     }
     next
 }

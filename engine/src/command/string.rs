@@ -1,6 +1,8 @@
 //! Commands on whole values, on ranges of bytes, and on numbers.
 //!
-//! A value is always a byte string. A number is a value that parses as one, and is written back as text. If a
+//! Commands that read a value refuse a collection; those that only replace it take any key.
+//!
+//! A number is a string that parses as one, and is written back as text. If a
 //! command replies with the old value, that value is copied first, so that a refused write replies only with its
 //! error.
 //!
@@ -8,6 +10,7 @@
 //! ([`super::bits`]), expiry commands ([`super::expire`]).
 
 use super::compare::ValueCondition;
+use super::elements::{bulk_or_null, integer};
 use super::failure::{CommandFailure, or_error};
 use super::number::{Float, parse_i64};
 use super::{CommandContext, CommandRefusal, Spec, lookup};
@@ -20,12 +23,11 @@ const MAX_LCS_CELLS: usize = 16 << 20;
 /// `GET key`
 #[inline]
 pub(super) fn get(ctx: &mut CommandContext<'_>) {
-    let key = ctx.args[1];
-    let hash = ctx.store.locate(key);
-    match ctx.store.get(hash, key, ctx.now) {
-        Some(entry) => ctx.out.bulk(entry.value),
-        None => ctx.out.null(),
-    }
+    or_error(ctx, |ctx| {
+        let key = ctx.args[1];
+        bulk_or_null(ctx.out, ctx.store.value(ctx.store.locate(key), key, ctx.now)?);
+        Ok(())
+    });
 }
 
 /// `SET key value [NX|XX|IFEQ v|IFNE v|IFDEQ d|IFDNE d] [GET] [EX s|PX ms|EXAT s|PXAT ms|KEEPTTL]`
@@ -54,10 +56,11 @@ pub(super) fn set(ctx: &mut CommandContext<'_>) {
             }
             return Ok(());
         }
-        let old = match options.get {
-            true => ctx.store.get(hash, key, ctx.now),
-            false => ctx.store.peek(hash, key, ctx.now),
-        };
+        if options.get {
+            // For the count of hits and misses.
+            ctx.store.find(hash, key, ctx.now);
+        }
+        let old = ctx.store.peek_string(hash, key, ctx.now)?;
         let wanted = options.condition.holds(old.map(|entry| entry.value));
         let expires_at = match options.lifetime {
             Lifetime::Keep => old.map_or(0, |entry| entry.expires_at),
@@ -128,9 +131,9 @@ pub(super) fn getset(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, value) = (ctx.args[1], ctx.args[2]);
         let hash = ctx.store.locate(key);
-        let old = ctx.store.get(hash, key, ctx.now).map(|entry| entry.value.to_vec());
+        let old = ctx.store.value(hash, key, ctx.now)?.map(<[u8]>::to_vec);
         ctx.store.set(hash, key, value, 0, ctx.now)?;
-        old_value(ctx, old.as_deref());
+        bulk_or_null(ctx.out, old.as_deref());
         Ok(())
     });
 }
@@ -143,19 +146,12 @@ pub(super) fn getdel(ctx: &mut CommandContext<'_>) {
 fn get_and_delete(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    let old = ctx.store.get(hash, key, ctx.now).map(|entry| entry.value.to_vec());
+    let old = ctx.store.value(hash, key, ctx.now)?.map(<[u8]>::to_vec);
     if old.is_some() {
         ctx.store.delete(hash, key, ctx.now)?;
     }
-    old_value(ctx, old.as_deref());
+    bulk_or_null(ctx.out, old.as_deref());
     Ok(())
-}
-
-fn old_value(ctx: &mut CommandContext<'_>, old: Option<&[u8]>) {
-    match old {
-        Some(value) => ctx.out.bulk(value),
-        None => ctx.out.null(),
-    }
 }
 
 /// `GETEX key [EX s|PX ms|EXAT s|PXAT ms|PERSIST]`
@@ -165,7 +161,7 @@ pub(super) fn getex(ctx: &mut CommandContext<'_>) {
         let hash = ctx.store.locate(key);
         let options = Options::parse(&ctx.args[2..], Of::GetEx)?;
         // As in Redis, the time is only checked if it is used.
-        if let Some(entry) = ctx.store.peek(hash, key, ctx.now) {
+        if let Some(entry) = ctx.store.peek_string(hash, key, ctx.now)? {
             let had = entry.expires_at;
             let expires_at = match options.lifetime {
                 Lifetime::Forever => 0,
@@ -188,9 +184,10 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
     ctx.out.array(ctx.args.len() - 1);
     for key in &ctx.args[1..] {
         let hash = ctx.store.locate(key);
-        match ctx.store.get(hash, key, ctx.now) {
-            Some(entry) => ctx.out.bulk(entry.value),
-            None => ctx.out.null(),
+        match ctx.store.value(hash, key, ctx.now) {
+            Ok(value) => bulk_or_null(ctx.out, value),
+            Err(error) if error.is_wrong_type() => ctx.out.null(),
+            Err(error) => ctx.out.error(&error.to_string()),
         }
     }
 }
@@ -307,10 +304,10 @@ pub(super) fn append(ctx: &mut CommandContext<'_>) {
 
 /// `STRLEN key`
 pub(super) fn strlen(ctx: &mut CommandContext<'_>) {
-    let key = ctx.args[1];
-    let hash = ctx.store.locate(key);
-    let len = ctx.store.find(hash, key, ctx.now).map_or(0, |entry| entry.value_len);
-    ctx.out.integer(len as i64);
+    or_error(ctx, |ctx| {
+        ctx.out.integer(ctx.store.string_len(ctx.args[1], ctx.now)? as i64);
+        Ok(())
+    });
 }
 
 /// `GETRANGE key start end`, `SUBSTR key start end`
@@ -319,7 +316,7 @@ pub(super) fn getrange(ctx: &mut CommandContext<'_>) {
         let key = ctx.args[1];
         let (start, end) = (integer(ctx.args[2])?, integer(ctx.args[3])?);
         let hash = ctx.store.locate(key);
-        let value = ctx.store.get(hash, key, ctx.now).map_or(&[][..], |entry| entry.value);
+        let value = ctx.store.value(hash, key, ctx.now)?.unwrap_or_default();
         let found = if runs_back(start, end) { None } else { range(value.len(), start, end) };
         ctx.out.bulk(found.map_or(&[], |(first, last)| &value[first..=last]));
         Ok(())
@@ -351,7 +348,7 @@ pub(super) fn setrange(ctx: &mut CommandContext<'_>) {
         let offset = usize::try_from(offset).map_err(|_| CommandFailure::Text("ERR offset is out of range"))?;
         let hash = ctx.store.locate(key);
         if part.is_empty() {
-            let len = ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.value.len());
+            let len = ctx.store.peek_string(hash, key, ctx.now)?.map_or(0, |entry| entry.value.len());
             ctx.out.integer(len as i64);
             return Ok(());
         }
@@ -392,7 +389,7 @@ pub(super) fn decrby(ctx: &mut CommandContext<'_>) {
 fn add(ctx: &mut CommandContext<'_>, by: i64) -> Result<(), CommandFailure> {
     let key = ctx.args[1];
     let hash = ctx.store.locate(key);
-    let (old, expires_at) = match ctx.store.peek(hash, key, ctx.now) {
+    let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
         Some(entry) => (integer(entry.value)?, entry.expires_at),
         None => (0, 0),
     };
@@ -407,12 +404,12 @@ pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         const NO_FLOAT: CommandFailure = CommandFailure::Text("ERR value is not a valid float");
         let key = ctx.args[1];
-        let by = Float::parse(ctx.args[2]).ok_or(NO_FLOAT)?;
         let hash = ctx.store.locate(key);
-        let (old, expires_at) = match ctx.store.peek(hash, key, ctx.now) {
+        let (old, expires_at) = match ctx.store.peek_string(hash, key, ctx.now)? {
             Some(entry) => (Float::parse(entry.value).ok_or(NO_FLOAT)?, entry.expires_at),
             None => (Float::ZERO, 0),
         };
+        let by = Float::parse(ctx.args[2]).ok_or(NO_FLOAT)?;
         let new = old.plus(by).ok_or(CommandFailure::Text("ERR increment would produce NaN or Infinity"))?.to_string();
         ctx.store.set(hash, key, new.as_bytes(), expires_at, ctx.now)?;
         ctx.out.bulk(new.as_bytes());
@@ -423,6 +420,10 @@ pub(super) fn incrbyfloat(ctx: &mut CommandContext<'_>) {
 /// `LCS key key [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]`
 pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
+        let (left, right) = (ctx.args[1], ctx.args[2]);
+        let [Ok(left_len), Ok(right_len)] = [left, right].map(|key| ctx.store.string_len(key, ctx.now)) else {
+            return Err(CommandFailure::Text("ERR The specified keys must contain string values"));
+        };
         let (mut len, mut idx, mut with_match_len, mut min_match_len) = (false, false, false, 0);
         let mut options = ctx.args[3..].iter();
         while let Some(option) = options.next() {
@@ -441,9 +442,6 @@ pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
         if len && idx {
             return Err(CommandFailure::Text("ERR If you want both the length and indexes, please just use IDX."));
         }
-        let (left, right) = (ctx.args[1], ctx.args[2]);
-        let [left_len, right_len] =
-            [left, right].map(|key| ctx.store.find(ctx.store.locate(key), key, ctx.now).map_or(0, |it| it.value_len));
         if left_len.saturating_mul(right_len) > MAX_LCS_CELLS {
             return Err(CommandFailure::Text(
                 "ERR String too long for LCS: the lengths' product is limited to 16777216",
@@ -539,10 +537,6 @@ impl Common {
         }
         Common { len: row.last().map_or(0, |len| *len as usize), runs }
     }
-}
-
-fn integer(text: &[u8]) -> Result<i64, CommandFailure> {
-    parse_i64(text).ok_or(CommandFailure::NOT_AN_INTEGER)
 }
 
 /// The command whose options are parsed.

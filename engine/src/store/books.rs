@@ -8,6 +8,7 @@
 //! Not here: when entries are added and removed.
 
 use super::Store;
+use super::collections::FieldDeadlines;
 use super::databases::{KeyCount, OtherDatabases};
 use super::expiry::will_expire;
 use crate::Millis;
@@ -62,6 +63,7 @@ pub(super) struct Shard {
     pub(super) below_floor: u64,
     /// No entry of the shard expires before this; the sweep skips the shard until then.
     pub(super) next_expiry: Millis,
+    pub(super) fields: FieldDeadlines,
     /// The part of `live` and `expiring` in databases other than the first.
     pub(super) databases: OtherDatabases,
     /// Whether other nodes hold copies of the shard, or may.

@@ -13,7 +13,7 @@
 //!
 //! In a [closed](ShardRole::Closed) shard expired entries stay, too: the shard's primary removes them.
 //!
-//! Not here: how long the tombstone stays (`tombstones.rs`).
+//! Not here: how long the tombstone stays (`tombstones.rs`), and the fields of hashes (`collections/expiry.rs`).
 
 use super::{RemovalCause, ShardRole, Store, StoreError};
 use crate::Millis;
@@ -89,7 +89,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes expired entries: a slice of about `budget` entries. Call again while `more`.
+    /// Removes expired entries and fields: a slice of about `budget` entries. Call again while `more`.
     pub fn sweep(&mut self, now: Millis, budget: usize) -> Swept {
         self.settle(now);
         let mut swept = Swept::default();
@@ -113,6 +113,9 @@ impl Store {
                 self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
             }
+            if fresh && self.sweep_fields(shard, now, budget, &mut swept) {
+                continue;
+            }
             if fresh && (self.shards[at].expiring == 0 || self.shards[at].next_expiry > now) {
                 self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
@@ -121,7 +124,8 @@ impl Store {
                 // Entries written during the sweep of the shard lower it again.
                 self.shards[at].next_expiry = Millis::MAX;
             }
-            let next = self.backend.list(shard, from, budget - swept.looked, &mut |hash, entry| {
+            let left = budget.saturating_sub(swept.looked).max(1);
+            let next = self.backend.list(shard, from, left, &mut |hash, entry| {
                 swept.looked += 1;
                 if !will_expire(entry.meta()) {
                     return;

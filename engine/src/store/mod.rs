@@ -54,6 +54,7 @@ mod stamps;
 mod testing;
 mod tiers;
 mod tombstones;
+mod types;
 mod uses;
 mod walk;
 
@@ -91,6 +92,7 @@ pub use replay::key_of;
 pub use stamps::KeyStamp;
 pub(crate) use tiers::with_loaded;
 pub use tombstones::{Purged, Shed};
+pub use types::ValueType;
 pub use walk::Digested;
 
 /// Settings of a store.
@@ -288,6 +290,7 @@ impl Store {
             shedding: None,
             below_floor: 0,
             next_expiry: Millis::MAX,
+            fields: collections::FieldDeadlines::NONE,
             databases: OtherDatabases::default(),
             is_shared: false,
         };
@@ -416,7 +419,7 @@ impl Store {
         matches!(self.backend, BackendDispatch::InMemory(_)) || self.owns(hash)
     }
 
-    /// The live entry under a key; counts as a hit or a miss.
+    /// The live entry under a key; counts as a hit or a miss. A collection has an empty value here.
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         self.settle(now);
         let shard = self.shard_of(hash);
@@ -459,7 +462,7 @@ impl Store {
         self.reads.value(tables.read(hash, key), hash, key, now)
     }
 
-    /// The live entry under a key, without counting.
+    /// As [`Store::get`], without counting.
     #[inline]
     pub fn peek(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         let shard = self.shard_of(hash);

@@ -422,15 +422,16 @@ impl Store {
             .is_some_and(|recording| recording.entries.len() > SEARCHED || recording.hashes().any(|own| own == hash))
     }
 
-    /// Whether a shard has entries that expire, or have expired.
+    /// Whether a shard has entries that expire, or have expired; or may have such fields.
     #[inline]
     pub fn has_expiring(&self, shard: ShardId) -> bool {
-        self.state(shard).expiring > 0
+        self.state(shard).expiring > 0 || self.state(shard).fields.earliest != Millis::MAX
     }
 
-    /// Whether the entry under a key has expired, and is still there.
+    /// Whether the entry under a key, or a field of it, has expired, and is still there.
     pub fn has_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> bool {
         let known = self.backend.describe(self.shard_of(hash), hash, key);
         known.is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
+            || self.with_expired_fields(hash, key, now).is_some()
     }
 }

@@ -123,6 +123,10 @@ fn gives_expiry(option: &[u8]) -> bool {
 pub(super) fn sets_expiry(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.name {
         "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" => true,
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => true,
+        "hgetex" | "hsetex" => {
+            args.iter().skip(2).take_while(|arg| !arg.eq_ignore_ascii_case(b"fields")).any(|arg| gives_expiry(arg))
+        }
         "restore" => args.get(2).is_some_and(|ttl| *ttl != b"0"),
         "set" => args.iter().skip(3).any(|option| gives_expiry(option)),
         "getex" | "increx" | "msetex" => args.iter().skip(2).any(|option| gives_expiry(option)),

@@ -8,6 +8,7 @@ use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions, cursor, parse_c
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
+use gridkv_engine::store::ValueType;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 
 use super::{ShardScan, covers_cluster};
@@ -63,8 +64,13 @@ pub(crate) fn asks_shards(core: &CoreRc, caller: &Caller) -> bool {
 }
 
 /// The scan of all that the caller's port covers.
-async fn of_port<'a>(core: &'a CoreRc, caller: &Caller, pattern: Option<&[u8]>) -> Result<ShardScan<'a>, Refused> {
-    let choice = KeyChoice { pattern: pattern.map(<[u8]>::to_vec), ..KeyChoice::of(caller.database) };
+async fn of_port<'a>(
+    core: &'a CoreRc,
+    caller: &Caller,
+    pattern: Option<&[u8]>,
+    only_type: Option<ValueType>,
+) -> Result<ShardScan<'a>, Refused> {
+    let choice = KeyChoice { pattern: pattern.map(<[u8]>::to_vec), only_type, ..KeyChoice::of(caller.database) };
     let mut scan = ShardScan::new(core, &choice, level_of(caller.level));
     if caller.is_at_core {
         scan.shards = cluster::shards_of_port(core).await?;
@@ -78,10 +84,10 @@ async fn of_port<'a>(core: &'a CoreRc, caller: &Caller, pattern: Option<&[u8]>) 
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. It ends early when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let (from, options) = (parse_cursor(args[1])?, ScanOptions::parse(&args[2..])?);
+    let (from, (options, wanted)) = (parse_cursor(args[1])?, ScanOptions::parse_typed(&args[2..])?);
     let (mut found, mut next) = (ListedKeys::default(), None);
     if options.only != Some(Only::Others) {
-        let scan = of_port(core, caller, options.pattern).await?;
+        let scan = of_port(core, caller, options.pattern, wanted).await?;
         next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
     }
     out.array(2);
@@ -93,7 +99,7 @@ pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
 /// `KEYS pattern`.
 pub(crate) async fn keys(core: &CoreRc, caller: &Caller, pattern: &[u8], out: &mut dyn Reply) -> Answered {
     glob::check(pattern)?;
-    let (scan, mut found) = (of_port(core, caller, Some(pattern)).await?, ListedKeys::default());
+    let (scan, mut found) = (of_port(core, caller, Some(pattern), None).await?, ListedKeys::default());
     if glob::literal_prefix(pattern) == pattern {
         // At most one key matches, and its position is known.
         let keyspace = core.topology.owners.keyspace();
@@ -114,7 +120,7 @@ pub(crate) async fn keys(core: &CoreRc, caller: &Caller, pattern: &[u8], out: &m
 
 /// `DBSIZE`.
 pub(crate) async fn count(core: &CoreRc, caller: &Caller, out: &mut dyn Reply) -> Answered {
-    let counts = of_port(core, caller, None).await?.counts().await?;
+    let counts = of_port(core, caller, None, None).await?.counts().await?;
     out.integer(counts.iter().sum::<u64>() as i64);
     Ok(())
 }

@@ -47,6 +47,7 @@ impl Store {
             self.backend.remove(self.shard_of(hash), hash, key)?;
             return Err(BackendError("an edit does not fit its collection".into()).into());
         }
+        self.note_deadlines(hash, draft.view());
         self.tables().put_collection((hash, key), (&mut draft.collection, spare), change.meta);
         self.return_draft(draft);
         Ok(())

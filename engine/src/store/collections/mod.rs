@@ -8,6 +8,7 @@
 //! (`pending.rs`).
 
 mod apply;
+mod expiry;
 mod pending;
 mod rehearsal;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::record::Meta;
 
+pub(super) use expiry::FieldDeadlines;
 pub use pending::PendingCollections;
 pub use rehearsal::ChangeRehearsal;
 pub(super) use rehearsal::RehearsedChange;
@@ -342,6 +344,7 @@ impl Store {
     /// [`InMemory::put_collection`], with the books. Every new state of a collection passes here, but at a start.
     #[inline]
     fn place(&mut self, (hash, key): (KeyHash, &[u8]), collection: (&mut Collection, Option<Collection>), meta: Meta) {
+        self.note_deadlines(hash, collection.0.view());
         let old = self.tables().put_collection((hash, key), collection, meta);
         self.account_write(self.shard_of(hash), hash, key, old, meta);
     }

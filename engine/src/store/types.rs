@@ -1,0 +1,77 @@
+//! The type of a value, and the reads that insist on a string.
+//!
+//! An [`Entry`] has no type, so [`Store::get`], [`Store::peek`] and the walks show a collection with an empty value.
+//! Whoever passes a value on uses [`Store::value`] or the functions here.
+
+use super::expiry::lives;
+use super::{Store, StoreError};
+use crate::Millis;
+use crate::backend::BackendDispatch;
+use crate::collection::CollectionKind;
+use crate::hash::KeyHash;
+use crate::record::Entry;
+
+/// What a key holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueType {
+    /// Bytes.
+    String,
+    /// Elements.
+    Collection(CollectionKind),
+}
+
+impl ValueType {
+    /// The type of a [name](ValueType::name), in any case.
+    pub fn named(name: &[u8]) -> Option<ValueType> {
+        let mut all = CollectionKind::ALL.into_iter().map(ValueType::Collection).chain([ValueType::String]);
+        all.find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()))
+    }
+
+    /// What `TYPE` answers.
+    pub fn name(self) -> &'static str {
+        if let ValueType::Collection(kind) = self { kind.name() } else { "string" }
+    }
+}
+
+impl Store {
+    /// The type of a key that is known to exist. Counts nothing, and reads no disk.
+    pub fn type_of(&self, key: &[u8]) -> ValueType {
+        self.kind_of(self.locate(key), key, 0).map_or(ValueType::String, ValueType::Collection)
+    }
+
+    /// The memory that a large collection has besides its record; 0 for any other key.
+    pub(crate) fn tree_bytes(&self, hash: KeyHash, key: &[u8]) -> usize {
+        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
+        let view = tables.record(hash, key).and_then(|record| tables.view(self.shard_of(hash), record));
+        view.filter(|view| !view.is_packed()).map_or(0, |view| view.memory_bytes())
+    }
+
+    /// The length of the string under a key, or 0. Counts as a hit or a miss, and reads no disk.
+    ///
+    /// # Errors
+    /// [`StoreError::wrong_type`].
+    pub fn string_len(&mut self, key: &[u8], now: Millis) -> Result<usize, StoreError> {
+        match self.find(self.locate(key), key, now) {
+            Some(_) if self.type_of(key) != ValueType::String => Err(StoreError::wrong_type()),
+            found => Ok(found.map_or(0, |entry| entry.value_len)),
+        }
+    }
+
+    /// As [`Store::peek`].
+    ///
+    /// # Errors
+    /// [`StoreError::wrong_type`].
+    #[inline]
+    pub fn peek_string(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<Entry<'_>>, StoreError> {
+        if self.is_tiered() || matches!(self.backend, BackendDispatch::Other(_)) {
+            let is_string = self.kind_of(hash, key, now).is_none();
+            return if is_string { Ok(self.peek(hash, key, now)) } else { Err(StoreError::wrong_type()) };
+        }
+        let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        match tables.record(hash, key).filter(|record| lives(record.meta(), now)) {
+            Some(record) if record.is_collection() => Err(StoreError::wrong_type()),
+            found => Ok(found.map(|record| record.entry())),
+        }
+    }
+}
