@@ -6,6 +6,59 @@
 //!
 //! Implementations must not fail: the connection handles what cannot be sent, later.
 
+use std::sync::{Mutex, PoisonError};
+
+/// Writes the next part of a reply, a hundred elements or so. Returns whether there is more.
+pub(crate) type ReplyParts = Box<dyn FnMut(&mut dyn Reply) -> bool + Send>;
+
+/// The rest of a reply. It owns frozen views, so any thread may write it, at any time.
+#[doc(hidden)]
+pub struct LongReply {
+    /// Never locked: it only lets a batch of replies be `Sync`.
+    parts: Mutex<ReplyParts>,
+    held_bytes: usize,
+    is_computed: bool,
+}
+
+impl LongReply {
+    pub(crate) fn new(parts: ReplyParts, held_bytes: usize, is_computed: bool) -> LongReply {
+        LongReply { parts: Mutex::new(parts), held_bytes, is_computed }
+    }
+
+    /// Works for some microseconds. Returns whether there is more.
+    pub fn write_next(&mut self, out: &mut dyn Reply) -> bool {
+        self.parts.get_mut().unwrap_or_else(PoisonError::into_inner)(out)
+    }
+
+    /// About the most memory that it may come to hold alone.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Whether it builds a result first, and so takes that memory in any case.
+    pub fn is_computed(&self) -> bool {
+        self.is_computed
+    }
+}
+
+impl std::fmt::Debug for LongReply {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LongReply").field("held_bytes", &self.held_bytes).finish_non_exhaustive()
+    }
+}
+
+/// Whether a receiver wants more of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum ReplyPressure {
+    /// It does.
+    None,
+    /// Rather later, as a [`LongReply`].
+    Enough,
+    /// It drops all, and answers with an error.
+    Refused,
+}
+
 /// Receiver of one reply.
 pub trait Reply {
     /// A status, such as `OK`.
@@ -44,6 +97,17 @@ pub trait Reply {
             Ok(value) if self.is_resp3() => self.double(value),
             _ => self.bulk(digits.as_bytes()),
         }
+    }
+
+    #[doc(hidden)]
+    fn pressure(&self) -> ReplyPressure {
+        ReplyPressure::None
+    }
+
+    /// Takes the rest of the reply to write it later, or gives it back.
+    #[doc(hidden)]
+    fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
+        Some(rest)
     }
 
     /// The status `OK`.

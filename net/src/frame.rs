@@ -34,6 +34,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use gridkv_engine::record::prefetch_to_write;
+use gridkv_engine::reply::LongReply;
 use rkyv::rancor::{Failure, Fallible};
 use rkyv::ser::{Positional, Writer};
 use rkyv::util::AlignedVec;
@@ -219,7 +220,12 @@ pub struct Batch {
     groups: bool,
     /// What it holds for clients, beyond [`UNCOUNTED`].
     reserved: Reservation,
+    /// The rests of the replies whose number is [`HAS_REST`], in their order.
+    rests: Vec<LongReply>,
 }
+
+/// The number of an encoded reply whose rest travels beside it. Such a reply never leaves its node.
+pub const HAS_REST: i64 = i64::MIN;
 
 /// A position between two requests of a batch: the offset of a frame and, if that is a group, how many of its keys
 /// come before the position.
@@ -321,11 +327,24 @@ impl Batch {
     /// Removes the frames. Keeps the memory, unless it is larger than `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         (self.count, self.open, self.groups, self.reserved) = (0, None, false, Reservation::default());
+        self.rests.clear();
         if self.bytes.capacity() > keep {
             self.bytes = AlignedVec::new();
         } else {
             self.bytes.clear();
         }
+    }
+
+    /// The rests of its long replies. [`Batch::append`] does not copy them.
+    #[inline]
+    pub fn rests(&mut self) -> &mut Vec<LongReply> {
+        &mut self.rests
+    }
+
+    /// As [`Batch::append`], and moves the rests.
+    pub fn append_replies(&mut self, other: &mut Batch) {
+        self.append(other);
+        self.rests.append(&mut other.rests);
     }
 
     /// The memory for clients that is reserved until the batch is cleared or dropped.

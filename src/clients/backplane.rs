@@ -2,6 +2,7 @@
 //!
 //! Not here: running a request ([`crate::data::run`]).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -9,6 +10,7 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
+use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
@@ -19,7 +21,7 @@ use gridkv_net::session::{
     AccessRefusal, Backplane, Blame, Client, ClientAccess, MemoryVerdict, SessionLimits, SessionUser,
 };
 
-use crate::clients::connections::{ConnectedClient, KEEP_BUFFER};
+use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
 use crate::clients::{About, Caller, Clients, CoreParts, Question};
 use crate::cluster::{self, ClusterPart};
@@ -29,6 +31,7 @@ use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
+use crate::data::terms::ReplyTerms;
 use crate::metrics::Watch;
 use crate::users::User;
 
@@ -51,6 +54,9 @@ pub(crate) struct CoreBackplane<'a> {
     pub(crate) is_sending: bool,
     /// Bytes of the last grant for a reply.
     pub(crate) granted: usize,
+    /// The rest of the last reply, until it has a slot; and those that have one.
+    pub(crate) rest: Option<LongReply>,
+    pub(crate) unfinished: &'a mut VecDeque<UnfinishedReply>,
 }
 
 /// What a task takes to describe one connection besides its names, and one entry of the slow log.
@@ -108,9 +114,8 @@ impl Backplane for CoreBackplane<'_> {
         self.state.waits(hash, request)
     }
 
-    #[inline]
-    fn may_linger(&self) -> bool {
-        self.state.store.is_tiered()
+    fn finish_later(&mut self, slot: u32) {
+        self.unfinished.extend(self.rest.take().map(|rest| UnfinishedReply::new(self.conn, slot, rest)));
     }
 
     // Requests sent to siblings before the node began to share its shards are not considered: they end within a turn,
@@ -179,7 +184,7 @@ impl Backplane for CoreBackplane<'_> {
     ) -> usize {
         let high_water = self.limits.output_high_water;
         let CoreState { store, cold, .. } = &*self.state;
-        let keys = if store.is_tiered() { cold.at_hand(store, keys, &located) } else { keys };
+        let keys = if cold.may_hold(store) { cold.at_hand(store, keys, &located) } else { keys };
         if keys.is_empty() {
             return 0;
         }
@@ -231,8 +236,11 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64 {
-        let mut runner = self.state.runner().at_time_of(self.level);
-        runner.command(spec, args, asker(self.client), &mut RespReply::new(protocol, out))
+        let (mut runner, mut terms) =
+            (self.state.runner().at_time_of(self.level), ReplyTerms::new(self.memory.limit(), true));
+        let aux = runner.command(spec, args, asker(self.client), &mut terms, &mut RespReply::new(protocol, out));
+        self.rest = terms.rest;
+        aux
     }
 
     fn exec(&mut self, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
@@ -317,8 +325,8 @@ impl Backplane for CoreBackplane<'_> {
     fn has_room(&self, to: CoreId) -> bool {
         match self.state.way_to(to) {
             Way::Lane => self.state.mesh.has_room(to),
-            Way::Here if self.state.store.is_tiered() => !self.state.cold.is_full(),
-            Way::Here | Way::Replicas => self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::has_room),
+            Way::Here => !self.state.cold.is_full(),
+            Way::Replicas => self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::has_room),
         }
     }
 
@@ -333,8 +341,8 @@ impl Backplane for CoreBackplane<'_> {
             ..FrameHead::default()
         };
         match (self.state.way_to(to), request) {
-            (Way::Here, _) if self.state.store.is_tiered() => self.state.wait_here(head, request),
-            (Way::Here | Way::Replicas, _) => cluster::begin_here(self.core.cluster_part, self.state, head, request),
+            (Way::Here, _) => self.state.wait_here(head, request),
+            (Way::Replicas, _) => cluster::begin_here(self.core.cluster_part, self.state, head, request),
             (Way::Lane, Request::Version(_)) => self.state.mesh.request_beyond(to, head, request),
             (Way::Lane, _) => {
                 self.state.mesh.request(to, head, request).expect("the session asked whether there is room");

@@ -47,6 +47,12 @@ impl ConnectionMemory {
         self.is_unlimited
     }
 
+    /// The budget, unless the connection is never refused.
+    #[inline]
+    pub(crate) fn limit(&self) -> Option<&Arc<ClientBudget>> {
+        (!self.is_unlimited).then_some(&self.budget)
+    }
+
     /// Whether it has a value that passes the limit.
     pub(crate) fn is_beyond(&self) -> bool {
         self.reserved.is_beyond()

@@ -86,7 +86,7 @@ pub struct Config {
     pub keep_history: Duration,
     /// The available backends; an embedding application can add its own.
     pub registry: Registry,
-    /// Limit in bytes for data, divided evenly among the cores. At the limit writes fail or entries are evicted.
+    /// Limit in bytes for data, which all cores draw on. At the limit writes fail or entries are evicted.
     /// Default: 0, no limit.
     pub max_memory: u64,
     /// Whether `max_memory` follows from a control group ([`Config::fit_into_group`]). Nobody has chosen such a limit,

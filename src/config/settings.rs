@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
-use gridkv_engine::store::Store;
+use gridkv_engine::store::{MemoryPool, Store};
 
 use crate::clock;
 use crate::config::ScanScope;
@@ -40,6 +40,7 @@ pub(crate) struct Facts {
     /// Bytes that each core's data takes from the system, updated by the core now and then. Empty if the process
     /// also has other memory.
     pub(crate) held: Box<[AtomicU64]>,
+    pool: Arc<MemoryPool>,
     serial: AtomicU64,
     /// When a write was last refused for lack of memory, in unix milliseconds; 0 = never.
     refused_at: AtomicU64,
@@ -76,6 +77,7 @@ impl Facts {
             listen,
             cores,
             limits: config.limits.clone(),
+            pool: Arc::default(),
             held: (0..if config.is_whole_process { cores } else { 0 }).map(|_| AtomicU64::new(0)).collect(),
             serial: AtomicU64::new(0),
             refused_at: AtomicU64::new(0),
@@ -220,6 +222,7 @@ impl Settings {
         let config = &self.config;
         store.set_max_memory(self.max_memory_of_core());
         store.set_eviction(if self.follows { EvictionPolicy::NoEviction } else { config.eviction });
+        store.join_pool(&self.facts.pool, self.facts.cores);
         store.limit_backlog(config.backlog_size);
         store.spare_restored(config.is_memory_automatic);
         // Each is in memory twice, and once more in its reply.
@@ -240,7 +243,7 @@ impl Settings {
         }
     }
 
-    /// The memory limit of one core's data.
+    /// One core's even share of the memory limit.
     pub(crate) fn max_memory_of_core(&self) -> u64 {
         match self.config.max_memory {
             0 => 0,

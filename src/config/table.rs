@@ -224,7 +224,7 @@ pub static SETTINGS: &[Setting] = &[
         group: DATA,
         at: Running("maxmemory", |c| Size(&mut c.max_memory)),
         help: "Memory limit for data, such as `4gb`; see --maxmemory-policy; 0 means no limit",
-        more: "At least `1mb`, divided evenly among the cores. Reads and deletes work at the limit. In a \
+        more: "At least `1mb`, for all cores together. Reads and deletes work at the limit. In a \
                [container](OPERATIONS.md#memory-in-a-container) the default is the largest that fits.",
     },
     Setting {

@@ -11,6 +11,8 @@
 //!   SET a   behind GET a: kept ────────────────────┴──▶ runs
 //! ```
 //!
+//! **A write that is computed ahead**, such as a large `SUNIONSTORE`, waits here in the same way, with any backend.
+//!
 //! **If the disk is behind** with the values that leave memory, writes are kept here, too, until it has caught up.
 //! Reads go on.
 //!
@@ -22,6 +24,7 @@
 use std::collections::VecDeque;
 
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
+use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};
@@ -35,6 +38,7 @@ use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
 use crate::data::exchange::ReplyTo;
+use crate::data::run::time_of;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with
 /// further ones.
@@ -73,6 +77,8 @@ pub(crate) struct ColdRequests {
     candidates: VecDeque<u64>,
     /// Writes that only wait for the disk to catch up.
     held_back: Vec<u64>,
+    /// Writes that only wait for their computations.
+    unprepared: Vec<u64>,
     /// Tickets of values that have arrived for the cluster's machines.
     pub(crate) for_cluster: Vec<u64>,
     /// Whether values were asked for that the kernel does not know yet.
@@ -117,6 +123,25 @@ impl ColdRequests {
         (self.bytes, self.holds_much) = (bytes, bytes >= MOST_BYTES.min(store.most_brought() / cores).max(1));
     }
 
+    /// Whether even a GET or a SET may have to wait.
+    #[inline]
+    pub(crate) fn may_hold(&self, store: &Store) -> bool {
+        store.is_tiered() || !self.is_empty()
+    }
+
+    /// Whether a request has to wait, for any reason.
+    #[inline(always)]
+    pub(crate) fn waits(&self, store: &mut Store, now: Millis, hash: KeyHash, request: &Request<'_>) -> bool {
+        self.may_hold(store) && self.must_wait(store, hash, request)
+            || matches!(request, Request::Command(spec, args, _)
+                if spec.may_be_prepared() && spec.is_prepared(args, store, now) == Some(false))
+    }
+
+    /// A computation has ended, or left its place.
+    pub(crate) fn on_prepared(&mut self) {
+        self.candidates.extend(self.unprepared.drain(..));
+    }
+
     /// Whether a request has to wait: for a value on disk, or for an earlier request with the same key.
     #[inline(never)]
     pub(crate) fn must_wait(&self, store: &mut Store, hash: KeyHash, request: &Request<'_>) -> bool {
@@ -124,7 +149,7 @@ impl ColdRequests {
             return !self.is_empty() && self.queues.contains_key(&hash) || store.is_cold(hash, key);
         }
         let keyspace = store.keyspace();
-        let mut waits = takes_room(request) && store.is_disk_behind();
+        let mut waits = takes_room(request) && store.is_tiered() && store.is_disk_behind();
         each_key(keyspace, hash, request, &mut |hash, key, needs_value| {
             waits = waits
                 || (!self.is_empty() && self.queues.contains_key(&hash))
@@ -194,7 +219,7 @@ impl ColdRequests {
     }
 
     /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run.
-    pub(crate) fn next(&mut self, store: &mut Store) -> Option<(u64, WaitingRequest)> {
+    pub(crate) fn next(&mut self, store: &mut Store, now: Millis) -> Option<(u64, WaitingRequest)> {
         store.arrived(&mut |id| {
             if id & CLUSTER_TICKET != 0 {
                 self.for_cluster.push(id);
@@ -205,7 +230,7 @@ impl ColdRequests {
                 }
             }
         });
-        let is_behind = store.is_disk_behind();
+        let is_behind = store.is_tiered() && store.is_disk_behind();
         if !is_behind {
             self.candidates.extend(self.held_back.drain(..));
         }
@@ -221,6 +246,10 @@ impl ColdRequests {
                 request.missing = ask_for_values(store, &request.requests, id, drop).0.values;
                 if request.missing > 0 {
                     self.is_fresh = true;
+                    continue;
+                }
+                if !is_prepared(store, now, &request.requests) {
+                    self.unprepared.push(id);
                     continue;
                 }
                 let request = self.waiting.remove(&id)?;
@@ -243,6 +272,17 @@ impl ColdRequests {
             }
         }
     }
+}
+
+/// Whether a batch can run without waiting for a computation. Only its first long write gets one.
+pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
+    let (has_any, mut args) = (store.has_large_collections(), Vec::new());
+    let mut frames = requests.frames().flatten().filter(|frame| frame.kind == FrameKind::Command);
+    let look = |frame| match Request::read(&frame, &mut args) {
+        Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now)),
+        _ => None,
+    };
+    !has_any || frames.find_map(look) != Some(false)
 }
 
 /// The values on disk that a request needs, each once.
@@ -388,7 +428,7 @@ mod tests {
         assert!(cold.must_wait(&mut store, b, &Request::Set(b"b", b"4", 0)));
         assert!(!cold.must_wait(&mut store, hash(b"d"), &Request::Set(b"d", b"4", 0)));
         let mut order = Vec::new();
-        while let Some((id, request)) = cold.next(&mut store) {
+        while let Some((id, request)) = cold.next(&mut store, 0) {
             order.push(request.requests.frames().next().unwrap().unwrap().head.slot);
             cold.done(&mut store, id, &request);
         }
@@ -442,10 +482,10 @@ mod tests {
         assert!(!cold.must_wait(&mut store, hash, &Request::Delete(b"a")));
         cold.keep(&mut store, CoreId(0), FrameHead { hash: hash.0, ..FrameHead::default() }, set);
         assert!(cold.must_wait(&mut store, hash, &Request::Get(b"a")), "behind the write of the same key");
-        assert!(cold.next(&mut store).is_none() && !cold.has_work());
+        assert!(cold.next(&mut store, 0).is_none() && !cold.has_work());
         is_behind.set(false);
-        let (id, request) = cold.next(&mut store).expect("the disk has caught up");
+        let (id, request) = cold.next(&mut store, 0).expect("the disk has caught up");
         cold.done(&mut store, id, &request);
-        assert!(cold.is_empty() && cold.next(&mut store).is_none());
+        assert!(cold.is_empty() && cold.next(&mut store, 0).is_none());
     }
 }

@@ -20,6 +20,7 @@ pub(crate) mod run;
 pub(crate) mod scan;
 pub(crate) mod serve;
 mod space;
+pub(crate) mod terms;
 pub(crate) mod transaction;
 pub(crate) mod values;
 pub(crate) mod waiters;
@@ -131,7 +132,13 @@ impl CoreState {
     /// Whether a request of this core has to wait for the disk, or for an earlier request that does.
     #[inline]
     pub(crate) fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
-        self.store.is_tiered() && self.cold.must_wait(&mut self.store, hash, request)
+        self.cold.waits(&mut self.store, self.now, hash, request)
+    }
+
+    /// See [`ColdRequests::may_hold`].
+    #[inline]
+    pub(crate) fn may_hold_requests(&self) -> bool {
+        self.cold.may_hold(&self.store)
     }
 
     /// Whether so much waits for the disk that further requests should stay where they are.
@@ -182,12 +189,11 @@ impl CoreState {
     #[inline]
     pub(crate) fn serving(&mut self, from: Option<CoreId>) -> Serving<'_> {
         let CoreState { store, metrics, buffer, now, settings, slowlog, latency, slow, solo, flushes, cold, .. } = self;
-        let cold = store.is_tiered().then_some(cold);
         let (here, (budget, returning)) = (self.mesh.here(), self.mesh.reply_room());
         let room = from.map(|_| ReplyRoom { budget, returning, here });
         let notes = Notes { settings, now: *now, slowlog, latency };
         let own = Some(OwnShards { flushes, solo: *solo, notes, slow });
-        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold, room, pace: None }
+        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold: Some(cold), room, pace: None }
     }
 
     /// Applies the settings to the store, and to the link to a primary.
@@ -231,6 +237,7 @@ impl CoreState {
     /// Evicts a slice of entries if writes have exceeded the memory limit. Returns whether there is more to do.
     #[inline]
     pub(crate) fn free_room(&mut self) -> bool {
+        self.store.attend_pool();
         self.store.owes_room() && self.store.evict(self.now, EVICTED_AT_ONCE)
     }
 
@@ -273,6 +280,7 @@ impl CoreState {
         let goes_on = |from: usize| !self.mesh.is_gated(CoreId(from as u16), safe);
         self.mesh.has_work(safe)
             || self.cold.has_work()
+            || self.store.is_preparing()
             || self.unfinished.iter().enumerate().any(|(from, begun)| begun.is_some() && goes_on(from))
     }
 }

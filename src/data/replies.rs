@@ -19,8 +19,8 @@ pub(crate) trait ReplySink {
     fn put_done(&mut self);
     fn put_integer(&mut self, value: i64);
     fn put_error(&mut self, text: &str);
-    /// Lets `run` write the reply of a command. Returns the number that `run` returns.
-    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64;
+    /// Lets `run` write the reply of a command. Returns what `run` returns; after an error, take the reply back.
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String>;
     /// Lets `write` append RESP to a buffer.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl ReplySink for RespReply<'_> {
         self.writer().error(text);
     }
     #[inline]
-    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64 {
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         run(&mut self.writer())
     }
     fn put_encoded(
@@ -117,7 +117,7 @@ impl<'a> FrameReply<'a> {
     }
 }
 
-/// A frame is pushed only when its request has ended, so there is nothing to discard.
+/// A frame is pushed only when its request has ended, so only the buffer has something to discard.
 impl ReplySink for FrameReply<'_> {
     #[inline]
     fn put_value(&mut self, value: Option<&[u8]>) {
@@ -138,18 +138,18 @@ impl ReplySink for FrameReply<'_> {
         self.is_error = true;
         self.replies.push_reply(self.to, ReplyStatus::Error, 0, text.as_bytes());
     }
-    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64 {
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         if self.to.flag == NATIVE {
             let mut reply = Scalar::default();
-            let aux = run(&mut reply);
+            let aux = run(&mut reply)?;
             self.is_error = reply.status == ReplyStatus::Error;
             self.replies.push_reply(self.to, reply.status, reply.aux, &reply.bytes);
-            return aux;
+            return Ok(aux);
         }
         self.buffer.clear();
-        let aux = run(&mut Writer::new(Protocol::from_flag(self.to.flag), self.buffer));
+        let aux = run(&mut Writer::new(Protocol::from_flag(self.to.flag), self.buffer))?;
         self.put_buffer(aux);
-        aux
+        Ok(aux)
     }
     fn put_encoded(
         &mut self,
@@ -160,7 +160,9 @@ impl ReplySink for FrameReply<'_> {
         self.put_buffer(0);
         Ok(())
     }
-    fn take_back(&mut self) {}
+    fn take_back(&mut self) {
+        *self.buffer = Vec::new();
+    }
     #[inline]
     fn error_text(&self) -> Option<&[u8]> {
         if !self.is_error {
@@ -208,16 +210,16 @@ impl ReplySink for AppendedReply<'_> {
         self.status = ReplyStatus::Error;
         self.out.extend_from_slice(text.as_bytes());
     }
-    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64 {
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         if let Some(protocol) = self.protocol {
-            (self.status, self.aux) = (ReplyStatus::Encoded, run(&mut Writer::new(protocol, self.out)));
-            return self.aux;
+            (self.status, self.aux) = (ReplyStatus::Encoded, run(&mut Writer::new(protocol, self.out))?);
+            return Ok(self.aux);
         }
         let mut reply = Scalar::default();
-        let aux = run(&mut reply);
+        let aux = run(&mut reply)?;
         (self.status, self.aux) = (reply.status, reply.aux);
         self.out.extend_from_slice(&reply.bytes);
-        aux
+        Ok(aux)
     }
     fn put_encoded(
         &mut self,
@@ -300,11 +302,11 @@ impl ReplySink for OwnedReply {
     fn put_error(&mut self, text: &str) {
         (self.status, self.bytes) = (ReplyStatus::Error, Bytes::copy_from_slice(text.as_bytes()));
     }
-    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> i64) -> i64 {
+    fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         let mut reply = Scalar::default();
-        let aux = run(&mut reply);
+        let aux = run(&mut reply)?;
         *self = OwnedReply { status: reply.status, aux: reply.aux, bytes: Bytes::from(reply.bytes) };
-        aux
+        Ok(aux)
     }
     fn put_encoded(
         &mut self,

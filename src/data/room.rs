@@ -177,7 +177,7 @@ pub(crate) struct ReplyRoom<'a> {
 
 /// The memory for the reply to a running transaction. Its commands may read what earlier ones have made larger.
 pub(crate) struct TransactionRoom<'a> {
-    budget: &'a Arc<ClientBudget>,
+    pub(super) budget: &'a Arc<ClientBudget>,
     /// Granted before it began, and not used yet.
     left: usize,
     more: Reservation,

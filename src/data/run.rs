@@ -19,7 +19,7 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hot::KeyUse;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
-use gridkv_net::frame::OF_PRIMARY;
+use gridkv_net::frame::{HAS_REST, OF_PRIMARY};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -30,6 +30,7 @@ use crate::data::cold;
 use crate::data::flush::{Flushes, NO_FLUSH, empties};
 use crate::data::replies::ReplySink;
 use crate::data::room::TransactionRoom;
+use crate::data::terms::ReplyTerms;
 use crate::data::transaction::{self, ShardPast};
 use crate::error::PANIC_REPLY;
 use crate::metrics::notes::Notes;
@@ -141,7 +142,9 @@ impl Runner<'_> {
                 Some(version) => answer.put_value(Some(&version_bytes(version))),
                 None => answer.put_value(None),
             },
-            Request::Command(spec, args, _) => return self.command(spec, args, asker, answer),
+            Request::Command(spec, args, _) => {
+                return self.command(spec, args, asker, &mut ReplyTerms::default(), answer);
+            }
             Request::Exec(packed, protocol) => self.exec(packed, protocol, asker, answer),
         }
         0
@@ -207,12 +210,13 @@ impl Runner<'_> {
         read
     }
 
-    /// Runs a command. Returns the number that it set in [`CommandContext::aux`].
+    /// Runs a command. Returns the number that it set in [`CommandContext::aux`], or [`HAS_REST`].
     pub(crate) fn command(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
         asker: Asker<'_>,
+        terms: &mut ReplyTerms<'_>,
         answer: &mut impl ReplySink,
     ) -> i64 {
         let empties = empties(spec);
@@ -233,7 +237,19 @@ impl Runner<'_> {
             if self.store.is_tiered() {
                 cold::bring_values(self.store, spec, args)?;
             }
-            Ok(answer.put_command(|out| call(self.store, self.now, spec, args, out)))
+            let mut run = |out: &mut dyn Reply| call(self.store, self.now, spec, args, out);
+            let written = answer.put_command(|out| {
+                if !spec.shows_elements() {
+                    return Ok(run(out));
+                }
+                let aux = terms.write(out, !spec.flags.contains(Flags::WRITE), run)?;
+                Ok(if terms.rest.is_some() { HAS_REST } else { aux })
+            });
+            Ok(written.unwrap_or_else(|refusal| {
+                answer.take_back();
+                answer.put_error(&refusal);
+                0
+            }))
         });
         self.end(spec.id, panicked, asker, answer);
         if let Some(watch) = watch {
@@ -267,7 +283,7 @@ impl Runner<'_> {
         hash: KeyHash,
         request: Request<'_>,
         past: ShardPast<'_>,
-        room: Option<TransactionRoom<'_>>,
+        (room, terms): (Option<TransactionRoom<'_>>, &mut ReplyTerms<'_>),
         answer: &mut impl ReplySink,
     ) {
         debug_assert!(self.own.is_none(), "the sender's node counts the request");
@@ -290,7 +306,7 @@ impl Runner<'_> {
                 Ok(())
             }),
             Request::Command(spec, args, _) => {
-                self.command(spec, args, Asker::APPLICATION, answer);
+                self.command(spec, args, Asker::APPLICATION, terms, answer);
                 return;
             }
             Request::Exec(packed, protocol) => {

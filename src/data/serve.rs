@@ -7,7 +7,7 @@ use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
-use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HEAD_LEN, Mark, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HAS_REST, HEAD_LEN, Mark, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::returns;
@@ -18,6 +18,7 @@ use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{FrameReply, ReplySink};
 use crate::data::room::{self, ReplyRoom, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Runner, time_of};
+use crate::data::terms::ReplyTerms;
 use crate::data::{LOCAL, buffers};
 
 /// The parts of a core that serving frames needs. Borrowed separately, so that the reply batch can be a lane of
@@ -28,7 +29,7 @@ pub(crate) struct Serving<'a> {
     pub(crate) buffer: &'a mut Vec<u8>,
     /// The sibling that sent the frames.
     pub(crate) from: Option<CoreId>,
-    /// Where frames of a sibling wait for values on disk; `None` if there are none, or the frames have waited.
+    /// Where frames of a sibling wait; `None` if the frames have waited.
     pub(crate) cold: Option<&'a mut ColdRequests>,
     /// The memory for replies, if the frames are a core's.
     pub(crate) room: Option<ReplyRoom<'a>>,
@@ -42,7 +43,7 @@ const SHORT_REPLY: usize = 256;
 impl Serving<'_> {
     /// Whether the frames have waited for the disk. Later requests may have been served, so they cannot be returned.
     fn have_waited(&self) -> bool {
-        self.cold.is_none() && self.runner.store.is_tiered()
+        self.cold.is_none()
     }
 
     /// Whether a request has to wait for the next turn.
@@ -110,7 +111,8 @@ impl Serving<'_> {
     /// Whether a request of a sibling has to wait for the disk.
     #[inline]
     fn must_wait(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
-        self.from.is_some() && self.cold.as_mut().is_some_and(|cold| cold.must_wait(self.runner.store, hash, request))
+        self.from.is_some()
+            && self.cold.as_mut().is_some_and(|cold| cold.waits(self.runner.store, self.runner.now, hash, request))
     }
 
     /// Keeps such a request, if there is memory for it and its values.
@@ -228,6 +230,7 @@ fn group(
     let mut keys = frame.keys(done).map(|key| key.expect("groups are made inside a node"));
     let asker = asker_of(&frame.head, serving.from);
     let is_limited = room::is_limited(&frame.head);
+    let may_wait = serving.cold.as_ref().is_some_and(|cold| cold.may_hold(serving.runner.store));
     let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; READ_WINDOW];
     loop {
         let mut known = 0;
@@ -238,12 +241,12 @@ fn group(
         if known == 0 {
             return None;
         }
-        if serving.cold.is_some() {
+        if may_wait {
             window[..known].iter().for_each(|key| serving.runner.store.prefetch_place(KeyHash(key.hash)));
             window[..known].iter().for_each(|key| serving.runner.store.prefetch_entry(KeyHash(key.hash)));
         }
         // Where values may be on disk, a key is read or kept before the next one is looked at: so `done` counts both.
-        let at_once = if serving.cold.is_some() { 1 } else { known };
+        let at_once = if may_wait { 1 } else { known };
         let mut rest = &window[..known];
         while let Some(key) = rest.first() {
             if replies.bytes().len() >= stop_at {
@@ -335,6 +338,12 @@ fn one_of<'f>(
         (Request::Exec(packed, protocol), Some(room)) if is_limited => {
             let room = TransactionRoom::new(room.budget, need.bytes);
             runner.exec_within(Some(room), packed, protocol, asker, &mut answer);
+        }
+        (Request::Command(spec, args, _), Some(room)) if is_limited => {
+            let mut terms = ReplyTerms::new(Some(room.budget), true);
+            if runner.command(spec, args, asker, &mut terms, &mut answer) == HAS_REST {
+                replies.rests().extend(terms.rest);
+            }
         }
         _ => _ = runner.run(hash, request, asker, &mut answer),
     }
@@ -449,7 +458,7 @@ mod tests {
             }
             prop_assert_eq!(seen, expected);
             let mut behind = Vec::new();
-            while let Some((id, request)) = cold.next(&mut store) {
+            while let Some((id, request)) = cold.next(&mut store, 0) {
                 let heads = request.requests.frames().map(|frame| frame.unwrap().head);
                 behind.extend(heads.map(|head| (head.slot, head.index)));
                 cold.done(&mut store, id, &request);

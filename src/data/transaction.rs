@@ -11,6 +11,7 @@ use gridkv_net::session::transaction::{MalformedTransaction, Transaction, Transa
 use crate::data::replies::RespReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, Runner};
+use crate::data::terms::ReplyTerms;
 use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// What a request knows of the replicated log of its shard.
@@ -97,7 +98,7 @@ fn run_steps(
     let steps = transaction.steps()?;
     Writer::new(protocol, out).array(steps as usize);
     let asker = Asker { in_transaction: true, ..asker };
-    let mut args = Vec::new();
+    let (mut args, mut terms) = (Vec::new(), ReplyTerms::new(room.as_ref().map(|room| room.budget), false));
     for _ in 0..steps {
         match transaction.step(&mut args)? {
             TransactionStep::Raw(reply) => out.extend_from_slice(reply),
@@ -105,7 +106,7 @@ fn run_steps(
                 let reply = &mut RespReply::new(protocol, out);
                 match room.as_mut().map(|room| room.take(room::of_command(on.store, on.now, spec, &args))) {
                     Some(Err(text)) => on.refuse(spec.id, &text, asker, reply),
-                    _ => _ = on.command(spec, &args, asker, reply),
+                    _ => _ = on.command(spec, &args, asker, &mut terms, reply),
                 }
             }
         }

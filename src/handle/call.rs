@@ -23,6 +23,7 @@ use crate::cluster::requests::level_word;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::replies::{OwnedReply, RespReply};
 use crate::data::run::Asker;
+use crate::data::terms::ReplyTerms;
 use crate::data::{LOCAL, buffers};
 use crate::handle::on_core::CoreHandle;
 use crate::handle::{check_key, check_value, inner};
@@ -327,7 +328,13 @@ impl CoreHandle {
     fn run_part(&self, spec: &'static Spec, words: &[Vec<u8>], merge: Merge) -> Vec<u8> {
         let (words, mut out): (Vec<&[u8]>, _) = (words.iter().map(Vec::as_slice).collect(), Vec::new());
         let reply = &mut RespReply::new(PROTOCOL, &mut out);
-        let count = self.core().state.borrow_mut().runner().command(spec, &words, Asker::APPLICATION, reply);
+        let count = self.core().state.borrow_mut().runner().command(
+            spec,
+            &words,
+            Asker::APPLICATION,
+            &mut ReplyTerms::default(),
+            reply,
+        );
         if merge == Merge::Concat && !out.starts_with(b"-") {
             // A part is written without its list head.
             out.splice(..0, format!("*{count}\r\n").into_bytes());

@@ -339,7 +339,7 @@ impl CoreHandle {
             for (hash, index) in own.drain(..) {
                 cluster::begin_here(&self.core.cluster_part, state, head(hash, index), Request::Get(bytes(index)));
             }
-        } else if state.store.is_tiered() {
+        } else if state.cold.may_hold(&state.store) {
             own.retain(|&(hash, index)| {
                 let request = Request::Get(bytes(index));
                 let waits = state.waits(hash, &request);

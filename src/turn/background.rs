@@ -95,7 +95,7 @@ fn begin_limit(core: &CoreRc) {
         return;
     }
     let (core, keys, maxmemory) = (core.id.0, store.len(), format_size(config.max_memory));
-    if store.memory_bytes() as u64 >= store.max_memory() {
+    if store.memory_bytes() as u64 >= store.pooled_limit() {
         tracing::warn!(
             core,
             keys,
@@ -181,6 +181,7 @@ fn close_clients(core: &CoreRc) {
         && connections.kill_idle(unix_ms(), patience)
             | connections.close_refused(unix_ms())
             | connections.close_greedy(unix_ms())
+            | connections.close_slow_readers(unix_ms())
             | connections.close_revoked()
             | connections.close_strangers(unix_ms(), need_login)
     {

@@ -11,7 +11,7 @@ use super::{control, peers};
 use crate::clock::unix_ms;
 use crate::cores::Core;
 use crate::cores::inbox::{CoreMessage, Listen};
-use crate::data::cold::ReplyWay;
+use crate::data::cold::{self, ReplyWay};
 use crate::data::exchange::ReplyTo;
 use crate::data::{buffers, serve};
 
@@ -79,7 +79,9 @@ impl Core {
         }
         let (requests, is_joint) = reply.take_requests(|hash, key| state.store.stamp(hash, key));
         state.metrics.record_foreign(requests.len());
-        if state.store.is_tiered() && state.cold.must_any_wait(&mut state.store, &requests) {
+        if state.cold.may_hold(&state.store) && state.cold.must_any_wait(&mut state.store, &requests)
+            || !cold::is_prepared(&mut state.store, state.now, &requests)
+        {
             return state.cold.keep_all(&mut state.store, requests, ReplyWay::Thread(reply));
         }
         let (mut from, stop_at) = (Mark::default(), if is_joint { JOINT_REPLIES } else { usize::MAX });

@@ -25,10 +25,11 @@ pub(crate) mod snapshots;
 mod spin;
 pub(crate) mod watch;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use gridkv_net::frame::{Batch, Mark};
+use gridkv_net::frame::{Batch, HAS_REST, Mark, ReplyStatus};
 use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN, WakeWhen};
 
 use crate::clients::connections::Connections;
@@ -37,7 +38,7 @@ use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
 use crate::cores::Core;
 use crate::data::cold::ReplyWay;
-use crate::data::pace::TurnPace;
+use crate::data::pace::{LONG_WORK_SLICE, TurnPace};
 use crate::data::serve::Serving;
 use crate::data::{LOCAL, buffers, serve};
 use crate::executor;
@@ -75,7 +76,11 @@ impl Core {
             self.serve_inbox(clock_due);
             work = true;
         }
-        if self.state.borrow().store.is_tiered() {
+        if self.state.borrow().store.is_preparing() {
+            self.prepare_writes();
+            work = true;
+        }
+        if self.state.borrow().may_hold_requests() {
             work |= self.serve_cold();
         }
         if !self.state.borrow().slow.is_empty() {
@@ -143,14 +148,19 @@ impl Core {
 
     /// Passes replies to their receivers on this core: connections and tasks of the application.
     #[inline]
-    fn give(&self, replies: &Batch) {
+    fn give(&self, replies: &mut Batch) {
+        let mut rests = std::mem::take(replies.rests()).into_iter();
         let mut connections = self.connections.borrow_mut();
         for frame in replies.frames() {
             let frame = frame.expect("batches inside a node are whole");
             if frame.head.conn == LOCAL {
                 self.state.borrow_mut().waiters.answer(&frame);
             } else if let Some(connections) = &mut *connections {
-                connections.answer(&self.parts(), &frame);
+                let has_rest = frame.head.aux == HAS_REST && frame.status() == ReplyStatus::Encoded;
+                match has_rest.then(|| rests.next()).flatten() {
+                    None => connections.answer(&self.parts(), &frame),
+                    Some(rest) => connections.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
+                }
             }
         }
     }
@@ -158,9 +168,9 @@ impl Core {
     fn take_replies(self: &Rc<Self>) -> bool {
         let mut any = false;
         loop {
-            let Some((from, batch)) = self.state.borrow_mut().mesh.next_replies() else { return any };
+            let Some((from, mut batch)) = self.state.borrow_mut().mesh.next_replies() else { return any };
             any = true;
-            self.give(&batch);
+            self.give(&mut batch);
             let state = &mut *self.state.borrow_mut();
             state.metrics.record_replies(from, batch.len());
             state.mesh.recycle(batch);
@@ -177,6 +187,19 @@ impl Core {
         state.metrics.record_turn(true, batches, wakes);
     }
 
+    /// Computes long writes for a slice, and tells the requests that wait for them.
+    #[inline(never)]
+    fn prepare_writes(&self) {
+        let (state, until) = (&mut *self.state.borrow_mut(), Instant::now() + LONG_WORK_SLICE);
+        // A command that panics does so again when it runs, and gets its error then.
+        let _ =
+            catch_unwind(AssertUnwindSafe(|| while state.store.step_prepared(state.now) && Instant::now() < until {}));
+        for shard in state.store.take_unblocked() {
+            state.cold.on_prepared();
+            self.cluster_part.borrow_mut().iter_mut().for_each(|part| part.on_prepared(shard));
+        }
+    }
+
     /// Has the kernel read values from disk, and meanwhile runs the requests whose values have come.
     fn serve_cold(&self) -> bool {
         if let (Some(connections), Some(kept)) =
@@ -187,9 +210,9 @@ impl Core {
         self.state.borrow_mut().cold.on_fetching();
         let mut any = false;
         loop {
-            let replies = {
+            let mut replies = {
                 let state = &mut *self.state.borrow_mut();
-                let Some((id, request)) = state.cold.next(&mut state.store) else { return any };
+                let Some((id, request)) = state.cold.next(&mut state.store, state.now) else { return any };
                 any = true;
                 if !state.solo
                     && let Some(part) = &mut *self.cluster_part.borrow_mut()
@@ -218,7 +241,7 @@ impl Core {
                 match request.way {
                     ReplyWay::Core(from) if from == self.id => replies,
                     ReplyWay::Core(from) => {
-                        state.mesh.replies(from).append(&replies);
+                        state.mesh.replies(from).append_replies(&mut replies);
                         buffers::keep(replies);
                         continue;
                     }
@@ -228,7 +251,7 @@ impl Core {
                     }
                 }
             };
-            self.give(&replies);
+            self.give(&mut replies);
             buffers::keep(replies);
         }
     }

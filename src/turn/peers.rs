@@ -169,9 +169,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         core.update_for_threads();
         core.topology.tell_control(adopted);
     }
-    let Some(EndedRequests { here, slow, _reserved }) = ended else { return work };
+    let Some(EndedRequests { mut here, slow, _reserved }) = ended else { return work };
     slow.into_iter().for_each(|slow| commands::note_later(core, slow));
-    core.give(&here);
+    core.give(&mut here);
     core.state.borrow_mut().mesh.recycle(here);
     true
 }

@@ -106,6 +106,17 @@ pub trait RequestRunner {
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 
+    /// Whether a write can run without a long computation, and spoils none. If not, the driver calls
+    /// [`LogShards::on_prepared`](super::LogShards::on_prepared) when that may have changed.
+    fn is_prepared(&mut self, _store: &mut Store, _shard: ShardId, _request: &[u8], _wall: Millis) -> bool {
+        true
+    }
+
+    /// Whether a write may need such a computation, and so more time.
+    fn may_be_prepared(&mut self, _request: &[u8]) -> bool {
+        false
+    }
+
     /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
 

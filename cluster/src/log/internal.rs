@@ -1,6 +1,10 @@
 //! The requests that the log begins itself: comparisons of replicas, and refreshes of the hot-key cache. The driver
 //! sees neither.
 
+use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::Store;
+
 use super::api::{CheckProgress, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 
@@ -31,6 +35,14 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
             None => self.runner.run(run, reply),
             Some(question) => question.answer(run, self.runner, reply),
         }
+    }
+
+    fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
+        self.runner.is_prepared(store, shard, request, wall)
+    }
+
+    fn may_be_prepared(&mut self, request: &[u8]) -> bool {
+        self.runner.may_be_prepared(request)
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {

@@ -217,6 +217,12 @@ impl Primary {
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
             return false;
         }
+        if cx.store.has_large_collections()
+            && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
+            && !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall)
+        {
+            return false;
+        }
         let (index, answer, bytes) = match request.kind {
             RequestKind::Barrier | RequestKind::Sync => {
                 (barrier(cx, copy, origin, request), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())

@@ -36,6 +36,9 @@ use crate::view::View;
 /// Bytes that a busy link moves in a millisecond, at least.
 const SENT_PER_MS: usize = 32_000;
 
+/// A write that may be computed in slices gets so many timeouts more, and so do the requests behind it.
+const TIMEOUTS_TO_PREPARE: Millis = 20;
+
 /// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RequestProgress {
@@ -94,6 +97,8 @@ struct RequestPass {
     holds_writes: bool,
     repeats_writes: bool,
     has_asked: bool,
+    /// An earlier write is late, and may be waiting for its computation.
+    is_preparing: bool,
 }
 
 /// See the file's head.
@@ -313,7 +318,9 @@ impl OwnRequest {
     ) {
         use RequestProgress::{Asked, Cleared, Ended, New, Running, Sent};
         let (is_write, planted) = (self.kind != RequestKind::Read, cx.core.planted);
-        let is_overdue = cx.now.mono >= self.deadline && !self.extend(cx, route);
+        let is_overdue = cx.now.mono >= self.deadline
+            && !self.extend(cx, route)
+            && !self.may_wait_for_computation(cx, route, runner, pass);
         match self.progress {
             Ended(_) => return,
             _ if self.holds_at.is_some_and(|index| route.copy.log.commit() >= index.get()) => {
@@ -369,6 +376,27 @@ impl OwnRequest {
             self.deadline += (bytes / SENT_PER_MS) as Millis;
         }
         cx.now.mono < self.deadline
+    }
+
+    #[cold]
+    fn may_wait_for_computation(
+        &mut self,
+        cx: &ShardContext<'_>,
+        route: &RequestRoute<'_>,
+        runner: &mut impl RequestRunner,
+        pass: &mut RequestPass,
+    ) -> bool {
+        let is_served = route.primary.is_some() || route.link.is_some_and(|link| cx.core.links[link].is_alive);
+        if pass.is_preparing {
+            // It needs a timeout of its own afterwards.
+            self.deadline = cx.now.mono + cx.core.limits.timeout_ms;
+        }
+        pass.is_preparing |= is_served
+            && route.reachable >= majority(cx.placement().replicas.len())
+            && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
+            && self.kind == RequestKind::Conditional
+            && runner.may_be_prepared(&self.bytes);
+        pass.is_preparing
     }
 
     /// Runs a read on this core's copy, unless it must wait for the disk.

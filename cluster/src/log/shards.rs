@@ -163,6 +163,13 @@ impl LogShards {
         }
     }
 
+    /// Writes of this shard that were not [prepared](RequestRunner::is_prepared) may be now.
+    pub fn on_prepared(&mut self, shard: ShardId) {
+        if let Some(at) = self.place(shard) {
+            self.mark(at);
+        }
+    }
+
     #[inline]
     fn place(&self, shard: ShardId) -> Option<usize> {
         self.view.owned.contains(&shard.0).then(|| usize::from(shard.0 - self.view.owned.start))

@@ -46,7 +46,7 @@ struct ShardCollections {
 pub(crate) struct LargeCollections {
     /// By the number of the shard, as far as needed.
     shards: Vec<ShardCollections>,
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Those of cleared shards.
     cleared: Vec<slab::IntoIter<Option<Collection>>>,
     pub(crate) dropped: DroppedNodes,

@@ -1,23 +1,35 @@
 //! Commands whose work grows with a collection. They work on frozen views, in a form that can pause.
 //!
+//! A read leaves the rest of its work to its client's connection, as a [`LongReply`]. A write is computed before it runs
+//! (`store/collections/prepared.rs`). Where neither is possible, as in a transaction, the work is done at once.
+//!
 //! The functions here are the last thing that a command calls: it writes nothing after them.
 
+use std::hash::Hash;
 use std::ops::Range;
-use std::pin::pin;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
-use super::CommandContext;
+use xxhash_rust::xxh3::Xxh3;
+
 use super::failure::CommandFailure;
+use super::table::FIRST_OF_TYPES;
+use super::{CommandContext, Flags, Spec, resolve};
+use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionView, Element};
-use crate::reply::Reply;
+pub(super) use crate::reply::ReplyParts;
+use crate::reply::{Discard, LongReply, Reply, ReplyPressure};
+use crate::store::Store;
 
 /// Up to so many elements a command runs at once.
 pub(super) const SHORT_WORK: usize = 1024;
 /// Elements between two chances to pause.
 pub(super) const STEP: usize = 128;
-
-/// Writes the next part of a reply, [`STEP`] elements or so. Returns whether there is more.
-pub(super) type ReplyParts = Box<dyn FnMut(&mut dyn Reply) -> bool + Send>;
+/// The same in bytes of a reply.
+const STEP_BYTES: usize = 64 << 10;
+/// What an element of a result takes, about.
+const ELEMENT_BYTES: usize = 64;
 
 /// Counts the work of a computation.
 #[derive(Debug, Default)]
@@ -49,15 +61,49 @@ pub(super) fn reply_elements(
     (ranks, is_reversed): (Range<usize>, bool),
     each: impl Fn(Element<'_>, &mut dyn Reply) + Send + 'static,
 ) {
-    match is_reversed {
-        false => view.range(ranks).for_each(|element| each(element, out)),
-        true => view.range(ranks).rev().for_each(|element| each(element, out)),
+    let mut left = ranks.start..ranks.end.min(view.len());
+    if left.len() > SHORT_WORK || write_elements(out, view, (&mut left, is_reversed), SHORT_WORK, &each) {
+        let frozen = view.freeze();
+        let parts =
+            move |out: &mut dyn Reply| write_elements(out, frozen.view(), (&mut left, is_reversed), STEP, &each);
+        leave_rest(out, LongReply::new(Box::new(parts), view.memory_bytes(), false));
+    }
+}
+
+/// Writes some of the elements that are left. Returns whether there are more.
+#[inline]
+fn write_elements(
+    out: &mut dyn Reply,
+    view: CollectionView<'_>,
+    (left, is_reversed): (&mut Range<usize>, bool),
+    most: usize,
+    each: &impl Fn(Element<'_>, &mut dyn Reply),
+) -> bool {
+    let (mut elements, mut count, mut bytes) = (view.range(left.clone()), 0, 0);
+    while count < most
+        && bytes < STEP_BYTES
+        && let Some(element) = if is_reversed { elements.next_back() } else { elements.next() }
+    {
+        each(element, out);
+        (count, bytes) = (count + 1, bytes + element.name.len() + element.value.len());
+    }
+    *left = if is_reversed { left.start..left.end - count } else { left.start + count..left.end };
+    left.start < left.end
+}
+
+fn leave_rest(out: &mut dyn Reply, rest: LongReply) {
+    if let Some(mut rest) = out.take_rest(rest) {
+        while out.pressure() != ReplyPressure::Refused && rest.write_next(out) {}
     }
 }
 
 /// Ends a reply with parts that have about so many elements in all.
-pub(super) fn reply_parts(out: &mut dyn Reply, _elements: usize, mut parts: ReplyParts) {
-    while parts(out) {}
+pub(super) fn reply_parts(out: &mut dyn Reply, elements: usize, mut parts: ReplyParts) {
+    while parts(out) {
+        if elements > SHORT_WORK || out.pressure() != ReplyPressure::None {
+            return leave_rest(out, LongReply::new(parts, elements.saturating_mul(ELEMENT_BYTES), false));
+        }
+    }
 }
 
 /// Computes a whole reply from frozen views of about so many elements.
@@ -66,27 +112,113 @@ pub(super) fn compute(
     elements: usize,
     work: impl Future<Output = Result<ReplyParts, CommandFailure>> + Send + 'static,
 ) -> Result<(), CommandFailure> {
-    finish(work).map(|parts| reply_parts(ctx.out, elements, parts))
+    let (mut work, mut computed) = (Box::pin(work), None);
+    if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {
+        return result.map(|parts| reply_parts(ctx.out, elements, parts));
+    }
+    let parts = move |out: &mut dyn Reply| {
+        computed = computed.take().or_else(|| advance(work.as_mut(), 1));
+        match &mut computed {
+            None => true,
+            Some(Ok(parts)) => parts(out),
+            Some(Err(failure)) => {
+                out.error(&failure.to_string());
+                false
+            }
+        }
+    };
+    leave_rest(ctx.out, LongReply::new(Box::new(parts), elements.saturating_mul(ELEMENT_BYTES), true));
+    Ok(())
 }
 
-/// The same, and [installs](crate::store::Store::install) a draft under a key before the reply.
+/// The same, and [installs](Store::install) a draft under a key before the reply. It pauses only for a command that
+/// [`Spec::is_prepared`] knows.
 pub(super) fn compute_and_store(
     ctx: &mut CommandContext<'_>,
     elements: usize,
     key: &[u8],
     work: impl Future<Output = Result<(CollectionDraft, ReplyParts), CommandFailure>> + Send + 'static,
 ) -> Result<(), CommandFailure> {
-    let (draft, parts) = finish(work)?;
+    let mut work = Box::pin(async move { work.await.map_err(|failure| failure.to_string()) });
+    if let Some(left) = ctx.store.dry_run() {
+        if advance(work.as_mut(), SHORT_WORK / STEP).is_none() {
+            *left = Some(work);
+        }
+        return Ok(());
+    }
+    let spec = ctx.store.is_preparing().then(|| resolve(ctx.args).ok()).flatten();
+    let name = spec.map(|spec| spec.name_of_write(ctx.args, ctx.store, ctx.now));
+    let result = name.and_then(|name| ctx.store.take_prepared(name)).unwrap_or_else(|| finish(work));
+    let (draft, parts) = result.map_err(CommandFailure::Message)?;
     ctx.store.install(key, draft, 0, ctx.now)?;
     reply_parts(ctx.out, elements, parts);
     Ok(())
 }
 
+/// Computes without a pause.
 pub(super) fn finish<T>(work: impl Future<Output = T>) -> T {
-    let mut work = pin!(work);
-    loop {
-        if let Poll::Ready(result) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            return result;
+    advance(pin!(work), usize::MAX).expect("every computation ends")
+}
+
+/// The result, if the computation ends within so many steps.
+fn advance<T>(mut work: Pin<&mut impl Future<Output = T>>, steps: usize) -> Option<T> {
+    (0..steps).find_map(|_| match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
+    })
+}
+
+#[doc(hidden)]
+impl Spec {
+    /// Whether its reply may show elements of collections, so that the length is not known before.
+    #[inline]
+    pub fn shows_elements(&self) -> bool {
+        self.id.0 >= FIRST_OF_TYPES || self.name == "dump"
+    }
+
+    /// Whether it is a write that may be computed in slices.
+    #[inline]
+    pub fn may_be_prepared(&self) -> bool {
+        self.id.0 >= FIRST_OF_TYPES
+            && self.flags.contains(Flags::WRITE)
+            && (self.name.ends_with("store")
+                || self.name.starts_with("zremrange")
+                || self.name.starts_with("xgroup|de")
+                || matches!(self.name, "lrem" | "linsert" | "spop" | "sort" | "georadius" | "georadiusbymember"))
+    }
+
+    /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and
+    /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
+    pub fn is_prepared(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> Option<bool> {
+        let run = self.run.filter(|_| self.may_be_prepared() && store.has_large_collections())?;
+        let is_short = match self.name {
+            "spop" => args.len() == 2,
+            // The name of its result would lack the keys of its patterns.
+            "sort" => args[2..].iter().any(|arg| arg.contains(&b'*')),
+            _ => false,
+        };
+        let length = |at: usize| store.large_len(store.locate(args[at]), args[at]);
+        if is_short || self.keys(args).map(length).sum::<usize>() <= SHORT_WORK {
+            return None;
         }
+        let (name, keys) =
+            (self.name_of_write(args, store, now), self.keys(args).map(|at| store.locate(args[at])).collect());
+        let mut is_ready = true;
+        // A command that panics does so again when it runs, and gets its error then.
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            let run_dry = |store: &mut Store| run(&mut CommandContext { store, args, now, out: &mut Discard, aux: 0 });
+            is_ready = store.prepare(name, keys, run_dry);
+        }));
+        Some(is_ready)
+    }
+
+    /// A hash of all that the result of a write depends on.
+    fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u128 {
+        let mut hasher = Xxh3::with_seed(store.keyspace().seed);
+        (self.id, &args[1..]).hash(&mut hasher);
+        for at in self.keys(args) {
+            store.version(store.locate(args[at]), args[at], now).map(|it| (it.hlc.0, it.node)).hash(&mut hasher);
+        }
+        hasher.digest128()
     }
 }

@@ -83,6 +83,9 @@ const fn number<const N: usize>(rows: &[Spec]) -> [Spec; N] {
     rows
 }
 
+/// The id of the first command about collections.
+pub(super) const FIRST_OF_TYPES: u16 = 168;
+
 pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
 
 #[rustfmt::skip]

@@ -42,6 +42,8 @@ const FOR_CLEARING: u64 = 256 << 10;
 pub(super) struct MemoryBounds {
     /// See [`Store::set_taken`].
     pub(super) taken: u64,
+    /// See [`Store::pooled_limit`].
+    pub(super) pooled: Option<u64>,
     /// See [`Store::share_limit`].
     pub(super) shared: Option<(u64, u64)>,
     /// `max_memory`, or the lower limit of a replica.
@@ -117,7 +119,7 @@ impl Store {
 
     /// Changes the memory limit; 0 = none.
     pub fn set_max_memory(&mut self, bytes: u64) {
-        (self.config.max_memory, self.bounds.taken) = (bytes, 0);
+        (self.config.max_memory, self.bounds.taken, self.bounds.pooled) = (bytes, 0, None);
         self.derive_limits();
         self.largest_entry = largest_entry(bytes);
         self.look_for_room();
@@ -132,7 +134,7 @@ impl Store {
 
     /// Called when one of the things has changed that the limits come from.
     pub(super) fn derive_limits(&mut self) {
-        let max = self.config.max_memory;
+        let max = self.pooled_limit();
         // Zero would mean no limit.
         let limit = if max == 0 { 0 } else { max.saturating_sub(self.bounds.taken).max(1) };
         let lower = |own: u64, shared: u64| match (own, shared) {
@@ -163,6 +165,7 @@ impl Store {
     /// Whether the memory limit is reached, even after freeing cleared tables and evicting what may be evicted.
     #[inline]
     pub fn is_full(&mut self, now: Millis) -> bool {
+        self.draw_on_pool(0);
         self.is_over(self.limit)
             && if self.eviction.is_on { !self.evict_for(0, None, now) } else { !self.make_room(self.limit) }
     }
@@ -252,6 +255,10 @@ impl Store {
     fn admit_when_full(&mut self, hash: KeyHash, key: &[u8], most: usize, now: Millis) -> Result<(), StoreError> {
         if self.disk_full {
             return self.admit_within(self.limit);
+        }
+        self.draw_on_pool(most);
+        if (self.memory_bytes() + most) as u64 <= self.limit {
+            return Ok(());
         }
         self.refuse_unless(most - BESIDES_VALUE <= self.largest_entry)?;
         let shard = self.shard_of(hash);

@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `collections/` | how values that are no strings are read and written |
 //! | `limit.rs` | whether there is room for a write |
+//! | `pool.rs` | how much of the node's memory this core may use now |
 //! | `eviction.rs` | how a full store makes room |
 //! | `tiers.rs` | which values are in memory, and which only on disk |
 //! | `uses.rs` | what counts for the hot keys, and how reads from a cache count |
@@ -44,6 +45,7 @@ mod groups;
 mod limit;
 mod merge;
 mod pages;
+mod pool;
 mod present;
 mod recording;
 mod replay;
@@ -72,10 +74,12 @@ use crate::hot::KeyHeat;
 use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use books::{Graves, Shard, grave_bytes};
+use collections::PreparedWrites;
 use databases::OtherDatabases;
 use eviction::Eviction;
 use expiry::{is_live, lives};
 use limit::MemoryBounds;
+use pool::PoolMember;
 use recording::Recordings;
 
 pub use backlog::ShardBacklog;
@@ -86,6 +90,7 @@ pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
 pub use pages::{CommittedPage, HashRange, PageObstacle};
+pub use pool::MemoryPool;
 pub use present::{CopyEnd, CopyRoom};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
@@ -242,6 +247,7 @@ pub struct Store {
     /// above their share. 0 = no limit.
     limit: u64,
     bounds: MemoryBounds,
+    pool: Option<PoolMember>,
     /// Longest value of a local write; `config.max_value` at most.
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
@@ -269,6 +275,7 @@ pub struct Store {
     is_leaderless: bool,
     /// See [`Store::offer_rehearsal`].
     rehearsed: Vec<collections::RehearsedChange>,
+    prepared: PreparedWrites,
 }
 
 impl std::fmt::Debug for Store {
@@ -310,6 +317,7 @@ impl Store {
             shards,
             limit,
             bounds: MemoryBounds::default(),
+            pool: None,
             most_brought: usize::MAX,
             eviction: Eviction::default(),
             heat: KeyHeat::new(keyspace.seed),
@@ -323,6 +331,7 @@ impl Store {
             draft: None,
             is_leaderless: false,
             rehearsed: Vec::new(),
+            prepared: PreparedWrites::default(),
         };
         store.set_eviction(eviction);
         store

@@ -12,7 +12,7 @@ impl Store {
     /// The memory limit that this store's own settings give, if any.
     #[inline]
     pub fn own_limit(&self) -> Option<u64> {
-        let max = self.config.max_memory;
+        let max = self.pooled_limit();
         // With a policy only data counts, as for any eviction.
         let taken = if self.config.eviction == EvictionPolicy::NoEviction { self.bounds.taken } else { 0 };
         // Values that can go to disk leave room for any write.

@@ -11,7 +11,7 @@ use gridkv_engine::command::Spec;
 use super::replies::Loudness;
 use super::{Backplane, Blame, CommandOutcome, ReplyMode, Session};
 use crate::budget::{FREE_BYTES, MemoryNeed};
-use crate::resp::ArgumentSpan;
+use crate::resp::{ArgumentSpan, Protocol};
 
 /// The answer to a session that asks for memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +64,11 @@ impl Session {
     /// The slot of the oldest outstanding reply.
     pub fn first_open(&self) -> Option<u32> {
         self.replies.first_open()
+    }
+
+    /// The protocol of that reply, unless the client has turned replies off.
+    pub fn first_heard(&self) -> Option<Protocol> {
+        self.replies.first_heard()
     }
 
     /// Holds these bytes until the oldest outstanding reply has come.

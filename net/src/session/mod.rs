@@ -54,7 +54,7 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
 
 use crate::budget::{FREE_BYTES, MemoryNeed};
-use crate::frame::{OF_PRIMARY, ReplyStatus};
+use crate::frame::{HAS_REST, OF_PRIMARY, ReplyStatus};
 use crate::mesh::CoreId;
 use crate::request::Request;
 use crate::resp::{
@@ -140,11 +140,9 @@ pub trait Backplane {
     fn waits(&mut self, _hash: KeyHash, _request: &Request<'_>) -> bool {
         false
     }
-    /// Whether requests may have to wait like that.
-    #[inline]
-    fn may_linger(&self) -> bool {
-        false
-    }
+    /// Leaves a slot to the core, which answers it when it has written the rest of the last reply. Called if
+    /// [`Backplane::run`] has returned [`HAS_REST`].
+    fn finish_later(&mut self, _slot: u32) {}
     /// Whether the node is part of a cluster, as reported to clients.
     fn in_cluster(&self) -> bool {
         false
@@ -1188,7 +1186,10 @@ impl Session {
             return step;
         }
         if is_call {
-            self.reply(loudness, out, |out| back.run(spec, args, protocol, out));
+            if self.reply(loudness, out, |out| back.run(spec, args, protocol, out)) == HAS_REST {
+                back.finish_later(self.replies.wait(protocol, loudness));
+                self.drain();
+            }
         } else {
             let slot = self.replies.wait(protocol, loudness);
             self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
@@ -1282,8 +1283,9 @@ impl Session {
         let writes = spec.flags.contains(Flags::WRITE);
         let asked = if self.client.is_at_core && !writes { 1 } else { back.cores() };
         let others = (0..back.cores() as u16).map(CoreId).filter(|&core| asked > 1 && core != here);
-        // No part of a write may be returned behind an earlier request, and wait for its client.
-        if (writes || back.may_overtake() || back.may_linger()) && self.replies.open() > 0 {
+        // No part of a write may be returned behind an earlier request, and wait for its client. No read may overtake
+        // a write that waits.
+        if self.replies.open() > 0 {
             return CommandOutcome::Later;
         }
         if !others.clone().all(|core| back.has_room(core)) || !self.may_send(spec) {

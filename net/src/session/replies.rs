@@ -244,6 +244,11 @@ impl ReplyQueue {
         (self.open > 0).then_some(self.first)
     }
 
+    /// The protocol of the front slot, if it waits for one reply that its client wants.
+    pub(super) fn first_heard(&self) -> Option<Protocol> {
+        if let Some(ReplySlot::One(protocol, Loudness::Heard)) = self.slots.front() { Some(*protocol) } else { None }
+    }
+
     /// Holds these bytes until the front slot is answered.
     pub(super) fn promise(&mut self, bytes: usize) {
         self.promised += if self.open > 0 { bytes } else { 0 };

@@ -87,7 +87,8 @@ impl Connections {
         let (is_tight, share) = (table.budget.is_tight(), table.share());
         let is_hog = |conn: &ClientConnection| {
             let is_refusing = conn.refusing && conn.sending > 0;
-            (is_tight && conn.memory.bytes() > share || is_refusing) && !conn.memory.is_unlimited()
+            (is_tight && conn.memory.bytes() + conn.long_reply_bytes > share || is_refusing)
+                && !conn.memory.is_unlimited()
         };
         if is_tight || now >= table.look_at_buffers {
             table.look_at_buffers = now + IDLE_BUFFERS_MS;
@@ -251,7 +252,7 @@ impl ConnectionTable {
         let ConnectionKind::Resp(session) = &conn.kind else { return };
         // Only the client can make room for replies, and it may have more to write first. Anything else that a
         // session waits for comes without the client, so little needs to be held meanwhile.
-        let lacks = conn.memory.lacks() || !conn.returned.is_empty();
+        let lacks = conn.memory.lacks() || !conn.returned.is_empty() || conn.has_long_reply;
         let for_client = session.waits_for_client(conn.out.len(), high_water) || lacks && conn.sending > 0;
         let enough = if for_client { conn.held > allowance } else { session.input_bytes() > most_waiting };
         // The shares of all clients do not fit beside the replies that they wait for.

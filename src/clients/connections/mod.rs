@@ -21,6 +21,7 @@
 
 mod admission;
 mod limits;
+mod long;
 mod returned;
 
 use std::collections::VecDeque;
@@ -63,6 +64,7 @@ use crate::{Error, config};
 use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
 use limits::{buffer_bytes, limits_of, session_limits, settle, tight};
+pub(crate) use long::UnfinishedReply;
 
 /// Larger send buffers are freed.
 pub(crate) const KEEP_BUFFER: usize = 256 << 10;
@@ -116,6 +118,9 @@ struct ClientConnection {
     /// Requests that other cores had no room for, and their bytes.
     returned: Vec<ReturnedRequest>,
     returned_bytes: usize,
+    /// Whether it has an [`UnfinishedReply`], and the bytes that those had reserved at the last look.
+    has_long_reply: bool,
+    long_reply_bytes: usize,
     /// Its part of [`Clients::names`].
     names: usize,
     /// This connection's part of [`ConnectionTable::held`].
@@ -232,6 +237,7 @@ struct ConnectionTable {
     /// Connections to close when their clients have sent the rest of a refused request, or their first bytes.
     refusing: Vec<ConnId>,
     made: VecDeque<MadeAnswer>,
+    unfinished: VecDeque<UnfinishedReply>,
     /// To be answered by tasks of the core.
     questions: Vec<Question>,
     /// The listeners for RESP clients; all others serve HTTP.
@@ -282,6 +288,7 @@ impl Connections {
             full: Vec::new(),
             refusing: Vec::new(),
             made: VecDeque::new(),
+            unfinished: VecDeque::new(),
             questions: Vec::new(),
             resp: Vec::new(),
             config_limits: limits.clone(),
@@ -370,8 +377,9 @@ impl Connections {
 
     /// The last step of a turn in which sessions run: takes the answers of tasks, and tries stalled sessions again.
     pub(crate) fn resume(&mut self, core: &CoreParts<'_>) -> bool {
+        let has_continued = !self.table.unfinished.is_empty() && self.continue_replies(core);
         let Connections { ring, table, .. } = self;
-        let work = !table.made.is_empty();
+        let work = has_continued || !table.made.is_empty();
         while let Some(MadeAnswer { conn, slot, bytes, .. }) = table.made.pop_front() {
             table.on_made(core, conn, slot, bytes);
         }
@@ -510,6 +518,8 @@ impl Connections {
             core,
             state,
             questions: &mut table.questions,
+            rest: None,
+            unfinished: &mut table.unfinished,
             limits: limits_of(session, &table.limits),
             conn: id,
             client: &conn.client,
@@ -551,6 +561,7 @@ impl Connections {
     pub(crate) fn has_work(&mut self) -> bool {
         self.ring.has_work()
             || !self.table.made.is_empty()
+            || self.can_continue_replies()
             || !self.table.marked.is_empty()
             || !self.table.out_of_time.is_empty()
             || self.links.as_ref().is_some_and(Links::has_work)
@@ -715,6 +726,8 @@ impl ConnectionTable {
                     core,
                     state,
                     questions: &mut self.questions,
+                    rest: None,
+                    unfinished: &mut self.unfinished,
                     limits: limits_of(session, limits),
                     conn: id,
                     client: &conn.client,
@@ -798,6 +811,8 @@ impl ConnectionTable {
             core,
             state,
             questions: &mut self.questions,
+            rest: None,
+            unfinished: &mut self.unfinished,
             limits,
             conn: id,
             client: &conn.client,
@@ -846,6 +861,8 @@ impl ConnectionTable {
                     core,
                     state,
                     questions: &mut self.questions,
+                    rest: None,
+                    unfinished: &mut self.unfinished,
                     limits: &self.limits,
                     conn: id,
                     client: &conn.client,
@@ -993,6 +1010,8 @@ impl ConnectionTable {
             pace: TurnPace::default(),
             returned: Vec::new(),
             returned_bytes: 0,
+            has_long_reply: false,
+            long_reply_bytes: 0,
             names: 0,
             given: 0,
             held: 0,

@@ -411,6 +411,11 @@ impl ClusterPart {
         }
     }
 
+    /// Writes of this shard that wait for a computation may get further.
+    pub(crate) fn on_prepared(&mut self, shard: gridkv_engine::hash::ShardId) {
+        self.shards.log_mut().into_iter().for_each(|log| log.on_prepared(shard));
+    }
+
     /// Lets the log run requests and write its messages. Returns whether it had any work.
     fn turn_log(&mut self, state: &mut CoreState) -> bool {
         self.begin_time = None;

@@ -30,7 +30,9 @@ impl ClusterPart {
         let (ends_solo, now) = (state.solo && !self.is_solo_in(map, *me), self.mono());
         match &mut self.waiting_map {
             Some(waiting) => waiting.news = news,
-            None if ends_solo && state.store.is_tiered() => self.waiting_map = Some(WaitingMap::new(now, news)),
+            None if ends_solo && state.cold.may_hold(&state.store) => {
+                self.waiting_map = Some(WaitingMap::new(now, news))
+            }
             None => return Some(news),
         }
         None

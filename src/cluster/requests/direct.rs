@@ -21,9 +21,10 @@ use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::hot::KeyUse;
+use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::StoreError;
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
-use gridkv_net::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, OF_PRIMARY, ReplyStatus};
+use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -92,6 +93,8 @@ struct DirectRequest {
     is_read: bool,
     memory: RequestMemory,
     split: Option<Box<SplitReply>>,
+    /// The rest of the reply that its last run on this core has made.
+    rest: Option<Box<LongReply>>,
 }
 
 impl DirectRequest {
@@ -279,7 +282,7 @@ impl DirectRequests {
         let is_client = origin.client_core(&frame.head, lent.room.here).is_some();
         let memory = RequestMemory::of_copies(lent.room.budget, is_client, frame);
         let (kind, head, bytes, begun) = (frame.kind, frame.head, frame.payload.len(), lent.since);
-        DirectRequest { origin, kind, head, payload, parts: 1, bytes, begun, is_read, memory, split: None }
+        DirectRequest { origin, kind, head, payload, parts: 1, bytes, begun, is_read, memory, split: None, rest: None }
     }
 
     /// Gives a request to the log, or else refuses or returns it.
@@ -445,6 +448,11 @@ impl DirectRequests {
         KeyHash(self.requests[token as u32 as usize].head.hash)
     }
 
+    /// Keeps the rest of a pending read's reply.
+    pub(super) fn keep_rest(&mut self, token: u64, rest: LongReply) {
+        self.requests[token as u32 as usize].rest = Some(Box::new(rest));
+    }
+
     /// Ends a request, or a part of one.
     #[inline]
     pub(super) fn finish(&mut self, ending: &mut RequestEnding<'_>, token: u64, result: Result<&[u8], RequestError>) {
@@ -564,10 +572,15 @@ impl DirectRequests {
     /// Counts and answers a request that is not pending.
     #[inline]
     fn end(&mut self, ending: &mut RequestEnding<'_>, request: DirectRequest, answer: RemoteAnswer<'_>) {
-        let DirectRequest { origin, kind, head, mut payload, begun, memory, .. } = request;
+        let DirectRequest { origin, kind, head, mut payload, begun, memory, rest, .. } = request;
+        let has_rest = answer.aux == HAS_REST && answer.status == ReplyStatus::Encoded;
+        let answer = if has_rest && rest.is_none() { error(UNREADABLE) } else { answer };
         let asked = AskedRequest { origin, kind, head: &head, payload: &payload };
         ending.replies.count(ending.metrics, ending.settings, asked, ending.since.saturating_sub(begun), answer);
         ending.replies.put(origin, &head, answer, memory.reserved);
+        if let Some(rest) = rest.filter(|_| has_rest) {
+            ending.replies.put_rest(origin, *rest);
+        }
         if payload.capacity() <= KEPT_PAYLOAD && self.spare_payloads.len() < KEPT_PAYLOADS {
             payload.clear();
             self.spare_payloads.push(payload);

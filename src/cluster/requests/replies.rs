@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use gridkv_engine::command::{self, CommandId, Spec};
+use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::Reservation;
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use gridkv_net::mesh::CoreId;
@@ -115,6 +116,13 @@ impl RequestReplies {
         }
     }
 
+    /// Adds the rest of the reply that a client has just got.
+    pub(super) fn put_rest(&mut self, origin: Origin, rest: LongReply) {
+        let replies =
+            if let Origin::Sibling(core) = origin { &mut self.siblings[core.index()] } else { &mut self.here };
+        replies.rests().push(rest);
+    }
+
     /// Whether [`RequestReplies::pass_on`] has something to do.
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
@@ -130,7 +138,7 @@ impl RequestReplies {
         for (to, replies) in (0..).map(CoreId).zip(&mut self.siblings).filter(|(_, replies)| !replies.is_empty()) {
             match state.mesh.replies(to) {
                 lane if lane.is_empty() => std::mem::swap(lane, replies),
-                lane => lane.append(replies),
+                lane => lane.append_replies(replies),
             }
             replies.clear(KEPT_BATCH);
         }

@@ -11,8 +11,10 @@ use std::time::Instant;
 use gridkv_cluster::log::{RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
 use gridkv_cluster::outbox::Failure;
+use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
+use gridkv_engine::store::Store;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
@@ -26,6 +28,7 @@ use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::Runner;
+use crate::data::terms::ReplyTerms;
 use crate::data::transaction::ShardPast;
 use crate::data::{feed, flush, scan};
 
@@ -79,6 +82,30 @@ impl RequestRunner for LogRunner<'_> {
         });
     }
 
+    fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
+        let (wall, mut is_free) = (encoding::time_of(request, wall), true);
+        encoding::with_request(request, |request| {
+            let Ok(LoggedRequest::Keyed(request, _)) = request else { return };
+            if let Request::Command(spec, args, _) = request
+                && spec.may_be_prepared()
+                && check(&request, RequestKind::Conditional, shard, store.keyspace()).is_ok()
+                && let Some(is_prepared) = spec.is_prepared(args, store, wall)
+            {
+                is_free = is_prepared;
+            } else if store.is_preparing() {
+                each_key(&request, &mut |key| is_free &= !store.waits_for_prepared(store.locate(key)));
+            }
+        });
+        is_free
+    }
+
+    fn may_be_prepared(&mut self, request: &[u8]) -> bool {
+        encoding::with_request(
+            request,
+            |request| matches!(request, Ok(LoggedRequest::Keyed(Request::Command(spec, ..), _)) if spec.may_be_prepared()),
+        )
+    }
+
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         encoding::push_error(reply, TOO_LARGE);
     }
@@ -122,7 +149,13 @@ impl LogRunner<'_> {
         let (start, (hits, misses)) = (reply.len(), run.store.take_reads());
         let mut answer = AppendedReply::new(protocol, reply);
         let mut runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
-        runner.run_logged(hash, request, past, room, &mut answer);
+        // A write's reply goes into its record, and another node's into a message.
+        let own_read = run.token.filter(|_| is_client && past.is_read);
+        let mut terms = ReplyTerms::new(is_client.then_some(self.ending.budget), own_read.is_some());
+        runner.run_logged(hash, request, past, (room, &mut terms), &mut answer);
+        if let Some((token, rest)) = own_read.zip(terms.rest) {
+            self.requests.keep_rest(token, rest);
+        }
         let AppendedReply { status, aux, .. } = answer;
         encoding::end_reply(reply, start, status, aux, run.store.take_reads());
         run.store.count_reads(hits, misses);

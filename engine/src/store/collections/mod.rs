@@ -5,11 +5,12 @@
 //! collection without elements is removed.
 //!
 //! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
-//! (`pending.rs`).
+//! (`pending.rs`); computing drafts in slices (`prepared.rs`).
 
 mod apply;
 mod expiry;
 mod pending;
+mod prepared;
 mod rehearsal;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ use crate::record::Meta;
 
 pub(super) use expiry::FieldDeadlines;
 pub use pending::PendingCollections;
+pub(super) use prepared::PreparedWrites;
 pub use rehearsal::ChangeRehearsal;
 pub(super) use rehearsal::RehearsedChange;
 pub use writer::CollectionWriter;
@@ -150,6 +152,20 @@ impl Store {
         let BackendDispatch::InMemory(tables) = &self.backend else { return None };
         let record = tables.record(hash, key)?;
         Some((tables.view(self.shard_of(hash), record)?, record.meta()))
+    }
+
+    /// The number of elements of a key, if it is a tree of this store; otherwise 0.
+    pub(crate) fn large_len(&mut self, hash: KeyHash, key: &[u8]) -> usize {
+        if !self.owns(hash) || self.is_cold(hash, key) {
+            return 0;
+        }
+        self.raw_collection(hash, key).filter(|(view, _)| !view.is_packed()).map_or(0, |(view, _)| view.len())
+    }
+
+    /// Whether any collection is a tree.
+    #[inline]
+    pub fn has_large_collections(&self) -> bool {
+        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.large.bytes > 0)
     }
 
     /// The live collection under a key; counts as a hit or a miss.

@@ -1,0 +1,143 @@
+//! Writes that are computed ahead, in slices, while their requests wait: `SUNIONSTORE` of large sets, and the like.
+//!
+//! ```text
+//!   dry run: the command runs, no write succeeds, and its computation is kept here ─▶ steps ─▶ ready
+//!   the command runs again, and takes the result instead of computing it
+//! ```
+//!
+//! A result is only a cache. It is named by the command's arguments and the versions of its keys, so a command that
+//! finds none, for whatever reason, computes at once and is as right. The driver holds other writes of those keys
+//! back, so that it does find one.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use crate::Millis;
+use crate::collection::CollectionDraft;
+use crate::hash::{KeyHash, ShardId};
+use crate::reply::ReplyParts;
+use crate::store::Store;
+
+/// Most writes of a core that are prepared at once. Their results are in no limit until they are installed.
+const MOST_PREPARED: usize = 2;
+/// How long a result waits for its request, which may have been given up.
+const KEPT_MS: Millis = 200;
+
+/// The collection to store and the reply, or the text of an error.
+pub(crate) type ComputedWrite = Result<(CollectionDraft, ReplyParts), String>;
+pub(crate) type WriteComputation = Pin<Box<dyn Future<Output = ComputedWrite>>>;
+
+struct PreparedWrite {
+    name: u128,
+    keys: Vec<KeyHash>,
+    /// `None` when it has ended. After a panic there is no result.
+    computation: Option<WriteComputation>,
+    result: Option<ComputedWrite>,
+    stepped_at: Millis,
+}
+
+/// See the file's head.
+#[derive(Default)]
+pub(in crate::store) struct PreparedWrites {
+    writes: Vec<PreparedWrite>,
+    /// During a dry run: the computation that the command has left.
+    dry_run: Option<Option<WriteComputation>>,
+    /// Shards whose requests wait for a write here, or for a place.
+    waiting: Vec<ShardId>,
+    /// Whether such a request may get further now.
+    has_news: bool,
+}
+
+/// Takes back what a dry run has set and counted, also after a panic.
+struct DryRun<'a> {
+    store: &'a mut Store,
+    before: (bool, u64, [u64; 4]),
+}
+
+impl Drop for DryRun<'_> {
+    fn drop(&mut self) {
+        let Store { disk_full, removal_room, stats, reads, prepared, .. } = &mut *self.store;
+        (*disk_full, *removal_room, [stats.refused, stats.refused_by_disk, reads.hits, reads.misses]) = self.before;
+        prepared.dry_run = None;
+    }
+}
+
+impl Store {
+    /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command.
+    pub(crate) fn prepare(&mut self, name: u128, keys: Vec<KeyHash>, run_dry: impl FnOnce(&mut Store)) -> bool {
+        let shard = self.shard_of(keys[0]);
+        match self.prepared.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
+            Some(true) => return true,
+            Some(false) => {}
+            None if keys.iter().any(|hash| self.waits_for_prepared(*hash)) => {}
+            None => {
+                let counts = [self.stats.refused, self.stats.refused_by_disk, self.reads.hits, self.reads.misses];
+                let dry_run = DryRun { before: (self.disk_full, self.removal_room, counts), store: self };
+                let store = &mut *dry_run.store;
+                // Every write and every removal checks one of these.
+                (store.disk_full, store.removal_room, store.prepared.dry_run) = (true, 0, Some(None));
+                run_dry(store);
+                let computation @ Some(_) = store.prepared.dry_run.take().flatten() else { return true };
+                if store.prepared.writes.len() < MOST_PREPARED {
+                    store.prepared.writes.push(PreparedWrite { name, keys, computation, result: None, stepped_at: 0 });
+                }
+            }
+        }
+        self.note_waiting(shard);
+        false
+    }
+
+    fn note_waiting(&mut self, shard: ShardId) {
+        if !self.prepared.waiting.contains(&shard) {
+            self.prepared.waiting.push(shard);
+        }
+    }
+
+    /// During a dry run: where the command leaves its computation.
+    pub(crate) fn dry_run(&mut self) -> Option<&mut Option<WriteComputation>> {
+        self.prepared.dry_run.as_mut()
+    }
+
+    pub(crate) fn take_prepared(&mut self, name: u128) -> Option<ComputedWrite> {
+        let at = self.prepared.writes.iter().position(|write| write.name == name && write.computation.is_none())?;
+        self.prepared.has_news = true;
+        self.prepared.writes.remove(at).result
+    }
+
+    /// Whether a write of this key would spoil a prepared one. If so, [`Store::take_unblocked`] will name its shard.
+    pub fn waits_for_prepared(&mut self, hash: KeyHash) -> bool {
+        let waits = self.prepared.writes.iter().any(|write| write.keys.contains(&hash));
+        if waits {
+            self.note_waiting(self.shard_of(hash));
+        }
+        waits
+    }
+
+    /// Whether [`Store::step_prepared`] or [`Store::take_unblocked`] has something to do, now or soon.
+    #[inline]
+    pub fn is_preparing(&self) -> bool {
+        !self.prepared.writes.is_empty() || self.prepared.has_news
+    }
+
+    /// Takes each computation some microseconds further. Returns whether any goes on.
+    pub fn step_prepared(&mut self, now: Millis) -> bool {
+        let PreparedWrites { writes, has_news, .. } = &mut self.prepared;
+        for write in writes.iter_mut() {
+            let Some(mut computation) = write.computation.take() else { continue };
+            let had_news = std::mem::replace(has_news, true);
+            write.stepped_at = now;
+            match computation.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(result) => write.result = Some(result),
+                Poll::Pending => (write.computation, *has_news) = (Some(computation), had_news),
+            }
+        }
+        *has_news |= writes.extract_if(.., |write| now.abs_diff(write.stepped_at) > KEPT_MS).count() > 0;
+        writes.iter().any(|write| write.computation.is_some())
+    }
+
+    /// The shards whose waiting writes should be tried again.
+    pub fn take_unblocked(&mut self) -> Vec<ShardId> {
+        let PreparedWrites { waiting, has_news, .. } = &mut self.prepared;
+        if std::mem::take(has_news) { std::mem::take(waiting) } else { Vec::new() }
+    }
+}

@@ -1,0 +1,162 @@
+//! Long replies: the client's core computes and encodes them from frozen views, in slices, as the socket drains.
+//!
+//! The slot of such a reply stays open until its end, and its session begins nothing new meanwhile.
+//!
+//! A computation begins when the memory for clients has room for its result. A view costs nothing at first, but keeps
+//! what later writes replace. So it counts as its client's memory once it has waited [`FREE_LOOKS`] times for that
+//! client, which is closed if there is no room. Either counts for a quarter of that memory at most, so that a
+//! collection of any size can be read.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Instant;
+
+use gridkv_engine::Millis;
+use gridkv_engine::reply::LongReply;
+use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
+use gridkv_net::resp::Writer;
+use gridkv_net::ring::ConnId;
+
+use super::limits::settle;
+use super::{ClientConnection, ConnectionKind, Connections, live, mark};
+use crate::clients::CoreParts;
+use crate::data::pace::LONG_WORK_SLICE;
+use crate::data::terms::{PIECE, ReplyTerms};
+use crate::error::PANIC_REPLY;
+
+/// Looks of the background task, which takes ten in a second.
+const FREE_LOOKS: u8 = 10;
+
+/// A reply that is not written to its end.
+pub(crate) struct UnfinishedReply {
+    conn: ConnId,
+    slot: u32,
+    /// What the owner of the key has written of it.
+    head: Vec<u8>,
+    rest: LongReply,
+    reserved: Reservation,
+    /// How often its client was seen with unread output.
+    looks: u8,
+}
+
+impl UnfinishedReply {
+    pub(crate) fn new(conn: ConnId, slot: u32, rest: LongReply) -> UnfinishedReply {
+        UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved: Reservation::default(), looks: 0 }
+    }
+
+    /// The memory that it has not reserved.
+    fn need(&self, budget: &ClientBudget) -> Option<MemoryNeed> {
+        (self.reserved.bytes() == 0).then(|| MemoryNeed::of(self.rest.held_bytes().min(budget.limit() / 4)))
+    }
+
+    fn can_go_on(&self, conn: &ClientConnection, budget: &ClientBudget) -> bool {
+        let has_room = |need| !self.rest.is_computed() || budget.has_room(&self.reserved, need, Urgency::Next);
+        matches!(&conn.kind, ConnectionKind::Resp(session) if session.first_open() == Some(self.slot))
+            && conn.out.len() < PIECE
+            && self.need(budget).is_none_or(has_room)
+    }
+}
+
+impl Connections {
+    /// Takes the answer of a key's owner, of which `head` is written.
+    pub(crate) fn answer_in_part(&mut self, conn: u64, slot: u32, head: &[u8], rest: LongReply) {
+        let id = ConnId::from_bits(conn);
+        if let Some(ClientConnection { kind: ConnectionKind::Resp(session), .. }) = live(&mut self.table.conns, id) {
+            session.drain();
+            self.table
+                .unfinished
+                .push_back(UnfinishedReply { head: head.to_vec(), ..UnfinishedReply::new(id, slot, rest) });
+        }
+    }
+
+    pub(super) fn can_continue_replies(&mut self) -> bool {
+        let table = &mut self.table;
+        table
+            .unfinished
+            .iter()
+            .any(|it| live(&mut table.conns, it.conn).is_none_or(|conn| it.can_go_on(conn, &table.budget)))
+    }
+
+    /// Works on the long replies in turn, for one slice. Returns whether any got further.
+    #[inline(never)]
+    pub(super) fn continue_replies(&mut self, core: &CoreParts<'_>) -> bool {
+        let Connections { ring, table, .. } = self;
+        let (until, mut any) = (Instant::now() + LONG_WORK_SLICE, false);
+        for _ in 0..table.unfinished.len() {
+            let Some(mut reply) = table.unfinished.pop_front() else { break };
+            let Some(conn) = live(&mut table.conns, reply.conn) else { continue };
+            conn.has_long_reply = true;
+            let need = reply.need(&table.budget).filter(|_| reply.rest.is_computed());
+            if !reply.can_go_on(conn, &table.budget)
+                || need.is_some_and(|need| !table.budget.grant(&mut reply.reserved, need, Urgency::Next))
+            {
+                table.unfinished.push_back(reply);
+                continue;
+            }
+            let mut terms = ReplyTerms::new(Some(&table.budget), false);
+            let written = catch_unwind(AssertUnwindSafe(|| write_slice(&mut reply, conn, &mut terms, until)));
+            core.state.borrow_mut().metrics.panics += u64::from(written.is_err());
+            (any, conn.client.last_active) = (true, core.state.borrow().now);
+            settle(&mut table.held, conn);
+            mark(&mut table.marked, conn);
+            match written.unwrap_or_else(|_| Err(PANIC_REPLY.to_owned())) {
+                Ok(true) => table.unfinished.push_back(reply),
+                Ok(false) => {
+                    (conn.has_long_reply, conn.long_reply_bytes) = (false, 0);
+                    table.on_made(core, reply.conn, reply.slot, Vec::new());
+                }
+                Err(why) => {
+                    if let Some(left_out) = table.greedy.due(conn.client.last_active) {
+                        tracing::warn!(client = %conn.client.addr, why, left_out, "closed a client within a long reply");
+                    }
+                    ring.close(reply.conn);
+                }
+            }
+            if Instant::now() >= until {
+                break;
+            }
+        }
+        any
+    }
+
+    /// Charges slow clients for their views. Returns whether a turn may have work.
+    pub(crate) fn close_slow_readers(&mut self, now: Millis) -> bool {
+        let Connections { ring, table, .. } = self;
+        for reply in &table.unfinished {
+            live(&mut table.conns, reply.conn).into_iter().for_each(|conn| conn.long_reply_bytes = 0);
+        }
+        for reply in &mut table.unfinished {
+            let Some(conn) = live(&mut table.conns, reply.conn).filter(|conn| conn.sending > 0) else { continue };
+            conn.long_reply_bytes += reply.reserved.bytes();
+            reply.looks = reply.looks.saturating_add(u8::from(conn.out.len() >= PIECE));
+            // Its client may have more to write before it reads.
+            mark(&mut table.marked, conn);
+            let Some(need) = reply.need(&table.budget).filter(|_| reply.looks >= FREE_LOOKS) else { continue };
+            if !table.budget.grant(&mut reply.reserved, need, Urgency::Next) {
+                if let Some(left_out) = table.greedy.due(now) {
+                    let (client, setting) = (&conn.client.addr, "maxmemory_clients");
+                    tracing::warn!(%client, setting, left_out, "closed a client that reads a large collection slowly");
+                }
+                ring.close(reply.conn);
+            }
+        }
+        !table.unfinished.is_empty()
+    }
+}
+
+/// Returns whether there is more, or why the reply cannot be ended.
+fn write_slice(
+    reply: &mut UnfinishedReply,
+    conn: &mut ClientConnection,
+    terms: &mut ReplyTerms<'_>,
+    until: Instant,
+) -> Result<bool, String> {
+    let ConnectionKind::Resp(session) = &conn.kind else { return Ok(false) };
+    let Some(protocol) = session.first_heard() else { return Ok(false) };
+    conn.out.extend_from_slice(&std::mem::take(&mut reply.head));
+    while terms.write(&mut Writer::new(protocol, &mut conn.out), true, |out| reply.rest.write_next(out))? {
+        if conn.out.len() >= PIECE || Instant::now() >= until {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,139 @@
+//! The terms for a reply about a collection, whose size nobody knows before it is written.
+//!
+//! Its memory is granted while it grows. A read that gets none is refused. A write has happened by then, and shows only
+//! data that was stored, so it goes on. Where the client's connection can take it, the rest of a long reply is not
+//! written at all, but left as a [`LongReply`].
+//!
+//! Not here: replies about strings ([`crate::data::room`]), and sending the rest (`clients/connections/long.rs`).
+
+use std::sync::Arc;
+
+use gridkv_engine::reply::{LongReply, Reply, ReplyPressure};
+use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
+
+/// So many bytes are written in one piece, and without a grant: a core writes one reply at a time.
+pub(crate) const PIECE: usize = 64 << 10;
+/// Bytes of a part besides its value, about.
+const FRAMING: usize = 12;
+
+/// See the file's head. By default a reply is written whole, however long.
+#[derive(Default)]
+pub(crate) struct ReplyTerms<'a> {
+    budget: Option<&'a Arc<ClientBudget>>,
+    takes_rest: bool,
+    /// Of all replies under these terms.
+    written: usize,
+    granted: Reservation,
+    pub(crate) rest: Option<LongReply>,
+}
+
+impl<'a> ReplyTerms<'a> {
+    #[inline]
+    pub(crate) fn new(budget: Option<&'a Arc<ClientBudget>>, takes_rest: bool) -> ReplyTerms<'a> {
+        ReplyTerms { budget, takes_rest, ..ReplyTerms::default() }
+    }
+
+    /// Lets `write` reply under these terms.
+    ///
+    /// # Errors
+    /// The text for the client, if the reply `may_fail` and is cut short.
+    #[inline]
+    pub(crate) fn write<T>(
+        &mut self,
+        out: &mut dyn Reply,
+        may_fail: bool,
+        write: impl FnOnce(&mut dyn Reply) -> T,
+    ) -> Result<T, String> {
+        let before = self.written;
+        let mut reply = ReplyOnTerms { out, terms: self, may_fail, refusal: None };
+        let result = write(&mut reply);
+        let Some(refusal) = reply.refusal else { return Ok(result) };
+        (self.written, self.rest) = (before, None);
+        Err(refusal)
+    }
+}
+
+struct ReplyOnTerms<'a, 'b> {
+    out: &'a mut dyn Reply,
+    terms: &'a mut ReplyTerms<'b>,
+    may_fail: bool,
+    refusal: Option<String>,
+}
+
+impl ReplyOnTerms<'_, '_> {
+    #[inline(always)]
+    fn part(&mut self, bytes: usize, write: impl FnOnce(&mut dyn Reply)) {
+        self.terms.written += bytes + FRAMING;
+        if self.terms.written <= PIECE + self.terms.granted.bytes() || self.make_room(bytes) {
+            write(self.out);
+        }
+    }
+
+    #[cold]
+    fn make_room(&mut self, bytes: usize) -> bool {
+        let ReplyTerms { budget: Some(budget), written, granted, .. } = self.terms else { return true };
+        let missing = *written - granted.bytes();
+        let need = if bytes > *written / 2 { MemoryNeed::of_value(missing) } else { MemoryNeed::of(missing) };
+        if !self.may_fail {
+            budget.count(granted, *written);
+        } else if self.refusal.is_none() && !budget.grant(granted, need, Urgency::Next) {
+            self.refusal = Some(budget.refusal(granted, need));
+        }
+        self.refusal.is_none()
+    }
+}
+
+impl Reply for ReplyOnTerms<'_, '_> {
+    fn simple(&mut self, text: &str) {
+        self.part(text.len(), |out| out.simple(text));
+    }
+    fn error(&mut self, text: &str) {
+        self.part(text.len(), |out| out.error(text));
+    }
+    fn integer(&mut self, value: i64) {
+        self.part(0, |out| out.integer(value));
+    }
+    fn bulk(&mut self, value: &[u8]) {
+        self.part(value.len(), |out| out.bulk(value));
+    }
+    fn null(&mut self) {
+        self.part(0, |out| out.null());
+    }
+    fn null_array(&mut self) {
+        self.part(0, |out| out.null_array());
+    }
+    fn array(&mut self, len: usize) {
+        self.part(0, |out| out.array(len));
+    }
+    fn map(&mut self, len: usize) {
+        self.part(0, |out| out.map(len));
+    }
+    fn set(&mut self, len: usize) {
+        self.part(0, |out| out.set(len));
+    }
+    fn double(&mut self, value: f64) {
+        self.part(FRAMING, |out| out.double(value));
+    }
+    fn decimal(&mut self, digits: &str) {
+        self.part(digits.len(), |out| out.decimal(digits));
+    }
+    fn boolean(&mut self, value: bool) {
+        self.part(0, |out| out.boolean(value));
+    }
+    fn verbatim(&mut self, text: &str) {
+        self.part(text.len(), |out| out.verbatim(text));
+    }
+    fn is_resp3(&self) -> bool {
+        self.out.is_resp3()
+    }
+    fn pressure(&self) -> ReplyPressure {
+        match self.refusal {
+            Some(_) => ReplyPressure::Refused,
+            None if self.terms.written > PIECE => ReplyPressure::Enough,
+            None => ReplyPressure::None,
+        }
+    }
+    fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
+        if self.terms.takes_rest { self.terms.rest.replace(rest) } else { Some(rest) }
+    }
+}
