@@ -96,7 +96,7 @@ impl IncomingRequests {
             })
     }
 
-    /// Runs requests in their order, until one must wait.
+    /// Runs requests in their order, until one must wait. Reads pass writes that wait for a computation.
     #[inline]
     pub(super) fn turn(
         &mut self,
@@ -105,12 +105,14 @@ impl IncomingRequests {
         mut primary: Option<&mut Primary>,
         runner: &mut impl RequestRunner,
     ) {
-        while let Some(next) = self.queue.front() {
+        let mut held = 0;
+        while let Some(next) = self.queue.get(held) {
+            let is_write = next.asks.is_ok_and(|request| request.kind != RequestKind::Read);
             let asks = next.asks.map(|request| Forward { bytes: &next.bytes, ..request });
             let is_over = next.expires_at <= cx.now.mono
                 || asks.is_ok_and(|request| read_alone(cx, copy, runner, next, &request))
                 || match (&mut primary, asks) {
-                    _ if next.term > cx.term => false,
+                    _ if next.term > cx.term || is_write && held > 0 => false,
                     (Some(primary), Ok(request)) => primary.serve(cx, copy, runner, (next.from, None), &request),
                     (Some(primary), Err(round)) => {
                         primary.on_where(cx, copy, next.from, round);
@@ -118,10 +120,13 @@ impl IncomingRequests {
                     }
                     (None, _) => cx.placement().primary != cx.view.me,
                 };
-            if !is_over {
+            if !is_over && is_write && cx.store.is_preparing() {
+                held += 1;
+                continue;
+            } else if !is_over {
                 return;
             }
-            let request = self.queue.pop_front().expect("seen just now");
+            let request = self.queue.remove(held).expect("seen just now");
             self.bytes -= request.size();
             cx.core.recycle(request.bytes);
         }
