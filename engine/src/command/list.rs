@@ -1,5 +1,5 @@
-//! Commands on lists. Pushing, popping, trimming and access by index take logarithmic time. A search for an item works on
-//! a frozen view, and can pause.
+//! Commands on lists. Pushing, popping, trimming and access by index take logarithmic time. A search for an item works
+//! on a frozen view, and can pause.
 //!
 //! Not here: commands that wait for an item.
 

@@ -30,10 +30,10 @@ const REFUSING: [(&str, &str); 4] = [
 
 /// Lines that do to a collection what they do to a string.
 const INDIFFERENT: &str = "set k v, set k v NX, set k v XX KEEPTTL, setnx k v, setex k 9 v, psetex k 9 v, mset k v, \
-    msetnx k v, msetex 1 k v NX, msetex 1 k v XX KEEPTTL, bitop NOT k own, delex k, del k, unlink k, exists k, touch k, \
+    msetnx k v, msetex 1 k v NX, msetex 1 k v XX KEEPTTL, bitop NOT k own, delex k, del k, unlink k, exists k, \
     type k, rename k own, rename own k, renamenx k new, renamenx own k, copy k new, copy k own, copy k own REPLACE, \
     copy own k REPLACE, move k new, expire k 9, pexpire k 0, expireat k 9000, pexpireat k 9, ttl k, pttl k, \
-    expiretime k, pexpiretime k, persist k, object refcount k, object idletime k, object freq k";
+    expiretime k, pexpiretime k, persist k, touch k, object refcount k, object idletime k, object freq k";
 
 /// Tested below, or in their own files.
 const PARTICULAR: &str = "mget, lcs, object encoding, memory usage, dump, restore, sort, sort_ro";

@@ -158,8 +158,11 @@ mod tests {
         assert_eq!(store.sweep(99, 64), Swept::default());
         assert!(store.sweep(100, 64).more);
         assert_eq!(stored_fields(&mut store), 3005 - REMOVED_AT_ONCE);
-        // Some of these are behind the walk's position.
-        (0..200).for_each(|n| add(&mut store, format!("{{t}}{n}").as_bytes(), 2, 150 + n % 2 * 100));
+        // The walk has passed the keys that get the next deadline.
+        let keys = (0..10_000).map(|n| format!("{{t}}{n}").into_bytes());
+        let (passed, ahead): (Vec<_>, Vec<_>) = keys.partition(|key| store.locate(key) < store.locate(KEY));
+        passed[..100].iter().for_each(|key| add(&mut store, key, 2, 150));
+        ahead[..100].iter().for_each(|key| add(&mut store, key, 2, 250));
         assert_eq!((swept(&mut store, 100), store.len()), (5, 201));
         assert_eq!((swept(&mut store, 150), store.len()), (5, 101));
         assert_eq!((swept(&mut store, 200), store.len()), (0, 100));
