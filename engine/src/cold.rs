@@ -12,8 +12,8 @@
 //! Pure. Not here: files ([`crate::disk`]), and which values leave memory ([`crate::evict`]).
 
 use crate::Millis;
-use crate::collection::CollectionKind;
 use crate::hlc::Version;
+use crate::kind::CollectionKind;
 
 /// Values shorter than this stay in memory, because a record without its value would hardly be smaller.
 pub const LEAST_COLD: usize = 64;

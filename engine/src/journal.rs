@@ -36,9 +36,9 @@ use std::rc::Rc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::cold::{ColdPlace, ColdShape};
-use crate::collection::CollectionChange;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
+use crate::kind::CollectionKind;
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
 // Deprecated names, which programs of a release may use.
@@ -57,8 +57,10 @@ const TOMBSTONE: u8 = 2;
 /// The kind of a note.
 const NOTE: u8 = 10;
 const EDITS: u8 = 11;
-/// A `Patch` at this offset, which no string has, is a [`CollectionChange`]. The released enum can gain no variant.
+/// A `Patch` at this offset, which no string has, is a `CollectionChange`. The released enum can gain no variant.
 pub const OF_COLLECTION: u32 = u32::MAX;
+/// Its bytes before the edits. The first is the kind.
+pub(crate) const CHANGE_HEAD: usize = 11;
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -310,9 +312,10 @@ impl<'a> Changes<'a> {
                     1 => JournalChange::Put { key, value: bytes, meta },
                     _ if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
                     2 => JournalChange::Meta { key, meta },
-                    EDITS => Some(CollectionChange::record(key, bytes, meta))
-                        .filter(|record| CollectionChange::of(record).is_some())
-                        .ok_or(MalformedChange("its type is unknown"))?,
+                    EDITS if len >= CHANGE_HEAD && CollectionKind::from_number(bytes[0]).is_some() => {
+                        JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta }
+                    }
+                    EDITS => return Err(MalformedChange("its type is unknown")),
                     _ if at == OF_COLLECTION => return Err(MalformedChange("it begins behind any value")),
                     _ => JournalChange::Patch { key, at, bytes, meta },
                 }
@@ -473,7 +476,7 @@ impl Journal {
         }
     }
 
-    /// [`Journal::note`] for a [`CollectionChange`].
+    /// [`Journal::note`] for a `CollectionChange`.
     #[inline]
     pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
         self.has_collections.set(true);

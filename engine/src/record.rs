@@ -25,8 +25,8 @@ use std::ptr::NonNull;
 use crate::Millis;
 use crate::arena::{self, Arena, block_size};
 use crate::cold::{ColdPlace, ColdShape};
-use crate::collection::CollectionKind;
 use crate::hlc::{Hlc, Version};
+use crate::kind::CollectionKind;
 
 /// Longest key, in bytes.
 pub const MAX_KEY_LEN: usize = u16::MAX as usize;

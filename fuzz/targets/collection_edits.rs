@@ -1,4 +1,5 @@
-//! Edits of collections, as a primary or a file may send them: they are applied or refused, and leave a whole collection.
+//! Edits of collections, as a primary or a file may send them: they are applied or refused, and leave a whole
+//! collection.
 //!
 //! The input is a kind, a number of elements to begin with, and changes: each a length and so many bytes of edits. A
 //! replica that rehearses them in slices, and a store that reads the pages of the result, have the same elements.

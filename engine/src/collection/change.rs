@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Edits are not absolute, so a change names the version that it builds on, its *base*, and applies to no other. That
-//! lets a log follow a snapshot that already has some of its changes. The base zero is an empty collection, whatever the
-//! key holds.
+//! lets a log follow a snapshot that already has some of its changes. The base zero is an empty collection, whatever
+//! the key holds.
 //!
 //! A whole collection is a chain of such changes, its *pages*. Only the last gives it its true version, so a part is
 //! never taken for the whole.
@@ -21,8 +21,7 @@ use crate::hlc::{Hlc, Version};
 use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
 use crate::record::Meta;
 
-/// Bytes of a change before its edits.
-pub(super) const CHANGE_HEAD: usize = 11;
+pub(super) use crate::journal::CHANGE_HEAD;
 
 pub(super) fn head(kind: CollectionKind, base: Version) -> [u8; CHANGE_HEAD] {
     let mut head = [kind as u8; CHANGE_HEAD];

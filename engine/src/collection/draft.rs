@@ -190,7 +190,8 @@ impl CollectionDraft {
         self.note(CollectionEdit::Insert(rank, Element::plain(item)));
     }
 
-    /// Removes the elements of these ranks. That takes logarithmic time, but in a part of a sorted set for each element.
+    /// Removes the elements of these ranks. That takes logarithmic time, but in a part of a sorted set for each
+    /// element.
     ///
     /// # Panics
     /// In a hash or a set, whose ranks differ between replicas; or beyond the end.

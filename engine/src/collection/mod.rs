@@ -33,13 +33,14 @@ mod view;
 
 use std::ops::Range;
 
-use crate::command::number::parse_i64;
+use crate::integer::parse_i64;
 use leaf::Leaf;
 use tree::{Tree, TreeOrder, TreePlace};
 
+pub use crate::kind::CollectionKind;
 pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
-pub use element::{CollectionKind, Element};
+pub use element::Element;
 pub(crate) use leaf::LeafView;
 pub use tree::DroppedNodes;
 pub use view::{CollectionView, Elements};

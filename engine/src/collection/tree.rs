@@ -1,7 +1,7 @@
 //! A counted copy-on-write B+ tree of leaves.
 //!
-//! Each branch knows the elements, the bytes and the earliest deadline below it. So ranks, the use of memory and expired
-//! fields cost one descent. A change copies the nodes on its path if a clone shares them.
+//! Each branch knows the elements, the bytes and the earliest deadline below it. So ranks, the use of memory and
+//! expired fields cost one descent. A change copies the nodes on its path if a clone shares them.
 //!
 //! Invariants ([`Tree::invariants`]): all leaves have one depth, and only the root may be empty. In hashed order a
 //! branch's key is the lowest hash that goes there, except in the first branch, which takes lower ones too; equal

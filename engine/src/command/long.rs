@@ -1,7 +1,7 @@
 //! Commands whose work grows with a collection. They work on frozen views, in a form that can pause.
 //!
-//! A read leaves the rest of its work to its client's connection, as a [`LongReply`]. A write is computed before it runs
-//! (`store/collections/prepared.rs`). Where neither is possible, as in a transaction, the work is done at once.
+//! A read leaves the rest of its work to its client's connection, as a [`LongReply`]. A write is computed before it
+//! runs (`store/collections/prepared.rs`). Where neither is possible, as in a transaction, the work is done at once.
 //!
 //! The functions here are the last thing that a command calls: it writes nothing after them.
 

@@ -100,10 +100,10 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
-        encoding::with_request(
-            request,
-            |request| matches!(request, Ok(LoggedRequest::Keyed(Request::Command(spec, ..), _)) if spec.may_be_prepared()),
-        )
+        encoding::with_request(request, |request| match request {
+            Ok(LoggedRequest::Keyed(Request::Command(spec, ..), _)) => spec.may_be_prepared(),
+            _ => false,
+        })
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {

@@ -9,7 +9,7 @@ mod tests;
 
 use super::CommandContext;
 use super::failure::{CommandFailure, or_error};
-use super::sorted_set::{AddOptions, float, is, reply_scores};
+use super::sorted_set::{MemberOptions, float, is, reply_scores};
 use crate::collection::CollectionKind::SortedSet;
 use crate::reply::Reply;
 use crate::store::Growth;
@@ -45,7 +45,7 @@ fn write_position(out: &mut dyn Reply, score: f64) {
 pub(super) fn geoadd(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let mut args = &ctx.args[2..];
-        let options = AddOptions::take(&mut args, false);
+        let options = MemberOptions::take(&mut args, false);
         let (places, rest) = args.as_chunks();
         if places.is_empty() || !rest.is_empty() || options.only_new && options.only_known {
             return Err(CommandFailure::SYNTAX);

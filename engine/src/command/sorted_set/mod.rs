@@ -81,7 +81,7 @@ impl MemberListing {
 
 /// The options of ZADD and GEOADD.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct AddOptions {
+pub(super) struct MemberOptions {
     pub(super) only_new: bool,
     pub(super) only_known: bool,
     only_greater: bool,
@@ -90,11 +90,11 @@ pub(super) struct AddOptions {
     increments: bool,
 }
 
-impl AddOptions {
+impl MemberOptions {
     /// Takes options from the front of `args`: GT, LT and INCR only if the command `has_scores`.
     #[inline]
-    pub(super) fn take(args: &mut &[&[u8]], has_scores: bool) -> AddOptions {
-        let mut options = AddOptions::default();
+    pub(super) fn take(args: &mut &[&[u8]], has_scores: bool) -> MemberOptions {
+        let mut options = MemberOptions::default();
         while let [word, rest @ ..] = *args {
             match word {
                 _ if is(word, "nx") => options.only_new = true,
@@ -139,7 +139,7 @@ pub(super) fn zincrby(ctx: &mut CommandContext<'_>) {
 
 fn add(ctx: &mut CommandContext<'_>, increments: bool) -> Result<(), CommandFailure> {
     let mut args = &ctx.args[2..];
-    let options = AddOptions::take(&mut args, true);
+    let options = MemberOptions::take(&mut args, true);
     let ([[score, name], others @ ..], []) = args.as_chunks() else { return Err(CommandFailure::SYNTAX) };
     if options.only_new && options.only_known {
         return Err(CommandFailure::Text("ERR XX and NX options at the same time are not compatible"));

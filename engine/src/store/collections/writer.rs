@@ -19,8 +19,8 @@ pub(super) struct LentDraft {
     pub(super) spare: Option<Collection>,
 }
 
-/// The collection of a key, as a [`CollectionDraft`]; empty if there is none. Dropping it stores the edits, also after a
-/// panic, so memory and log never differ.
+/// The collection of a key, as a [`CollectionDraft`]; empty if there is none. Dropping it stores the edits, also after
+/// a panic, so memory and log never differ.
 #[derive(Debug)]
 pub struct CollectionWriter<'a> {
     store: &'a mut Store,
