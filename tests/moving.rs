@@ -7,6 +7,8 @@ mod judge;
 #[path = "moving/stream.rs"]
 mod stream;
 mod support;
+#[path = "moving/types.rs"]
+mod types;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,18 +39,17 @@ fn info(client: &mut Client, field: &str) -> Option<String> {
 
 #[test]
 fn snapshots_of_four_servers_are_imported() {
-    for (name, functions) in [
-        ("redis-6.2.rdb", ""),
-        ("redis-7.0.rdb", "1 function libraries, "),
-        ("valkey-9.1.rdb", "1 function libraries, "),
+    for (name, end) in [
+        ("redis-6.2.rdb", " s\n"),
+        ("redis-7.0.rdb", "left out: 1 function libraries\n"),
+        ("valkey-9.1.rdb", "left out: 1 function libraries\n"),
     ] {
         let node = Node::with_cores(2);
         let output = import(&golden(name), &node);
         assert!(output.status.success(), "{}", text(&output.stderr));
         let said = text(&output.stdout);
-        assert!(said.starts_with("8 strings were imported from "), "{said}");
-        let left_out = format!("left out: {functions}1 hashes, 1 lists, 2 sets, 1 sorted sets, 1 streams\n");
-        assert!(said.ends_with(&left_out), "{said}");
+        assert!(said.starts_with("8 strings and 6 collections were imported from "), "{said}");
+        assert!(said.ends_with(end), "{said}");
         let mut client = node.connect();
         for (line, reply) in [
             ("GET plain", Reply::bulk("hello")),
@@ -57,7 +58,7 @@ fn snapshots_of_four_servers_are_imported() {
             ("GET empty", Reply::bulk("")),
             ("PEXPIRETIME timed", Reply::Integer(4_102_444_800_000)),
             ("PEXPIRETIME plain", Reply::Integer(-1)),
-            ("DBSIZE", Reply::Integer(7)),
+            ("DBSIZE", Reply::Integer(13)),
             ("SELECT 3", Reply::ok()),
             ("GET other", Reply::bulk("in three")),
         ] {
@@ -80,7 +81,10 @@ fn an_import_that_fails_says_why() {
     refused(import(Path::new("/nowhere/dump.rdb"), &node), ["/nowhere/dump.rdb cannot be opened", "error"]);
     fs::write(&cut, &whole[..whole.len() - 4]).expect("a file in the temporary directory");
     let arguments = ["import", cut.to_str().unwrap(), "--into", &node.resp.to_string(), "--password", "sesame"];
-    refused(node_command(&arguments).output().unwrap(), ["truncated", "8 strings before that were imported"]);
+    refused(
+        node_command(&arguments).output().unwrap(),
+        ["truncated", "8 strings and 6 collections before that were imported"],
+    );
     fs::remove_file(cut).expect("it is there");
 }
 
@@ -93,23 +97,17 @@ fn until_level(redis: &mut Client, node: &mut Client) {
     });
 }
 
-/// Every string of the server's first databases is on the node, with its expiry, and nothing else.
+/// Every key of the server's first databases is on the node, with its expiry, and nothing else.
 fn assert_equal(redis: &mut Client, node: &mut Client) {
     for database in ["0", "1"] {
-        let (mut strings, select) = (0, format!("SELECT {database}"));
+        let select = format!("SELECT {database}");
         assert_eq!([ask(redis, &select), ask(node, &select)], [Reply::ok(), Reply::ok()]);
         for key in redis.call(&["KEYS", "*"]).elements() {
             let key = key.bytes();
-            if redis.call(&[b"TYPE", key]) != Reply::Simple("string".into()) {
-                continue;
-            }
-            strings += 1;
-            for name in ["GET", "PEXPIRETIME"] {
-                let words = [name.as_bytes(), key];
-                assert_eq!(node.call(&words), redis.call(&words), "{name} {}", text(key));
-            }
+            assert!(types::content(node, &text(key)) == types::content(redis, &text(key)), "{}", text(key));
+            assert_eq!(node.call(&[b"PEXPIRETIME", key]), redis.call(&[b"PEXPIRETIME", key]), "{}", text(key));
         }
-        assert_eq!(ask(node, "DBSIZE"), Reply::Integer(strings), "database {database}");
+        assert_eq!(ask(node, "DBSIZE"), ask(redis, "DBSIZE"), "database {database}");
     }
     assert_eq!([ask(redis, "SELECT 0"), ask(node, "SELECT 0")], [Reply::ok(), Reply::ok()]);
 }
@@ -177,9 +175,7 @@ fn follow(flags: &[&str]) {
     assert_eq!(ask(&mut redis, "WAIT 1 10000"), Reply::Integer(1), "the node acknowledges changes");
     until_level(&mut redis, &mut client);
     assert_equal(&mut redis, &mut client);
-    let left_out: u64 = info(&mut client, "slave_left_out").unwrap().parse().unwrap();
-    assert!(left_out >= 4, "{left_out}");
-    assert!(node.output().contains("lpush"), "the log names what does not exist here");
+    assert_eq!(info(&mut client, "slave_left_out").unwrap(), "0");
 
     // A broken link costs nothing but time.
     for round in 0..3 {

@@ -1,9 +1,9 @@
-//! `gridkv-node import`: sends the strings of an RDB file, of append-only files or of a GridKV directory to a running
+//! `gridkv-node import`: sends the keys of an RDB file, of append-only files or of a GridKV directory to a running
 //! node.
 //!
 //! It is a client that writes without waiting for replies, so it works with any node, alone or in a cluster, and with
-//! clients that use the node meanwhile. It waits only for `SELECT`. What is not a string is counted and named at the
-//! end, and so are bytes of the file that were not understood.
+//! clients that use the node meanwhile. It waits only for `SELECT`, and between the parts of a large collection. What
+//! is left out is counted and named at the end, and so are bytes of the file that were not understood.
 
 mod append_only;
 
@@ -11,8 +11,6 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -20,9 +18,11 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries, read_shards, require_whole};
 use gridkv::engine::hash::{KeyHash, ShardId};
-use gridkv::engine::rdb::{RdbError, RdbFormat, RdbItem, RdbReader};
+use gridkv::engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
 use gridkv::engine::store::Store;
-use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, RdbLoad, read_reply, refuses_all};
+use gridkv_net::feed::{
+    CommandFeed, FeedReply, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
+};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
 use crate::offline;
@@ -50,7 +50,7 @@ pub(crate) struct Import {
 /// Defines the command line of `import`.
 pub(crate) fn command() -> Command {
     Command::new("import")
-        .about("Sends the strings of a Redis or Valkey snapshot or append-only file, or a backup, to a running node")
+        .about("Sends the keys of a Redis or Valkey snapshot or append-only file, or a backup, to a running node")
         .after_help(
             "Keys keep their databases and expiries, and replace keys of the same name. Without a file:\n\n  \
              redis-cli -h OLD --rdb - | gridkv-node import -",
@@ -116,7 +116,7 @@ fn run_file(import: &Import) -> Result<String, Refusal> {
     let mut files = AppendOnlyFiles::new();
     if !file.fill_buf().is_ok_and(begins_with_commands) {
         let mut reader = RdbReader::new(&mut file).map_err(|error| unreadable(name, &error))?;
-        let first = reader.next_item().map_err(|error| unreadable(name, &error))?;
+        let first = reader.next_entry(random_seed()).map_err(|error| unreadable(name, &error))?;
         // A snapshot alone needs no memory. It ends with 0xFF and a checksum.
         let has_commands = match end {
             Some([.., b'\r', b'\n']) => true,
@@ -157,17 +157,17 @@ fn refuse_damaged(name: &str) -> Result<(), Refusal> {
     }
 }
 
-/// Sends the strings of a snapshot while it is read. Its first item was read before.
+/// Sends the keys of a snapshot while it is read. Its first item was read before.
 fn send_snapshot(
     import: &Import,
-    first: Option<RdbItem>,
+    first: Option<RdbEntry>,
     mut reader: RdbReader<impl Read>,
     size: u64,
     began: Instant,
 ) -> Result<String, Refusal> {
     let (name, format) = (&import.file, reader.format());
     let next = || {
-        let item = reader.next_item().transpose()?;
+        let item = reader.next_entry(random_seed()).transpose()?;
         Some(item.map(|item| (item, reader.position())).map_err(|error| {
             let mut refusal = unreadable(name, &error);
             if let RdbError::Damaged { .. } = error {
@@ -177,7 +177,7 @@ fn send_snapshot(
         }))
     };
     let mut counts = send(import, first.map(|item| Ok((item, 0))).into_iter().chain(std::iter::from_fn(next)), size)?;
-    let done = format!("{} strings before that were imported", counts.strings);
+    let done = format!("{} before that were imported", counts.keys());
     let (mut rest, mut behind) = (reader.into_rest(), Vec::new());
     let more =
         rest.by_ref().take(MARK as u64).read_to_end(&mut behind).and_then(|_| io::copy(&mut rest, &mut io::sink()));
@@ -194,11 +194,11 @@ fn send_snapshot(
     Ok(summary(name, Some(format), &counts, began.elapsed().as_secs_f64()))
 }
 
-/// Sends the strings that append-only files leave behind.
+/// Sends the keys that append-only files leave behind.
 fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Result<String, Refusal> {
     let mut strings = files.finish();
     let left_out = std::mem::take(&mut strings.counts.left_out);
-    let items = strings.into_stores().flat_map(|(database, store)| strings_of(store, Some(database), |_| true));
+    let items = strings.into_stores().flat_map(|(database, store)| entries_of(store, Some(database), |_| true));
     let mut counts = send(import, items.map(|item| Ok((item, 0))), 0)?;
     for (what, count) in left_out {
         *counts.left_out.entry(what).or_default() += count;
@@ -226,12 +226,11 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
         DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
         error => offline::refused(error),
     })?;
-    let counts = send(import, strings_of(store, None, |_| true).map(|item| Ok((item, 0))), 0)?;
-    let (strings, seconds) = (counts.strings, began.elapsed().as_secs_f64());
-    let mut text =
-        format!("{strings} strings were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
+    let counts = send(import, entries_of(store, None, |_| true).map(|item| Ok((item, 0))), 0)?;
+    let (keys, seconds) = (counts.keys(), began.elapsed().as_secs_f64());
+    let mut text = format!("{keys} were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
     if data.join(INCOMPLETE_FILE).exists() {
-        text += "warning: that node was stopped while it copied a primary, so these are only a part of the strings\n";
+        text += "warning: that node was stopped while it copied a primary, so these are only a part of the keys\n";
     }
     Ok(text)
 }
@@ -245,15 +244,15 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
         let own = manifest.own_shards();
         let is_own = move |shard: u16| own[usize::from(shard)];
         let (strings, failure) = match read_shards(folder, &is_own) {
-            Ok(store) => (Some(strings_of(store, None, is_own)), None),
+            Ok(store) => (Some(entries_of(store, None, is_own)), None),
             Err(error) => (None, Some(Err(parts::faulty(error)))),
         };
         strings.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
     });
     let counts = send(import, items, 0)?;
-    let (strings, seconds, made) = (counts.strings, began.elapsed().as_secs_f64(), parts.made());
+    let (keys, seconds, made) = (counts.keys(), began.elapsed().as_secs_f64(), parts.made());
     Ok(format!(
-        "{strings} strings were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",
+        "{keys} were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",
         import.file,
         parts.0.len()
     ))
@@ -261,24 +260,28 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
 
 /// The entries of a store's wanted shards, a buffer's worth at a time. Its keys are those of `database`, or else inner
 /// keys.
-fn strings_of(
+fn entries_of(
     mut store: Store,
     database: Option<Database>,
     is_wanted: impl Fn(u16) -> bool,
-) -> impl Iterator<Item = RdbItem> {
+) -> impl Iterator<Item = RdbEntry> {
     let (mut shards, mut next) = (store.owned().filter(move |shard| is_wanted(*shard)).map(ShardId), None);
     let page = move || {
         let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
         // By database, so that few SELECTs are needed.
-        let (mut items, mut bytes) = (<[Vec<RdbItem>; Database::COUNT]>::default(), 0);
-        let rest = store.stream(shard, from, &mut |_, entry| {
-            let (database, key) = database.map_or_else(|| Database::of(entry.key), |database| (database, entry.key));
-            let (key, value, expires_at) = (key.to_vec(), entry.value.to_vec(), entry.expires_at);
-            bytes += key.len() + value.len();
-            let item = RdbItem::String { database: database.index() as u64, key, value, expires_at };
-            items[database.index()].extend((!entry.tombstone).then_some(item));
+        let (mut items, mut bytes, mut found) = (<[Vec<RdbEntry>; Database::COUNT]>::default(), 0, Vec::new());
+        let rest = store.stream(shard, from, &mut |hash, entry| {
+            found
+                .extend((!entry.tombstone).then(|| (hash, entry.key.to_vec(), entry.value.to_vec(), entry.expires_at)));
+            bytes += entry.key.len() + entry.value.len();
             bytes < BUFFER
         });
+        for (hash, key, string, expires_at) in found {
+            let collection = store.raw_collection(hash, &key).map(|(view, _)| WholeValue::Collection(view.freeze()));
+            let (database, key) = database.map_or_else(|| Database::of(&key), |database| (database, &key[..]));
+            let value = collection.unwrap_or(WholeValue::String(string));
+            items[database.index()].push(RdbEntry::new(database.index() as u64, key.to_vec(), value, expires_at));
+        }
         next = rest.map(|from| (shard, from));
         Some(items)
     };
@@ -292,7 +295,7 @@ fn summary(file: &str, format: Option<RdbFormat>, counts: &LoadCounts, seconds: 
         Some(RdbFormat { valkey: false, version }) => format!("Redis format {version}"),
         None => "append-only".to_owned(),
     };
-    let mut text = format!("{} strings were imported from {file} ({kind}) in {seconds:.1} s\n", counts.strings);
+    let mut text = format!("{} were imported from {file} ({kind}) in {seconds:.1} s\n", counts.keys());
     if !counts.left_out.is_empty() {
         text += &format!("left out: {counts}\n");
     }
@@ -305,7 +308,7 @@ fn unreadable(file: &str, error: &RdbError) -> Refusal {
         RdbError::Foreign => refusal
             .with_hint("use the file that BGSAVE of Redis or Valkey writes, usually dump.rdb, or an append-only file"),
         RdbError::Unknown { .. } => refusal.with_hint(
-            "the file is of a newer server, or has data of a module; copy its strings with a client that uses SCAN, \
+            "the file is of a newer server, or has data of a module; copy its keys with a client that uses SCAN, \
              DUMP and RESTORE",
         ),
         RdbError::Read { .. } => refusal.with_hint("check the disk or the connection that the file comes from"),
@@ -318,10 +321,18 @@ fn unreadable(file: &str, error: &RdbError) -> Refusal {
 /// A key that the node refused, and its error.
 type Refused = (String, String);
 
-/// Connects to the node and sends all strings. Each comes with its position in a file of `size` bytes.
+/// What a command writes.
+struct SentKey {
+    shown: Box<[u8]>,
+    is_collection: bool,
+    /// The next part of the collection waits for the reply.
+    has_more: bool,
+}
+
+/// Connects to the node and sends all keys. Each comes with its position in a file of `size` bytes.
 fn send(
     import: &Import,
-    mut items: impl Iterator<Item = Result<(RdbItem, u64), Refusal>>,
+    mut items: impl Iterator<Item = Result<(RdbEntry, u64), Refusal>>,
     size: u64,
 ) -> Result<LoadCounts, Refusal> {
     let failed = |error: io::Error| import.into.unreachable(error);
@@ -334,36 +345,34 @@ fn send(
     }
     let max_value = longest_value(&mut node).map_err(failed)?;
     let evicted_before = evicted_keys(&mut node);
-    let (refuse, refused) = channel::<Refused>();
+    let (refuse, refused) = channel();
     // The next key, and so the next reply, may take long to come through a pipe.
     let (to, from) = node.into_inner().split().map_err(failed)?;
-    let kept = Arc::new(AtomicU64::new(0));
-    let count_kept = kept.clone();
-    let (select, selected) = channel();
-    // A command is about a key, or else it is a SELECT.
-    let mut feed = CommandFeed::start(to, from, move |key: Option<Box<[u8]>>, reply| match (key, reply) {
-        // Nobody listens any more after an error of the connection.
-        (None, reply) => _ = select.send(reply),
-        (Some(key), FeedReply::Error(text)) => _ = refuse.send((String::from_utf8_lossy(&key).into_owned(), text)),
-        (_, FeedReply::Value(None)) => _ = count_kept.fetch_add(1, Ordering::Relaxed),
-        _ => {}
+    let (answer, answers) = channel();
+    // A command is about a key, or else it is a SELECT. Nobody listens any more after an error of the connection.
+    let mut feed = CommandFeed::start(to, from, move |key: Option<SentKey>, reply| {
+        if key.as_ref().is_none_or(|key| key.has_more) {
+            _ = answer.send(reply.clone());
+        }
+        if let Some(key) = key.filter(|_| reply != FeedReply::Done) {
+            _ = refuse.send((key, reply));
+        }
     })
     .map_err(failed)?;
 
     let (mut load, mut progress) = (RdbLoad::new(max_value), Progress::new(size));
     load.keeps_existing = import.keeps_existing;
     let (mut refusals, mut present) = (Refusals::default(), Database::FIRST);
-    let about = |key: &[u8]| Some(Box::from(&key[..key.len().min(SHOWN)]));
     let end = loop {
-        let (item, position) = match items.next() {
+        let (mut item, position) = match items.next() {
             Some(Ok(next)) => next,
             end => break end.and_then(Result::err),
         };
-        let Some(database) = load.admit(&item, now()) else { continue };
+        let Some(database) = load.admit(&mut item, now()) else { continue };
         if database != present {
             let number = database.index().to_string();
             feed.send(&[b"SELECT", number.as_bytes()], None).and_then(|()| feed.flush()).map_err(failed)?;
-            if let FeedReply::Error(text) = selected.recv().map_err(|_| failed(ErrorKind::UnexpectedEof.into()))? {
+            if let FeedReply::Error(text) = answers.recv().map_err(|_| failed(ErrorKind::UnexpectedEof.into()))? {
                 let hint = if text.starts_with("NOPERM") { "allow the user to select: +select" } else { hint(&text) };
                 break Some(
                     Refusal::new(format!("{} refused SELECT {number}: {text}", import.into.node)).with_hint(hint),
@@ -371,29 +380,27 @@ fn send(
             }
             present = database;
         }
-        load.send(&item, &mut feed, about).map_err(failed)?;
-        progress.show(position, load.counts.strings);
-        if refusals.take(&refused) {
+        let is_collection = item.value.as_ref().is_ok_and(|value| value.collection().is_some());
+        let about =
+            |has_more| Some(SentKey { shown: item.key[..item.key.len().min(SHOWN)].into(), is_collection, has_more });
+        load.send(&item, &mut feed, about, || answers.recv() == Ok(FeedReply::Done)).map_err(failed)?;
+        progress.show(position, load.counts.strings + load.counts.collections);
+        if refusals.take(&refused, &mut load.counts) {
             break None;
         }
     };
     feed.finish().map_err(failed)?;
-    refusals.take(&refused);
+    refusals.take(&refused, &mut load.counts);
     progress.end();
-    let kept = kept.load(Ordering::Relaxed);
-    if kept > 0 {
-        load.counts.left_out.insert("keys that the node had".to_owned(), kept);
-    }
     let evicted_now = evicted_before.and_then(|_| evicted_keys(&mut import.into.connect().ok()?));
     if let Some(evicted) = evicted_now.zip(evicted_before).map(|(now, before)| now.saturating_sub(before))
         && evicted > 0
     {
         eprintln!("warning: the node evicted {evicted} keys meanwhile; to keep all, raise maxmemory and import again");
     }
-    load.counts.strings = load.counts.strings.saturating_sub(refusals.count + kept);
-    let done = load.counts.strings;
+    let done = load.counts.keys();
     if let Some(mut refusal) = end {
-        refusal.message += &format!("; {done} strings before that were imported");
+        refusal.message += &format!("; {done} before that were imported");
         return Err(refusal);
     }
     match refusals.first {
@@ -429,12 +436,21 @@ struct Refusals {
 
 impl Refusals {
     /// Counts new refusals. Returns whether all further keys would be refused, too.
-    fn take(&mut self, refused: &Receiver<Refused>) -> bool {
+    fn take(&mut self, refused: &Receiver<(SentKey, FeedReply)>, counts: &mut LoadCounts) -> bool {
         let mut is_general = false;
-        for (key, text) in refused.try_iter() {
-            is_general |= refuses_all(&text);
-            self.count += 1;
-            self.first.get_or_insert((key, text));
+        for (key, reply) in refused.try_iter() {
+            *counts.of(key.is_collection) -= 1;
+            match reply {
+                FeedReply::Error(text) if has_strings_only(&text) => {
+                    counts.leave_out("collections, because the node stores strings only");
+                }
+                FeedReply::Error(text) => {
+                    is_general |= refuses_all(&text);
+                    self.count += 1;
+                    self.first.get_or_insert((String::from_utf8_lossy(&key.shown).into_owned(), text));
+                }
+                _ => _ = counts.leave_out("keys that the node had"),
+            }
         }
         is_general
     }
@@ -465,7 +481,7 @@ fn evicted_keys(node: &mut BufReader<NodeStream>) -> Option<u64> {
     String::from_utf8_lossy(&info).lines().find_map(|line| line.strip_prefix("evicted_keys:")?.parse().ok())
 }
 
-fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
@@ -482,14 +498,14 @@ impl Progress {
         Progress { size, shown: Instant::now(), began: Instant::now(), watched: io::stderr().is_terminal() }
     }
 
-    fn show(&mut self, position: u64, strings: u64) {
-        if !self.watched || !strings.is_multiple_of(256) || self.shown.elapsed() < PROGRESS {
+    fn show(&mut self, position: u64, keys: u64) {
+        if !self.watched || !keys.is_multiple_of(256) || self.shown.elapsed() < PROGRESS {
             return;
         }
         self.shown = Instant::now();
-        let rate = strings as f64 / self.began.elapsed().as_secs_f64() / 1000.0;
+        let rate = keys as f64 / self.began.elapsed().as_secs_f64() / 1000.0;
         let part = (position * 100).checked_div(self.size).map_or(String::new(), |part| format!("{part} %, "));
-        eprint!("\r\x1b[K{part}{strings} strings, {rate:.0} k/s");
+        eprint!("\r\x1b[K{part}{keys} keys, {rate:.0} k/s");
     }
 
     fn end(&self) {

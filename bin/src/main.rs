@@ -18,6 +18,7 @@
 mod admin;
 mod allocator;
 mod client;
+mod export;
 mod health;
 mod import;
 mod logging;
@@ -67,6 +68,7 @@ fn main() -> ExitCode {
         }
         Ok(Order::Admin(request)) => admin::run(&request).map(|text| print!("{text}")),
         Ok(Order::Health(check)) => health::run(&check).map(|text| print!("{text}")),
+        Ok(Order::Export(order)) => export::run(&order).map(|text| print!("{text}")),
         Ok(Order::Import(order)) => import::run(&order).map(|text| print!("{text}")),
         Ok(Order::Directory(order)) => offline::run(&order).map(|text| print!("{text}")),
         Ok(Order::Secret(request)) => secret::run(&request).map(|text| print!("{text}")),

@@ -26,6 +26,7 @@ use gridkv_net::text::password::{self, PasswordFile};
 use toml::Value;
 
 use crate::admin;
+use crate::export::{self, Export};
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
 use crate::logging::{self, Format};
@@ -47,6 +48,8 @@ pub(crate) enum Order {
     Health(HealthCheck),
     /// Send the contents of a file to a running node.
     Import(Import),
+    /// Write the keys of a running node to a file.
+    Export(Export),
     /// Look at data on disk, or copy it.
     Directory(DirectoryOrder),
     /// Make or change the secret of a cluster.
@@ -104,6 +107,9 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
     }
     if let Some(("health", below)) = matches.subcommand() {
         return Ok(Order::Health(health::request(below)));
+    }
+    if let Some(("export", below)) = matches.subcommand() {
+        return Ok(Order::Export(export::export(below)));
     }
     if let Some(("import", below)) = matches.subcommand() {
         return Ok(Order::Import(import::import(below)));
@@ -183,6 +189,7 @@ fn command() -> Command {
         .subcommand(admin::command())
         .subcommand(health::command())
         .subcommand(import::command())
+        .subcommand(export::command())
         .subcommands(offline::commands())
         .subcommand(secret::command())
         .disable_help_subcommand(true)

@@ -27,7 +27,8 @@
 //! | [`changes`] | how other threads learn that a key has changed |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
-//! | [`rdb`] | the files of Redis and Valkey: how their strings are read |
+//! | `work` | where a long computation can pause |
+//! | [`rdb`] | the files of Redis and Valkey: how they are read and written |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |
 
 mod arena;
@@ -54,6 +55,7 @@ pub mod store;
 mod stream;
 pub mod system;
 mod table;
+mod work;
 
 /// Unix time in milliseconds.
 pub type Millis = u64;

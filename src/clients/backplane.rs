@@ -223,7 +223,8 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn runs_as_task(&self, client: &Client, spec: &Spec) -> bool {
-        self.core.flushes.is_shared() && (empties(spec) || client.is_at_core || self.state.settings.scans_cluster())
+        self.core.flushes.is_shared()
+            && (empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster())
     }
 
     fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str> {
@@ -362,8 +363,10 @@ impl Backplane for CoreBackplane<'_> {
     }
 
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
-        let Client { id, protocol, database, is_at_core, ref user, .. } = *client;
-        let caller = Caller { client: id, protocol, level: self.level, database, is_at_core, user: user.clone() };
+        let Client { id, protocol, database, scans_cluster, ref user, .. } = *client;
+        let is_at_core = client.is_at_core && !scans_cluster;
+        let caller =
+            Caller { client: id, protocol, level: self.level, database, is_at_core, scans_cluster, user: user.clone() };
         let args = args.iter().map(|arg| arg.to_vec()).collect();
         self.questions.push(Question { conn: self.conn, slot, about: About::Command { caller, spec, args } });
     }

@@ -290,6 +290,7 @@ mod tests {
             level: 0,
             database: Database::FIRST,
             is_at_core: false,
+            scans_cluster: false,
             user: None,
         }
     }

@@ -283,7 +283,8 @@ mod tests {
         let spec = command::resolve(&words).unwrap_or_else(|refusal| panic!("{refusal}"));
         let answered = db.on_core(core, move |handle| async move {
             let (protocol, database) = (Protocol::Resp2, Database::FIRST);
-            let caller = Caller { client: 1, protocol, level: 0, database, is_at_core: false, user: None };
+            let caller =
+                Caller { client: 1, protocol, level: 0, database, is_at_core: false, scans_cluster: false, user: None };
             answer(handle.core().clone(), caller, spec, args).await
         });
         String::from_utf8(block_on(answered).expect("the node runs")).expect("the replies asked for are text")

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::RdbReader;
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket};
-use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts};
+use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, has_strings_only, random_seed};
 
 use super::PrimaryLink;
 use super::failure::LinkError;
@@ -70,7 +70,8 @@ fn judge(
 ) -> impl FnMut(Applied, FeedReply) + Send {
     move |about, reply| {
         if let FeedReply::Error(text) = &reply
-            && !(matches!(about, Applied::Change(_)) && OF_THE_COMMAND.iter().any(|start| text.starts_with(start)))
+            && !(matches!(about, Applied::Change(_))
+                && (has_strings_only(text) || OF_THE_COMMAND.iter().any(|start| text.starts_with(start))))
         {
             refusals.has_gap.store(true, Ordering::Relaxed);
             link.copy.raise();
@@ -80,8 +81,8 @@ fn judge(
         match about {
             Applied::Question => drop(answers.send(reply)),
             // Behind a gap all data is copied again.
-            Applied::Change(ticket) if !has_gap && ticket.matters(&reply) => {
-                refusals.has_faulty_change.fetch_or(ticket.loses_key(&reply), Ordering::Relaxed);
+            Applied::Change(ticket) if !has_gap && ticket.loses_key(&reply) => {
+                refusals.has_faulty_change.store(true, Ordering::Relaxed);
                 drop(replies.send((ticket, reply)));
             }
             Applied::Upto(position) if !has_gap && !refusals.has_faulty_change.load(Ordering::Relaxed) => {
@@ -171,19 +172,22 @@ impl Applier {
 
     /// Sends the keys of a snapshot.
     pub(super) fn load(&mut self, snapshot: &mut RdbReader<impl Read>) -> Result<LoadCounts, LinkError> {
-        let (mut counts, mut told, now) = (LoadCounts::default(), Instant::now(), unix_ms());
+        let (mut counts, mut told, seed) = (LoadCounts::default(), Instant::now(), random_seed());
         self.follow_max_value();
         snapshot.skip_values_above(self.max_value);
-        while let Some(item) = snapshot.next_item()? {
-            match self.replay.load(&item, snapshot.last_place(), now).map_err(LinkError::Node)? {
+        if let limit @ 1.. = self.link.settings.load().max_memory {
+            snapshot.refuse_collections_above(limit as usize);
+        }
+        while let Some(entry) = snapshot.next_entry(seed)? {
+            match self.replay.load(&entry).map_err(LinkError::Node)? {
                 Some(what) => _ = counts.leave_out(what),
-                None => counts.strings += 1,
+                None => *counts.of(entry.value.is_ok_and(|value| value.collection().is_some())) += 1,
             }
-            if counts.strings.is_multiple_of(1024) && told.elapsed() > PROGRESS {
+            if (counts.strings + counts.collections).is_multiple_of(1024) && told.elapsed() > PROGRESS {
                 told = Instant::now();
                 let numbers = self.link.numbers();
                 let (copied_mb, of_mb) = (numbers.copied_bytes >> 20, numbers.copy_bytes >> 20);
-                tracing::info!(strings = counts.strings, copied_mb, of_mb, "copying");
+                tracing::info!(strings = counts.strings, collections = counts.collections, copied_mb, of_mb, "copying");
             }
             self.check()?;
         }

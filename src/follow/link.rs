@@ -181,6 +181,7 @@ impl Follower {
         link.left_out.fetch_add(counts.left_out.values().sum(), Ordering::Relaxed);
         tracing::info!(
             strings = counts.strings,
+            collections = counts.collections,
             left_out = %counts,
             took = ?began.elapsed(),
             "the data of the primary was copied; its changes follow"

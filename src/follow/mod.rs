@@ -1,4 +1,4 @@
-//! Follows a Redis or Valkey server, the node's **primary**: copies its strings, then applies its changes.
+//! Follows a Redis or Valkey server, the node's **primary**: copies its keys, then applies its changes.
 //!
 //! ```text
 //!   primary ── snapshot (RDB), then its changes ──▶ thread ── commands ──▶ a connection of core 0
@@ -127,7 +127,7 @@ pub(crate) struct PrimaryLink {
     /// Bytes of the snapshot, if the primary has said it, and how many have arrived.
     copy_bytes: AtomicU64,
     copied_bytes: AtomicU64,
-    /// Commands and keys that were left out, because there are only strings here.
+    /// Commands and keys that were left out.
     left_out: AtomicU64,
     /// Disconnected when the thread has ended.
     ended: flume::Receiver<()>,

@@ -304,8 +304,15 @@ impl<'a> CommandCall<'a> {
     /// Runs a command about the node.
     async fn node(self, spec: &'static Spec) -> Result<CommandReply, Error> {
         let level = level_word(self.level);
-        let caller =
-            Caller { client: 0, protocol: PROTOCOL, level, database: Database::FIRST, is_at_core: false, user: None };
+        let caller = Caller {
+            client: 0,
+            protocol: PROTOCOL,
+            level,
+            database: Database::FIRST,
+            is_at_core: false,
+            scans_cluster: false,
+            user: None,
+        };
         let words = self.words;
         let answer = self
             .db

@@ -11,16 +11,16 @@ use crate::support::{Node, node_command};
 use crate::{ask, import, text};
 
 /// A directory with files, which is gone when it is dropped.
-struct Folder(PathBuf);
+pub(crate) struct Folder(pub(crate) PathBuf);
 
 impl Folder {
-    fn new(name: &str) -> Folder {
+    pub(crate) fn new(name: &str) -> Folder {
         let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Folder(path)
     }
 
-    fn file(&self, name: &str, parts: &[&[u8]]) -> PathBuf {
+    pub(crate) fn file(&self, name: &str, parts: &[&[u8]]) -> PathBuf {
         fs::write(self.0.join(name), parts.concat()).unwrap();
         self.0.join(name)
     }
@@ -33,7 +33,7 @@ impl Drop for Folder {
 }
 
 #[track_caller]
-fn assert_ends(output: &Output, is_success: bool, words: &str) {
+pub(crate) fn assert_ends(output: &Output, is_success: bool, words: &str) {
     let said = text(&output.stdout) + &text(&output.stderr);
     assert!(output.status.success() == is_success && said.contains(words), "{said}");
 }
@@ -55,7 +55,7 @@ fn commands_behind_a_snapshot_are_imported_and_touch_nothing_else() {
     let changes = commands(&["INCR n", "DEL mine", "SELECT 1", "SET x 1", "FLUSHDB", "RPUSH l a", "SWAPDB 0 2"]);
     let file = folder.file("appendonly.aof", &[&snapshot(TEN), &changes]);
     for _ in 0..2 {
-        assert_ends(&import(&file, &node), true, "left out: 1 rpush commands\n");
+        assert_ends(&import(&file, &node), true, "1 strings and 1 collections were imported");
     }
     assert_eq!(ask(&mut client, "MGET mine n").elements(), [Reply::bulk("1"), Reply::bulk("500")]);
     ask(&mut client, "SELECT 2");

@@ -1,4 +1,4 @@
-//! Random commands go to a real primary. A node that follows it must have the strings of its real replica, and so must
+//! Random commands go to a real primary. A node that follows it must have the keys of its real replica, and so must
 //! a node that imports its append-only files.
 //!
 //! Keys `e0` to `e5` get only commands that a node can repeat, and must be exact. Keys `r0` to `r5` also get those that
@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::support::redis::RedisServer;
 use crate::support::resp::{Client, Reply};
 use crate::support::{Node, until};
+use crate::types::content;
 use crate::{ask, import, info, text, until_level};
 
 /// `K` is the key that changes, `S` another key that it may be made of, `M` one that is removed too; `V` a value, `N`
@@ -25,9 +26,21 @@ const EXACT: &str = "SET K V|SET K N|SET K V NX|SET K V XX GET|SET K N EX T|SET 
     ZRANGESTORE K S 0 -1|GEORADIUS S 1 1 9 km STORE K|GEORADIUSBYMEMBER S a 9 km STOREDIST K|\
     GEOSEARCHSTORE K S FROMLONLAT 1 1 BYRADIUS 9 km|MULTI ; INCR K ; RPUSH K V ; APPEND K V ; EXEC|\
     EVAL redis.call('incr',KEYS[1]) 1 K|PUBLISH news V";
+/// More of them, each with the commands that give it something to do. `O` is another key, the same throughout.
+const OF_TYPES: &str = "RPUSH K N V N ; LMOVE K O LEFT RIGHT ; BRPOPLPUSH K O 0.01 ; LINSERT K BEFORE N V ; LSET K 0 V|\
+    LPUSH K N N N N V ; LMPOP 2 K O LEFT ; LREM K 1 N ; SORT K DESC STORE O ; LTRIM K 0 N ; BLPOP K 0.01|\
+    SADD K N N V V ; SMOVE K O N ; SPOP K ; SUNIONSTORE O O K ; SPOP K N|\
+    HSET K f N g V ; HEXPIRE K T FIELDS 1 f ; HINCRBYFLOAT K f 0.5 ; HINCRBY K n N ; HGETDEL K FIELDS 1 g ; COPY K O|\
+    HSETEX K FNX EX T FIELDS 1 f V ; COPY K O ; HGETEX O PERSIST FIELDS 1 f ; HGETEX K PX P FIELDS 1 f ; HSETNX K g V|\
+    ZADD K N a N b N c N d ; ZINCRBY K 0.1 a ; \
+    ZMPOP 1 K MAX ; ZINTERSTORE O 2 K K WEIGHTS N 2 ; ZREMRANGEBYSCORE K 0 N|\
+    XADD K * f V ; XADD K * g V ; XGROUP CREATE K g 0 ; XREADGROUP GROUP g V STREAMS K > ; \
+    XAUTOCLAIM K g V 0 0 COUNT 1|\
+    XGROUP CREATE K g 0 MKSTREAM ; XADD K MAXLEN ~ N LIMIT 9 7 f V ; XREADGROUP GROUP g a STREAMS K > ; XACK K g 7|\
+    PFADD K N V ; PFMERGE O K";
 /// `L` is a value above `max_value`, `H` half of one.
 const RISKY: &str = "SET K L|MSET K L K V|APPEND K H|APPEND K H ; APPEND K H ; APPEND K V|SETRANGE K 5000 V|\
-    SETBIT K 50000 1|BITFIELD K SET u8 #5000 1|PFADD K V|PFCOUNT K|PFMERGE K S|LPOP K|SPOP K|HDEL K f|ZPOPMIN K|\
+    SETBIT K 50000 1|BITFIELD K SET u8 #5000 1|RPUSH K L|SORT S BY e* STORE K|LPOP K|SPOP K|HDEL K f|ZPOPMIN K|\
     LMOVE M K LEFT LEFT|HSET K f V ; HEXPIRE K T FIELDS 1 f|ARSET K N V N 1.5|ARINSERT K V|VADD K VALUES 2 1 N V|\
     SELECT 17 ; SET K V ; MOVE K D ; COPY S K DB D REPLACE ; SELECT D|\
     DEBUG LUA-ALWAYS-REPLICATE-COMMANDS 0 ; EVAL redis.call('append',KEYS[1],'x') 1 K ; \
@@ -48,13 +61,15 @@ impl History {
     }
 
     fn run(&mut self, primary: &mut Client, steps: usize) {
-        let [exact, risky] = [EXACT, RISKY].map(|all| all.split('|').collect::<Vec<_>>());
+        let [exact, risky, of_types] = [EXACT, RISKY, OF_TYPES].map(|all| all.split('|').collect::<Vec<_>>());
         for _ in 0..steps {
+            let typed = format!("DEL K O ; {}", self.one_of(&of_types));
             let (line, family) = match self.below(200) {
                 0 => ("FLUSHDB", "e"),
                 1 => ("SELECT 16 ; SET K V ; FLUSHDB ; SELECT D", "e"),
                 2..10 => ("SELECT D", "e"),
                 10..40 => (self.one_of(&risky), "r"),
+                40..55 => (&typed[..], "e"),
                 _ => (self.one_of(&exact), self.one_of(&["e", "r"])),
             };
             // Within a line of several commands it is one key.
@@ -76,6 +91,7 @@ impl History {
         let seconds = 10_000 * (1 + self.below(9));
         match word {
             "K" => format!("{family}{}", same.unwrap_or_else(|| self.below(KEYS))),
+            "O" => format!("{family}{}", (same.unwrap_or(0) + 1) % KEYS),
             "M" => format!("{family}{}", self.below(KEYS)),
             "S" => format!("{}{}", self.one_of(&["e", family]), self.below(KEYS)),
             "V" => self.one_of(&["a", "bc", "\r\n", ""]).to_owned(),
@@ -91,20 +107,22 @@ impl History {
     }
 }
 
-/// Compares all keys. Returns how many strings agree, and how many are absent.
+/// Compares all keys. Returns how many keys agree, and how many are absent.
 fn compare(real: &mut Client, node: &mut Client, when: &str) -> [usize; 2] {
     let [mut equal, mut absent] = [0, 0];
     for database in &DATABASES[..3] {
         assert_eq!([real.call(&["SELECT", database]), node.call(&["SELECT", database])], [Reply::ok(), Reply::ok()]);
         for key in (0..KEYS).flat_map(|nth| [format!("e{nth}"), format!("r{nth}")]) {
             let about = format!("{key} of database {database}, {when}");
-            let there = Some(real.call(&["GET", &key])).filter(|reply| !reply.is_error()).unwrap_or(Reply::Null);
-            let here = node.call(&["GET", &key]);
-            if here == Reply::Null && (there == Reply::Null || key.starts_with('r')) {
-                absent += usize::from(there != Reply::Null);
+            let (there, here) = (content(real, &key), content(node, &key));
+            if here.len() == 1 && (there == here || key.starts_with('r')) {
+                absent += usize::from(there != here);
                 continue;
             }
-            assert!(here == there && here.bytes().len() <= 4096, "{about}: {here:?}, not {there:?}");
+            assert!(
+                here == there && !matches!(&here[1], Reply::Bulk(value) if value.len() > 4096),
+                "{about}: {here:?}, not {there:?}"
+            );
             equal += 1;
             // Redis 6 cannot tell the moment.
             let (name, delay) =
@@ -123,7 +141,7 @@ fn is_idle(primary: &mut Client) -> Option<()> {
 
 #[test]
 #[ignore = "needs redis-server, which scripts/test installs"]
-fn a_node_has_the_strings_of_a_real_replica() {
+fn a_node_has_the_keys_of_a_real_replica() {
     let seed = std::env::var("GRIDKV_TEST_SEED").map_or(1, |seed| seed.parse().expect("a seed is a number"));
     let flags = ["--databases", "18", "--repl-diskless-sync-delay", "0", "--appendonly", "yes", "--appendfsync", "no"];
     let (server, beside) = (RedisServer::start(&flags), RedisServer::start(&flags[..4]));
@@ -156,7 +174,7 @@ fn a_node_has_the_strings_of_a_real_replica() {
         history.run(&mut primary, 40);
     }
     let [equal, absent] = [0, 1].map(|nth| found.iter().map(|counts| counts[nth]).sum::<usize>());
-    println!("{equal} strings agreed, {absent} were left out");
+    println!("{equal} keys agreed, {absent} were left out");
     assert!(absent > 0 && equal > 3 * absent, "{equal} agree, {absent} are absent");
     assert_ne!(info(&mut follower, "slave_left_out").unwrap(), "0");
 }

@@ -101,9 +101,13 @@ fn commands_across_the_border_of_database_15_leave_no_false_string() {
 #[test]
 fn a_string_is_gone_when_another_type_or_a_script_takes_its_key() {
     let mut followed = Followed::start(&[], b"");
-    followed.apply(&commands(&["MSET a 1 b 2 c 3 d 4 e 5", "SORT l STORE a", "GEORADIUS g 1 1 9 km STOREDIST b"]));
-    followed.apply(&commands(&["EVALSHA 0a 1 c e", "INCR c", "PFADD d x", "JSON.SET j $ 1"]));
-    assert_eq!((followed.values("a b c d e").as_str(), followed.number("slave_left_out")), ("- - - - 5", 6));
+    followed.apply(&commands(&[
+        "MSET a 1 b 2 c 3 d 4 e 5",
+        "SORT l BY w* STORE a",
+        "GEORADIUS g 1 1 9 km STOREDIST b",
+    ]));
+    followed.apply(&commands(&["EVALSHA 0a 1 c e", "INCR c", "XDELEX d IDS 1 1", "JSON.SET j $ 1"]));
+    assert_eq!((followed.values("a b c d e").as_str(), followed.number("slave_left_out")), ("- - - - 5", 5));
     until("the log names them", || followed.node.output().contains("json.set commands").then_some(()));
 }
 

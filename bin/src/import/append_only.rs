@@ -1,20 +1,21 @@
-//! Reads the append-only files of Redis and Valkey, and finds the strings that their server would have after a start.
+//! Reads the append-only files of Redis and Valkey, and finds the keys that their server would have after a start.
 //!
 //! ```text
 //!   up to Redis 6    appendonly.aof          [snapshot] commands
 //!   since Redis 7    appendonlydir/*.manifest names a base file (snapshot or commands), then files of commands
 //! ```
 //!
-//! All strings are held in memory until the last command has run ([`ReplayedStrings`] says why). So a damaged file
+//! All keys are held in memory until the last command has run ([`ReplayedKeys`] says why). So a damaged file
 //! imports nothing. An unfinished command at the very end is left out and counted; the server drops it, too.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use gridkv::engine::rdb::{RdbItem, RdbReader};
+use gridkv::engine::rdb::{RdbEntry, RdbReader};
 use gridkv::engine::record::MAX_VALUE_LEN;
-use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayedStrings};
+use gridkv_net::feed::random_seed;
+use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayedKeys};
 use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput};
 use gridkv_net::text::TextFile;
 
@@ -31,11 +32,11 @@ pub(super) fn begins_with_commands(bytes: &[u8]) -> bool {
 }
 
 /// The data of a server while its files are read.
-pub(super) struct AppendOnlyFiles(Replay<ReplayedStrings>);
+pub(super) struct AppendOnlyFiles(Replay<ReplayedKeys>);
 
 impl AppendOnlyFiles {
     pub(super) fn new() -> AppendOnlyFiles {
-        AppendOnlyFiles(Replay::new(ReplayedStrings::default(), MAX_VALUE_LEN))
+        AppendOnlyFiles(Replay::new(ReplayedKeys::default(), MAX_VALUE_LEN))
     }
 
     /// Reads the files that a manifest names.
@@ -53,7 +54,7 @@ impl AppendOnlyFiles {
                 || matches!(file.fill_buf().map_err(|error| unread(&name, &error))?, [b'R' | b'V', ..])
             {
                 let mut snapshot = RdbReader::new(&mut file).map_err(|error| unreadable(&name, &error))?;
-                let first = snapshot.next_item().map_err(|error| unreadable(&name, &error))?;
+                let first = snapshot.next_entry(random_seed()).map_err(|error| unreadable(&name, &error))?;
                 all.read_snapshot(&name, first, &mut snapshot)?;
             }
             all.read_commands(&name, file, nth + 1 == count)?;
@@ -68,15 +69,14 @@ impl AppendOnlyFiles {
     pub(super) fn read_snapshot(
         &mut self,
         name: &str,
-        mut next: Option<RdbItem>,
+        mut next: Option<RdbEntry>,
         snapshot: &mut RdbReader<impl BufRead>,
     ) -> Result<(), Refusal> {
-        let now = now();
         while let Some(item) = next {
-            if let Some(what) = self.0.load(&item, snapshot.last_place(), now).expect(IN_MEMORY) {
+            if let Some(what) = self.0.load(&item).expect(IN_MEMORY) {
                 self.0.target().counts.leave_out(what);
             }
-            next = snapshot.next_item().map_err(|error| unreadable(name, &error))?;
+            next = snapshot.next_entry(random_seed()).map_err(|error| unreadable(name, &error))?;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl AppendOnlyFiles {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> ReplayedStrings {
+    pub(super) fn finish(mut self) -> ReplayedKeys {
         self.0.settle().expect(IN_MEMORY);
         self.0.into_target()
     }

@@ -10,6 +10,7 @@
 //! Not here: what is sent and committed (`followers`), and when a reply leaves (`waiters`).
 
 use gridkv_engine::Millis;
+use gridkv_engine::command::Spec;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::ShardRole;
 
@@ -217,7 +218,7 @@ impl Primary {
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
             return false;
         }
-        if cx.store.has_large_collections()
+        if (cx.store.has_large_collections() || request.bytes.len() > Spec::SHORT_PAYLOAD)
             && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
             && !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall)
         {

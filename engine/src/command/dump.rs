@@ -1,37 +1,46 @@
 //! DUMP and RESTORE: a value in the format of Redis's RDB files, for moving values from and to Redis.
 //!
-//! ```text
-//!   0        1                                     -10            -8
-//!   +--------+-------------------------------------+--------------+--------------------+
-//!   | type 0 | string                              | RDB version  | CRC-64 of all that |
-//!   +--------+-------------------------------------+--------------+--------------------+
-//!                                                    integers behind the string: little endian
-//! ```
-//!
-//! DUMP writes only lengths followed by bytes. RESTORE reads all forms of strings ([`crate::rdb`]).
+//! Not here: the bytes of a payload (`rdb/payload.rs`).
 
 use super::CommandContext;
 use super::failure::{CommandFailure, or_error};
+use super::long::{self, ReplyParts};
 use super::number::parse_i64;
 use super::string::put;
-use crate::rdb::{RdbError, RdbInput, STRING, crc64};
+use crate::Millis;
+use crate::collection::CollectionKind;
+use crate::rdb::{DumpPayload, RdbError, dump_collection, dump_string};
 use crate::store::StoreError;
 
-/// Strings have had this format since this version, that of Redis 2.6. Every later Redis reads it.
-const WRITTEN_VERSION: u16 = 6;
-/// Bytes after the string.
-const FOOTER: usize = 10;
-
-const BAD_FORMAT: CommandFailure = CommandFailure::Text("ERR Bad data format");
+pub(super) const BAD_FORMAT: CommandFailure = CommandFailure::Text("ERR Bad data format");
+const BAD_SUM: CommandFailure = CommandFailure::Text("ERR DUMP payload version or checksum are wrong");
+const TOO_LARGE: CommandFailure =
+    CommandFailure::Text("ERR the payload unpacks to more memory than one RESTORE may take; use `gridkv-node import`");
+/// A restored collection takes at most so many times `max_value`, within these bounds.
+const UNPACKED: (usize, usize, usize) = (4, 1 << 20, 1 << 30);
 
 /// `DUMP key`
 pub(super) fn dump(ctx: &mut CommandContext<'_>) {
-    let key = ctx.args[1];
-    let hash = ctx.store.locate(key);
-    match ctx.store.get(hash, key, ctx.now) {
-        Some(entry) => ctx.out.bulk(&written(entry.value)),
-        None => ctx.out.null(),
-    }
+    or_error(ctx, |ctx| {
+        let key = ctx.args[1];
+        let hash = ctx.store.locate(key);
+        if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
+            && let Some(frozen) = ctx.store.collection(key, kind, ctx.now)?.map(|view| view.freeze())
+        {
+            return long::compute(ctx, frozen.view().len(), async move {
+                let payload = dump_collection(frozen.view()).await;
+                Ok::<ReplyParts, _>(Box::new(move |out| {
+                    out.bulk(&payload);
+                    false
+                }))
+            });
+        }
+        match ctx.store.get(hash, key, ctx.now) {
+            Some(entry) => ctx.out.bulk(&dump_string(entry.value)),
+            None => ctx.out.null(),
+        }
+        Ok(())
+    });
 }
 
 /// `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
@@ -68,9 +77,13 @@ pub(super) fn restore(ctx: &mut CommandContext<'_>) {
         let ttl = parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
         let ttl = u64::try_from(ttl).map_err(|_| CommandFailure::Text("ERR Invalid TTL value, must be >= 0"))?;
         let expires_at = if ttl == 0 || absolute { ttl } else { ttl.saturating_add(ctx.now) };
+        let payload = DumpPayload::open(ctx.args[3]).ok_or(BAD_SUM)?;
+        if let Some(kind) = payload.kind() {
+            return restore_collection(ctx, payload, kind, expires_at);
+        }
         // A few bytes can unpack to many.
         let most = ctx.store.longest_value();
-        let value = read(ctx.args[3], most).or_else(|failure| {
+        let value = string_of(payload, most).or_else(|failure| {
             if failure == StoreError::ValueTooLong.into() {
                 ctx.store.check_write(key, most + 1)?;
             }
@@ -82,41 +95,33 @@ pub(super) fn restore(ctx: &mut CommandContext<'_>) {
     });
 }
 
-fn written(value: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(value.len() + 6 + FOOTER);
-    bytes.push(STRING);
-    match value.len() {
-        len @ ..64 => bytes.push(len as u8),
-        len @ ..0x4000 => bytes.extend_from_slice(&(0x4000 | len as u16).to_be_bytes()),
-        len => {
-            bytes.push(0x80);
-            bytes.extend_from_slice(&(len as u32).to_be_bytes());
-        }
-    }
-    bytes.extend_from_slice(value);
-    bytes.extend_from_slice(&WRITTEN_VERSION.to_le_bytes());
-    let sum = crc64(0, &bytes);
-    bytes.extend_from_slice(&sum.to_le_bytes());
-    bytes
+fn restore_collection(
+    ctx: &mut CommandContext<'_>,
+    payload: DumpPayload<'_>,
+    kind: CollectionKind,
+    expires_at: Millis,
+) -> Result<(), CommandFailure> {
+    ctx.store.allows_collections()?;
+    let (key, (times, least, most)) = (ctx.args[1], UNPACKED);
+    let filled = payload.fill(ctx.store.new_draft(key, kind), (times * ctx.store.longest_value()).clamp(least, most));
+    // An empty draft removes the key.
+    let expired = (1..=ctx.now).contains(&expires_at).then(|| ctx.store.new_draft(key, kind));
+    long::compute_and_store_until(ctx, 1, (key, expires_at), async move {
+        let draft =
+            filled.await.map_err(|error| if let RdbError::TooLong { .. } = error { TOO_LARGE } else { BAD_FORMAT })?;
+        let done: ReplyParts = Box::new(|out| {
+            out.ok();
+            false
+        });
+        Ok((expired.unwrap_or(draft), done))
+    })
 }
 
-/// Parses such bytes, of any version: strings have not changed.
-fn read(bytes: &[u8], most: usize) -> Result<Vec<u8>, CommandFailure> {
-    let all = bytes.len().checked_sub(8).filter(|all| *all >= FOOTER - 8);
-    let whole = all.filter(|&all| crc64(0, &bytes[..all]).to_le_bytes() == bytes[all..]);
-    let whole = whole.ok_or(CommandFailure::Text("ERR DUMP payload version or checksum are wrong"))?;
-    match &bytes[..whole - 2] {
-        [STRING, rest @ ..] => {
-            let mut input = RdbInput::checked(rest);
-            let value = input.string(most).map_err(|error| match error {
-                RdbError::TooLong { .. } => StoreError::ValueTooLong.into(),
-                _ => BAD_FORMAT,
-            })?;
-            if input.position() == rest.len() as u64 { Ok(value) } else { Err(BAD_FORMAT) }
-        }
-        [_, ..] => Err(CommandFailure::Text("ERR GridKV holds byte strings only, and this is a value of another type")),
-        [] => Err(BAD_FORMAT),
-    }
+fn string_of(payload: DumpPayload<'_>, most: usize) -> Result<Vec<u8>, CommandFailure> {
+    payload.string(most).map_err(|error| match error {
+        RdbError::TooLong { .. } => StoreError::ValueTooLong.into(),
+        _ => BAD_FORMAT,
+    })
 }
 
 #[cfg(test)]
@@ -125,6 +130,11 @@ mod tests {
 
     use super::*;
     use crate::command::testing::Console;
+    use crate::rdb::{STRING, crc64};
+
+    fn read(bytes: &[u8], most: usize) -> Result<Vec<u8>, CommandFailure> {
+        string_of(DumpPayload::open(bytes).ok_or(BAD_SUM)?, most)
+    }
 
     /// Payloads from redis-server 7.0.15: a short string, an integer, and a compressed string.
     #[test]
@@ -155,7 +165,7 @@ mod tests {
     fn a_value_comes_back_with_its_time_to_live() {
         let mut console = Console::new();
         console.run("set k v");
-        let payload = written(b"v");
+        let payload = dump_string(b"v");
         let restore = |console: &mut Console, rest: &str| {
             let mut args: Vec<&[u8]> = vec![b"restore", b"k"];
             args.extend(rest.split(' ').map(str::as_bytes));
@@ -192,7 +202,7 @@ mod tests {
     #[test]
     fn what_cannot_be_a_string_is_refused() {
         let wrong = CommandFailure::Text("ERR DUMP payload version or checksum are wrong");
-        let mut damaged = written(b"value");
+        let mut damaged = dump_string(b"value");
         damaged[3] ^= 1;
         for bytes in [&b""[..], b"short", &damaged] {
             assert_eq!(read(bytes, 100), Err(wrong.clone()));
@@ -213,16 +223,13 @@ mod tests {
         }
         let long = read(&sealed(b"\0\xc3\x02\x80\xff\xff\xff\xff\x00a"), 100);
         assert_eq!(long, Err(StoreError::ValueTooLong.into()));
-        assert!(
-            matches!(read(&sealed(b"\x01\x00"), 100), Err(CommandFailure::Text(text)) if text.contains("another type"))
-        );
     }
 
     proptest! {
         #[test]
         fn what_is_dumped_is_restored(byte in any::<u8>(), len in prop_oneof![0..70usize, 16_380..16_390usize]) {
             let value = vec![byte; len];
-            prop_assert_eq!(read(&written(&value), len), Ok(value));
+            prop_assert_eq!(read(&dump_string(&value), len), Ok(value));
         }
 
         #[test]

@@ -8,12 +8,13 @@
 use std::hash::Hash;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::failure::CommandFailure;
+use super::number::parse_i64;
 use super::table::FIRST_OF_TYPES;
 use super::{CommandContext, Flags, Spec, resolve};
 use crate::Millis;
@@ -21,29 +22,14 @@ use crate::collection::{CollectionDraft, CollectionView, Element};
 pub(super) use crate::reply::ReplyParts;
 use crate::reply::{Discard, LongReply, Reply, ReplyPressure};
 use crate::store::Store;
+pub(super) use crate::work::{STEP, WorkMeter, without_pause};
 
 /// Up to so many elements a command runs at once.
 pub(super) const SHORT_WORK: usize = 1024;
-/// Elements between two chances to pause.
-pub(super) const STEP: usize = 128;
 /// The same in bytes of a reply.
 const STEP_BYTES: usize = 64 << 10;
 /// What an element of a result takes, about.
 const ELEMENT_BYTES: usize = 64;
-
-/// Counts the work of a computation.
-#[derive(Debug, Default)]
-pub(super) struct WorkMeter(usize);
-
-impl WorkMeter {
-    /// Call it for each element. The computation may pause here.
-    #[inline]
-    pub(super) fn tick(&mut self) -> impl Future<Output = ()> + use<> {
-        self.0 += 1;
-        let mut pauses = self.0.is_multiple_of(STEP);
-        std::future::poll_fn(move |_| if std::mem::take(&mut pauses) { Poll::Pending } else { Poll::Ready(()) })
-    }
-}
 
 /// A reply that is one number.
 pub(super) fn integer(number: i64) -> ReplyParts {
@@ -139,6 +125,16 @@ pub(super) fn compute_and_store(
     key: &[u8],
     work: impl Future<Output = Result<(CollectionDraft, ReplyParts), CommandFailure>> + Send + 'static,
 ) -> Result<(), CommandFailure> {
+    compute_and_store_until(ctx, elements, (key, 0), work)
+}
+
+/// The same for a new draft that expires at that time.
+pub(super) fn compute_and_store_until(
+    ctx: &mut CommandContext<'_>,
+    elements: usize,
+    (key, expires_at): (&[u8], Millis),
+    work: impl Future<Output = Result<(CollectionDraft, ReplyParts), CommandFailure>> + Send + 'static,
+) -> Result<(), CommandFailure> {
     let mut work = Box::pin(async move { work.await.map_err(|failure| failure.to_string()) });
     if let Some(left) = ctx.store.dry_run() {
         if advance(work.as_mut(), SHORT_WORK / STEP).is_none() {
@@ -148,16 +144,11 @@ pub(super) fn compute_and_store(
     }
     let spec = ctx.store.is_preparing().then(|| resolve(ctx.args).ok()).flatten();
     let name = spec.map(|spec| spec.name_of_write(ctx.args, ctx.store, ctx.now));
-    let result = name.and_then(|name| ctx.store.take_prepared(name)).unwrap_or_else(|| finish(work));
+    let result = name.and_then(|name| ctx.store.take_prepared(name)).unwrap_or_else(|| without_pause(work));
     let (draft, parts) = result.map_err(CommandFailure::Message)?;
-    ctx.store.install(key, draft, 0, ctx.now)?;
+    ctx.store.install(key, draft, expires_at, ctx.now)?;
     reply_parts(ctx.out, elements, parts);
     Ok(())
-}
-
-/// Computes without a pause.
-pub(super) fn finish<T>(work: impl Future<Output = T>) -> T {
-    advance(pin!(work), usize::MAX).expect("every computation ends")
 }
 
 /// The result, if the computation ends within so many steps.
@@ -170,6 +161,9 @@ fn advance<T>(mut work: Pin<&mut impl Future<Output = T>>, steps: usize) -> Opti
 
 #[doc(hidden)]
 impl Spec {
+    /// A longer request may need preparation even in a store without large collections.
+    pub const SHORT_PAYLOAD: usize = 32 << 10;
+
     /// Whether its reply may show elements of collections, so that the length is not known before.
     #[inline]
     pub fn shows_elements(&self) -> bool {
@@ -184,21 +178,29 @@ impl Spec {
             && (self.name.ends_with("store")
                 || self.name.starts_with("zremrange")
                 || self.name.starts_with("xgroup|de")
-                || matches!(self.name, "lrem" | "linsert" | "spop" | "sort" | "georadius" | "georadiusbymember"))
+                || matches!(self.name, "lrem" | "linsert" | "spop" | "sort" | "georadius" | "georadiusbymember")
+                || matches!(self.name, "xreadgroup" | "xautoclaim"))
+            || self.name == "restore"
     }
 
     /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and
     /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
     pub fn is_prepared(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> Option<bool> {
-        let run = self.run.filter(|_| self.may_be_prepared() && store.has_large_collections())?;
+        let unpacks = self.name == "restore" && args[3].len() > Self::SHORT_PAYLOAD && args[3][0] != crate::rdb::STRING;
+        let run = self.run.filter(|_| unpacks || self.may_be_prepared() && store.has_large_collections())?;
         let is_short = match self.name {
+            "restore" => !unpacks,
+            "xreadgroup" => args.windows(2).any(|pair| {
+                pair[0].eq_ignore_ascii_case(b"count")
+                    && parse_i64(pair[1]).is_some_and(|count| (1..=SHORT_WORK as i64).contains(&count))
+            }),
             "spop" => args.len() == 2,
             // The name of its result would lack the keys of its patterns.
             "sort" => args[2..].iter().any(|arg| arg.contains(&b'*')),
             _ => false,
         };
         let length = |at: usize| store.large_len(store.locate(args[at]), args[at]);
-        if is_short || self.keys(args).map(length).sum::<usize>() <= SHORT_WORK {
+        if is_short || !unpacks && self.keys(args).map(length).sum::<usize>() <= SHORT_WORK {
             return None;
         }
         let (name, keys) =

@@ -38,6 +38,7 @@ mod list;
 mod long;
 mod movable;
 pub mod number;
+mod parts;
 mod ranking;
 pub mod rights;
 pub mod scan;

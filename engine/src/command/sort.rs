@@ -230,7 +230,7 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
             Ok(SortResult::Elements(source, ranks))
         });
     }
-    let sorted = long::finish(order.ranks(&source))?.into_iter().filter_map(|rank| source.view().at(rank));
+    let sorted = long::without_pause(order.ranks(&source))?.into_iter().filter_map(|rank| source.view().at(rank));
     let result = SortResult::Values(FetchedValues::new(ctx, home, sorted, &gets)?);
     deliver(ctx, result.len(), target, async move { Ok(result) })
 }

@@ -8,7 +8,7 @@
 use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
 use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
-use super::{bitfield, bits, compare, counter, dump, expire, keys, stream, string};
+use super::{bitfield, bits, compare, counter, dump, expire, keys, parts, stream, string};
 use super::{geo, hyperloglog, sort, sorted_set};
 use super::{hash, hash_expiry, list, set};
 
@@ -126,6 +126,7 @@ const ROWS: &[Spec] = &commands! {
     "client|list" -2 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Lists connections."
     "client|info" 2 "noscript loading stale" (0 0 0) "connection" Node, None; "connection" "6.2.0" "O(1)" "Describes this connection."
     "client|kill" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Closes connections."
+    "client|scan-cluster" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
     "client|help" 2 "loading stale" (0 0 0) "connection" Session, None; "connection" "5.0.0" "O(1)" "Prints this help."
     "acl" -2 "" (0 0 0) "" Node, None; "server" "6.0.0" "Depends on the subcommand." "Container of the commands about users and their rights."
     "acl|cat" -2 "noscript loading stale" (0 0 0) "" Node, None; "server" "6.0.0" "O(N) with N commands" "Categories of commands, or the commands of one."
@@ -392,6 +393,10 @@ const ROWS: &[Spec] = &commands! {
     "pfselftest" 1 "admin" (0 0 0) "" Session, None; "hyperloglog" "2.8.9" "O(1)" "Checks the encodings and the estimate of HyperLogLogs."
     "sort" -2 "write denyoom movablekeys" (1 1 1) "set sortedset list dangerous" Shard, Some(sort::sort); "generic" "1.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set, and may store the result."
     "sort_ro" -2 "readonly movablekeys" (1 1 1) "set sortedset list dangerous" Key, Some(sort::sort_ro); "generic" "7.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set."
+
+    // Values in parts.
+    "dumppart" 3 "readonly" (1 1 1) "keyspace" Key, Some(parts::dump_part); "generic" "7.2.0" "O(log N)" "A part of a value of any size, for gridkv-node export."
+    "restorepart" -4 "write denyoom" (1 1 1) "keyspace dangerous" Key, Some(parts::restore_part); "generic" "7.2.0" "O(log N) for each element" "Writes a part of a collection, for gridkv-node import."
 
     // Streams.
     "xadd" -5 "write denyoom fast" (1 1 1) "" Key, Some(stream::xadd); "stream" "5.0.0" "O(log N)" "Appends an entry to a stream, and may trim it."

@@ -1,4 +1,4 @@
-//! Reads RDB files: the snapshots of Redis and Valkey, which they also send to a new replica.
+//! Reads and writes RDB files: the snapshots of Redis and Valkey, which they also send to a new replica.
 //!
 //! ```text
 //!   "REDIS0010"                          magic and version; Valkey 9 and later write "VALKEY080"
@@ -8,23 +8,37 @@
 //!   FF crc:u64                           the end; the checksum is 0 if the server did not compute it
 //! ```
 //!
-//! [`RdbReader`] returns the strings, with their database and expiry, and names the other types that it has skipped.
-//! It reads all versions, needs as much memory as the longest value, and trusts no length. `RESTORE` uses the same
-//! code for a single value.
+//! [`RdbReader`] returns the keys, with their database and expiry, and names what it skips. It reads all versions,
+//! needs as much memory as the largest value, and trusts no length. [`RdbWriter`] writes such a file. `DUMP` and
+//! `RESTORE` use the same code for a single value.
 //!
 //! Not here: where the bytes come from, and what happens to the entries.
 
 mod crc64;
 mod input;
+mod packed;
+mod parts;
+mod payload;
 mod skip;
+mod stream;
+mod value;
+mod write;
 
 use std::io::{self, Read};
 
 use crate::Millis;
+use crate::collection::{Collection, CollectionDraft};
 use crate::record::MAX_VALUE_LEN;
+use crate::work::{WorkMeter, without_pause};
+use value::CollectionDecoder;
 
 pub(crate) use crc64::crc64;
 pub(crate) use input::RdbInput;
+pub(crate) use parts::{DumpedPart, longest_in};
+pub use parts::{WholeValue, join_parts};
+pub use payload::DumpPayload;
+pub(crate) use payload::{dump_collection, dump_string};
+pub use write::{RdbDialect, RdbWriter};
 
 /// The type code of strings, in files and in the payload of `RESTORE`.
 pub const STRING: u8 = 0;
@@ -111,15 +125,36 @@ pub enum RdbItem {
     },
 }
 
+/// A key of any type, or something else that a file has.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RdbEntry {
+    /// The number of its database.
+    pub database: u64,
+    /// The key; empty if it has none.
+    pub key: Vec<u8>,
+    /// The value, or what was skipped, in the plural.
+    pub value: Result<WholeValue, &'static str>,
+    /// When it expires; 0 = never.
+    pub expires_at: Millis,
+}
+
+impl RdbEntry {
+    /// A key with its value.
+    pub fn new(database: u64, key: Vec<u8>, value: WholeValue, expires_at: Millis) -> RdbEntry {
+        RdbEntry { database, key, value: Ok(value), expires_at }
+    }
+}
+
 /// Reads an RDB file from its beginning to its end, and nothing beyond.
 #[derive(Debug)]
 pub struct RdbReader<R> {
     input: RdbInput<R>,
     format: RdbFormat,
     database: u64,
-    /// The expiry of the next key, and of the last one.
+    /// The expiry of the next key.
     next_expiry: Millis,
-    last_expiry: Millis,
+    largest_collection: usize,
     longest_value: usize,
     stream_database: Option<u64>,
     begins_log: bool,
@@ -150,7 +185,7 @@ impl<R: Read> RdbReader<R> {
             format,
             database: 0,
             next_expiry: 0,
-            last_expiry: 0,
+            largest_collection: usize::MAX,
             longest_value: MAX_VALUE_LEN,
             stream_database: None,
             begins_log: false,
@@ -164,9 +199,9 @@ impl<R: Read> RdbReader<R> {
         self.longest_value = bytes.min(MAX_VALUE_LEN);
     }
 
-    /// The database and the expiry (0 = never) of the last key that was returned, whatever its type.
-    pub fn last_place(&self) -> (u64, Millis) {
-        (self.database, self.last_expiry)
+    /// Fails with [`RdbError::TooLong`] at a collection that takes more memory.
+    pub fn refuse_collections_above(&mut self, bytes: usize) {
+        self.largest_collection = bytes;
     }
 
     /// The database of the changes that follow the snapshot, if it names one: a server that is a replica itself sends
@@ -195,14 +230,29 @@ impl<R: Read> RdbReader<R> {
         self.input.position()
     }
 
-    /// Reads up to the next key. `None` at the end, after the checksum was found to be right.
+    /// Reads up to the next key. `None` at the end, after the checksum was found to be right. `seed` is as in
+    /// [`Collection::new`].
     ///
     /// # Errors
     /// [`RdbError`]. What follows cannot be read.
+    pub fn next_entry(&mut self, seed: u64) -> Result<Option<RdbEntry>, RdbError> {
+        self.read_entry(Some(seed))
+    }
+
+    /// The same, but it skips collections.
+    ///
+    /// # Errors
+    /// As [`RdbReader::next_entry`].
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
+        Ok(self.read_entry(None)?.map(|RdbEntry { database, key, value, expires_at }| match value {
+            Ok(WholeValue::String(value)) => RdbItem::String { database, key, value, expires_at },
+            other => RdbItem::Other { kind: other.expect_err("collections are skipped"), key },
+        }))
+    }
+
+    fn read_entry(&mut self, seed: Option<u64>) -> Result<Option<RdbEntry>, RdbError> {
         let input = &mut self.input;
-        self.last_expiry = 0;
-        let keyless = |kind| Ok(Some(RdbItem::Other { kind, key: Vec::new() }));
+        let keyless = |kind| Ok(Some(RdbEntry { database: 0, key: Vec::new(), value: Err(kind), expires_at: 0 }));
         while !self.is_complete {
             match input.array()? {
                 [255] => {
@@ -248,37 +298,34 @@ impl<R: Read> RdbReader<R> {
                     return keyless("notes of modules about keys");
                 }
                 [242] if !self.format.valkey => self.templates.read(input)?,
-                [kind] => {
-                    let key = if kind < 128 { input.string(MAX_VALUE_LEN)? } else { Vec::new() };
-                    self.last_expiry = std::mem::take(&mut self.next_expiry);
-                    let (database, expires_at) = (self.database, self.last_expiry);
-                    return Ok(Some(match kind {
-                        STRING => match input.short_string(self.longest_value)? {
-                            Some(value) => RdbItem::String { database, key, value, expires_at },
-                            None => RdbItem::Other { kind: LONG_VALUES, key },
-                        },
-                        _ => RdbItem::Other { kind: skip::skip_value(input, kind, self.format, &self.templates)?, key },
-                    }));
+                [code] => {
+                    let key = if code < 128 { input.string(MAX_VALUE_LEN)? } else { Vec::new() };
+                    let (value, expires_at) = (self.read_value(code, seed)?, std::mem::take(&mut self.next_expiry));
+                    return Ok(Some(RdbEntry { database: self.database, key, value, expires_at }));
                 }
             }
         }
         Ok(None)
     }
-}
 
-/// The string in the payload of a `RESTORE` that a server has accepted; `None` for a value of another type. The
-/// checksum is not read, so the beginning of a long payload is enough to tell its type.
-///
-/// # Errors
-/// [`RdbError::TooLong`] for a string of more than `most` bytes; other errors if the payload is damaged.
-pub fn restored_string(payload: &[u8], most: usize) -> Result<Option<Vec<u8>>, RdbError> {
-    let mut input = RdbInput::checked(payload);
-    let mut kind = input.array()?;
-    if kind == [243] {
-        skip::key_notes(&mut input)?;
-        kind = input.array()?;
+    fn read_value(&mut self, code: u8, seed: Option<u64>) -> Result<Result<WholeValue, &'static str>, RdbError> {
+        let (input, is_valkey, most_bytes) = (&mut self.input, self.format.valkey, self.largest_collection);
+        if code == STRING {
+            return Ok(input.short_string(self.longest_value)?.map(WholeValue::String).ok_or(LONG_VALUES));
+        }
+        let Some((kind, seed)) = value::kind_of(code, is_valkey).zip(seed) else {
+            return skip::skip_value(input, code, self.format, &self.templates).map(Err);
+        };
+        let mut draft = CollectionDraft::new(Collection::new(kind, seed));
+        let reader =
+            CollectionDecoder { input, draft: &mut draft, code, is_valkey, most_bytes, meter: WorkMeter::default() };
+        without_pause(reader.read(&self.templates))?;
+        Ok(if draft.view().is_empty() {
+            Err("empty collections")
+        } else {
+            Ok(WholeValue::Collection(draft.into_collection()))
+        })
     }
-    if kind == [STRING] { input.string(most).map(Some) } else { Ok(None) }
 }
 
 /// An expiry of a file as one of ours. There -1 means never, and 0 is a moment of the past.

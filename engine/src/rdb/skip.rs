@@ -4,25 +4,47 @@ use std::collections::BTreeMap;
 use std::io::Read;
 
 use super::input::RdbInput;
+use super::packed::ListpackDraft;
 use super::{RdbError, RdbFormat};
 use crate::record::MAX_VALUE_LEN;
 
-/// Most hash templates of a file.
+/// Most hash templates of a file, and most bytes of their names.
 const MOST_TEMPLATES: usize = 1 << 20;
+const TEMPLATE_BYTES: usize = 256 << 20;
 
-/// The number of fields of each hash template, by its id. A hash that refers to one does not say its length.
+/// The field names that hashes of a file share.
 #[derive(Debug, Default)]
-pub(super) struct HashTemplates(BTreeMap<u64, u64>);
+pub(super) struct HashTemplates {
+    /// By their IDs: the number of names, and a listpack of them.
+    all: BTreeMap<u64, (u64, Vec<u8>)>,
+    bytes: usize,
+}
 
 impl HashTemplates {
     /// Reads a template: its id and the names of its fields.
     pub(super) fn read<R: Read>(&mut self, input: &mut RdbInput<R>) -> Result<(), RdbError> {
-        let (id, fields) = (input.length()?, input.length()?);
-        if self.0.len() == MOST_TEMPLATES {
+        let (id, names) = (input.length()?, Self::names(input, TEMPLATE_BYTES)?);
+        self.bytes += names.1.len();
+        if self.all.len() == MOST_TEMPLATES || self.bytes > TEMPLATE_BYTES {
             return Err(input.damaged("it has too many hash templates"));
         }
-        self.0.insert(id, fields);
-        (0..fields).try_for_each(|_| input.skip_string())
+        self.all.insert(id, names);
+        Ok(())
+    }
+
+    /// Reads a count, and so many names into a listpack.
+    pub(super) fn names<R: Read>(input: &mut RdbInput<R>, most_bytes: usize) -> Result<(u64, Vec<u8>), RdbError> {
+        let (count, mut names, mut room) = (input.length()?, ListpackDraft::default(), most_bytes.min(TEMPLATE_BYTES));
+        for _ in 0..count {
+            let name = input.string(room)?;
+            room = room.checked_sub(name.len() + 2).ok_or(input.damaged("a hash template is too long"))?;
+            names.string(&name);
+        }
+        Ok((count, names.finish()))
+    }
+
+    pub(super) fn names_of(&self, id: u64) -> Option<&[u8]> {
+        self.all.get(&id).map(|(_, names)| &names[..])
     }
 }
 
@@ -102,7 +124,8 @@ pub(super) fn skip_value<R: Read>(
         }
         30 => packed(input, "hashes")?,
         31 | 32 => {
-            let fields = if kind == 31 { field_names(input)? } else { templates.0.get(&input.length()?).copied() };
+            let fields =
+                if kind == 31 { field_names(input)? } else { templates.all.get(&input.length()?).map(|it| it.0) };
             (0..fields.ok_or(unknown)?).try_for_each(|_| input.skip_string())?;
             "hashes"
         }
@@ -226,7 +249,7 @@ fn ids<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
 }
 
 /// Skips what a stream remembers of its producers: settings, the last messages of each, and two counters.
-fn producers<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
+pub(super) fn producers<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
     lengths(input, 2)?;
     for _ in 0..input.length()? {
         input.skip_string()?;

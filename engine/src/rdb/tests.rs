@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::collection::{CollectionKind, Element};
+use crate::command::testing::Console;
+use crate::database::Database;
 
 type Strings = BTreeMap<(u64, String), (String, Millis)>;
 
@@ -168,8 +171,11 @@ fn a_reader_tells_what_is_not_in_an_item() {
     let mut reader = RdbReader::new(&bytes[..]).unwrap();
     reader.skip_values_above(3);
     for (key, expires_at) in [(b"a", 9), (b"b", 0), (b"c", 0)] {
-        assert_eq!(reader.next_item().unwrap(), Some(RdbItem::Other { kind: LONG_VALUES, key: key.to_vec() }));
-        assert_eq!(reader.last_place(), (2, expires_at));
+        let entry = reader.next_entry(0).unwrap().unwrap();
+        assert_eq!(
+            (entry.database, &entry.key[..], entry.expires_at, entry.value.err()),
+            (2, &key[..], expires_at, Some(LONG_VALUES))
+        );
     }
     assert_eq!((reader.stream_database(), reader.begins_log()), (Some(5), true));
     assert!(matches!(reader.next_item(), Ok(Some(RdbItem::Other { .. }))));
@@ -179,12 +185,82 @@ fn a_reader_tells_what_is_not_in_an_item() {
     assert_eq!(reader.into_rest(), b"rest");
 }
 
+fn collections(bytes: &[u8]) -> Result<BTreeMap<Vec<u8>, WholeValue>, RdbError> {
+    let (mut reader, mut all) = (RdbReader::new(bytes)?, BTreeMap::new());
+    reader.refuse_collections_above(1 << 16);
+    while let Some(RdbEntry { key, value, .. }) = reader.next_entry(1)? {
+        all.extend(value.ok().filter(|value| value.collection().is_some()).map(|value| (key, value)));
+    }
+    Ok(all)
+}
+
 #[test]
-fn the_beginning_of_a_payload_tells_its_string() {
-    assert_eq!(restored_string(b"\x00\x02ab", 2).unwrap().unwrap(), b"ab");
-    assert_eq!(restored_string(b"\xf3\x01spec\x02\x05\x00\x00\x02ab", 2).unwrap().unwrap(), b"ab");
-    assert_eq!(restored_string(b"\x12", 2).unwrap(), None);
-    assert!(matches!(restored_string(b"\x00\x09abc", 2), Err(RdbError::TooLong { len: 9 })));
+fn collections_of_real_servers_agree_and_are_written_again() {
+    let oldest = collections(GOLDEN[0].1).unwrap();
+    for (name, bytes, _) in GOLDEN {
+        let all = collections(bytes).unwrap();
+        assert_eq!(all.len(), 6, "{name}");
+        for (key, value) in all {
+            let [old, new] = [&oldest[&key], &value].map(|value| value.collection().unwrap());
+            match new.kind() {
+                // These have times.
+                CollectionKind::Hash | CollectionKind::Stream => assert_eq!(old.kind(), new.kind(), "{name}"),
+                _ => assert_eq!(old, new, "{name}"),
+            }
+            for dialect in [RdbDialect::Redis74, RdbDialect::Valkey9] {
+                let mut bytes = Vec::new();
+                let mut writer = RdbWriter::new(&mut bytes, dialect);
+                writer.write(Database::FIRST, &key, &value, 0).and_then(|()| writer.finish()).unwrap();
+                assert_eq!(collections(&bytes).unwrap()[&key].collection(), Some(new), "{name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn rare_encodings_of_a_hash_are_read() {
+    for (body, deadline) in [
+        (&b"\x09\x01h\x09\x01\x01f\x01\x02vxx\xff"[..], 0),
+        (b"\x16\x01h\x01\x09\x01f\x01v", 9),
+        (b"\x17\x01h\x0f\x0f\0\0\0\x03\0\x81f\x02\x81v\x02\x09\x01\xff", 9),
+        (b"\x18\x01h\x07\0\0\0\0\0\0\0\x01\x03\x01f\x01v", 9),
+        (b"\xf2\x07\x01\x01f\x1e\x01h\x0c\x0c\0\0\0\x02\0\x07\x01\x81v\x02\xff", 0),
+        (b"\x1f\x01h\x01\x01\x01f\x01v", 0),
+        (b"\xf2\x07\x01\x01f\x20\x01h\x07\x01v", 0),
+    ] {
+        let all = collections(&file(b"REDIS0015", &[body])).unwrap();
+        assert!(
+            all[&b"h"[..]].collection().unwrap().iter().eq([Element::pair(b"f", b"v").until(deadline)]),
+            "{body:?}"
+        );
+    }
+}
+
+#[test]
+fn damaged_and_endless_collections_are_refused() {
+    for body in
+        [&b"\x02\x01k\x02\x01a\x01a"[..], b"\x03\x01k\x01\x01a\x03nan", b"\x14\x01k\x08\x08\0\0\0\x01\0\x85\xff"]
+    {
+        assert!(matches!(collections(&file(b"REDIS0012", &[body])), Err(RdbError::Damaged { .. })), "{body:?}");
+    }
+    let endless = file(b"REDIS0012", &[b"\x01\x01k\x80\xff\0\0\0", &[60; 1 << 17]]);
+    assert!(matches!(collections(&endless), Err(RdbError::TooLong { .. })));
+}
+
+#[test]
+fn parts_count_only_in_their_order_and_of_one_version() {
+    let list = &collections(&file(b"REDIS0010", &[b"\x01\x01k\x03\x01a\x01b\x01c"])).unwrap()[&b"k"[..]];
+    let (mut console, mut parts) = (Console::new(), list.parts(2_000_000, 1).collect::<Vec<_>>());
+    for (nth, reply) in [(1, "ERR"), (0, "OK"), (0, "(nil)"), (2, "ERR"), (1, "OK"), (1, "ERR"), (2, "OK")] {
+        let (front, back) = parts[nth].split_at(5);
+        assert!(console.run_args(&[b"restorepart", b"k", b"nx", front, back]).starts_with(reply), "{nth} {reply}");
+    }
+    console.script("lrange k 0 -1 => [\"a\", \"b\", \"c\"]\n ttl k => (integer) 1000");
+    let join =
+        |parts: &[Vec<u8>]| join_parts::<()>(parts[0].clone(), 1, |start| Ok(parts.get(start).cloned())).unwrap();
+    assert_eq!(join(&parts).unwrap().0.collection(), list.collection());
+    parts[2][9] ^= 1;
+    assert!(join(&parts).is_none());
 }
 
 #[test]
@@ -224,6 +300,6 @@ proptest! {
     fn a_changed_byte_is_noticed(at in 9usize..500, change in 1u8..) {
         let mut bytes = GOLDEN[1].1.to_vec();
         bytes[at] ^= change;
-        prop_assert!(read(&bytes).2.is_some());
+        prop_assert!(read(&bytes).2.is_some() && collections(&bytes).is_err());
     }
 }

@@ -1,12 +1,13 @@
-//! Sends the strings of an RDB file to a node, and counts what cannot be sent.
+//! Sends the keys of an RDB file to a node, and counts what cannot be sent.
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
-use gridkv_engine::rdb::{LONG_VALUES, RdbItem};
+use gridkv_engine::rdb::{LONG_VALUES, RdbEntry};
 use gridkv_engine::record::MAX_KEY_LEN;
 
 use super::CommandFeed;
@@ -25,16 +26,52 @@ pub(super) fn is_too_long(database: Database, key: &[u8]) -> bool {
     key.len() > MAX_KEY_LEN / 2 && database.inner(key).len() > MAX_KEY_LEN
 }
 
+/// A seed for collections that are built outside a store.
+pub fn random_seed() -> u64 {
+    RandomState::new().hash_one(0)
+}
+
+/// Whether a node that answers with this error holds no collections.
+pub fn has_strings_only(error: &str) -> bool {
+    error.contains(" stores strings only") || error.starts_with("ERR unknown command 'RESTOREPART'")
+}
+
+/// The command that writes a part of a collection to a node that takes words of up to `max_value` bytes.
+pub(super) fn restore_words<'a>(
+    key: &'a [u8],
+    part: &'a [u8],
+    keeps_existing: bool,
+    max_value: usize,
+) -> Vec<&'a [u8]> {
+    let mode: &[u8] = if keeps_existing { b"NX" } else { b"REPLACE" };
+    [b"RESTOREPART", key, mode].into_iter().chain(part.chunks(max_value.max(1))).collect()
+}
+
 /// What was sent from a file and what was left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadCounts {
     /// Strings that were sent.
     pub strings: u64,
+    /// Keys of other types that were sent.
+    pub collections: u64,
     /// What was left out, in the plural, and how many.
     pub left_out: BTreeMap<String, u64>,
 }
 
 impl LoadCounts {
+    /// The count of collections, or of strings.
+    pub fn of(&mut self, is_collection: bool) -> &mut u64 {
+        if is_collection { &mut self.collections } else { &mut self.strings }
+    }
+
+    /// What was sent: `8 strings and 2 collections`.
+    pub fn keys(&self) -> String {
+        match self.collections {
+            0 => format!("{} strings", self.strings),
+            collections => format!("{} strings and {collections} collections", self.strings),
+        }
+    }
+
     /// Counts one more of a kind. Returns whether it is the first.
     pub fn leave_out(&mut self, what: &str) -> bool {
         if let Some(count) = self.left_out.get_mut(what) {
@@ -79,41 +116,50 @@ impl RdbLoad {
     }
 
     /// The database to which the item must be sent. `None` if it is left out, which is counted.
-    pub fn admit(&mut self, item: &RdbItem, now: Millis) -> Option<Database> {
-        let why = match item {
-            RdbItem::Other { kind, .. } => kind,
-            RdbItem::String { database, key, value, expires_at } => match database_of(*database) {
-                None => HIGH_DATABASES,
-                Some(database) if is_too_long(database, key) => LONG_KEYS,
-                Some(_) if value.len() > self.max_value => LONG_VALUES,
-                Some(_) if (1..=now).contains(expires_at) => "expired keys",
-                database => return database,
-            },
+    pub fn admit(&mut self, entry: &mut RdbEntry, now: Millis) -> Option<Database> {
+        const EXPIRED: &str = "expired keys";
+        entry.value = std::mem::replace(&mut entry.value, Err(EXPIRED)).and_then(|it| it.alive_at(now).ok_or(EXPIRED));
+        let why = match (&entry.value, database_of(entry.database)) {
+            (Err(kind), _) => *kind,
+            (_, None) => HIGH_DATABASES,
+            (_, Some(database)) if is_too_long(database, &entry.key) => LONG_KEYS,
+            (Ok(value), _) if value.longest_string() > self.max_value => LONG_VALUES,
+            _ if (1..=now).contains(&entry.expires_at) => EXPIRED,
+            (_, database) => return database,
         };
         self.counts.leave_out(why);
         None
     }
 
-    /// Sends an item that was admitted, to a connection that has selected its database. `about` describes the key for
-    /// the one who gets the reply.
+    /// Sends an entry that was admitted, to a connection that has selected its database. `about` describes a command
+    /// for the one who gets the reply, and is told whether more parts follow. If so, `goes_on` waits for that reply.
     ///
     /// # Errors
     /// As [`CommandFeed::send`].
     pub fn send<T: Send + 'static>(
         &mut self,
-        item: &RdbItem,
+        entry: &RdbEntry,
         feed: &mut CommandFeed<T>,
-        about: impl FnOnce(&[u8]) -> T,
+        about: impl Fn(bool) -> T,
+        goes_on: impl Fn() -> bool,
     ) -> io::Result<()> {
-        let RdbItem::String { key, value, expires_at, .. } = item else { return Ok(()) };
+        let RdbEntry { key, value: Ok(value), expires_at, .. } = entry else { return Ok(()) };
+        *self.counts.of(value.collection().is_some()) += 1;
+        let mut parts = value.parts(*expires_at, self.max_value).peekable();
+        while let Some(part) = parts.next() {
+            let has_more = parts.peek().is_some();
+            feed.send(&restore_words(key, &part, self.keeps_existing, self.max_value), about(has_more))?;
+            if has_more && !feed.flush().map(|()| goes_on())? {
+                break;
+            }
+        }
+        let Some(value) = value.string() else { return Ok(()) };
         let expiry = expires_at.to_string();
         let mut words: Vec<&[u8]> = vec![b"SET", key, value];
         words.extend(self.keeps_existing.then_some(&b"NX"[..]));
         if *expires_at != 0 {
             words.extend([b"PXAT", expiry.as_bytes()]);
         }
-        feed.send(&words, about(key))?;
-        self.counts.strings += 1;
-        Ok(())
+        feed.send(&words, about(false))
     }
 }

@@ -17,7 +17,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 
-pub use load::{LoadCounts, RdbLoad};
+pub use load::{LoadCounts, RdbLoad, has_strings_only, random_seed};
 
 /// Most replies that may be missing.
 const WINDOW: usize = 4096;

@@ -143,6 +143,10 @@ impl Session {
             "client|setinfo" => self.set_info(args, loudness, back, out),
             "client|reply" => self.set_reply_mode(args[2], loudness, back, out),
             "client|consistency" => self.set_level(args, loudness, back, out),
+            "client|scan-cluster" => {
+                self.client.scans_cluster = true;
+                self.ok(loudness, out);
+            }
             "client|no-evict" | "client|no-touch" => {
                 let on = if args[2].eq_ignore_ascii_case(b"on") {
                     true
@@ -293,6 +297,7 @@ impl Session {
         self.client.database = Database::FIRST;
         self.client.name.clear();
         (self.client.no_evict, self.client.no_touch, self.client.level) = (false, false, 0);
+        self.client.scans_cluster = false;
         back.set_level(0);
         let loudness = if self.reply_mode == ReplyMode::SkipNext { Loudness::Quiet } else { Loudness::Heard };
         self.reply_mode = ReplyMode::On;

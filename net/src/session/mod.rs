@@ -324,6 +324,8 @@ pub struct Client {
     /// Whether it came to the port of this core alone. Such a client asks each core for its keys, so it gets only those
     /// of this one.
     pub is_at_core: bool,
+    /// CLIENT SCAN-CLUSTER: its scans cover all keys, whatever the setting and the port.
+    pub scans_cluster: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -1281,7 +1283,7 @@ impl Session {
     ) -> CommandOutcome {
         let here = back.here();
         let writes = spec.flags.contains(Flags::WRITE);
-        let asked = if self.client.is_at_core && !writes { 1 } else { back.cores() };
+        let asked = if self.client.is_at_core && !self.client.scans_cluster && !writes { 1 } else { back.cores() };
         let others = (0..back.cores() as u16).map(CoreId).filter(|&core| asked > 1 && core != here);
         // No part of a write may be returned behind an earlier request, and wait for its client. No read may overtake
         // a write that waits.

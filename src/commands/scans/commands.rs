@@ -60,7 +60,7 @@ impl ListedKeys {
 
 /// Whether this caller's `SCAN` is answered here.
 pub(crate) fn asks_shards(core: &CoreRc, caller: &Caller) -> bool {
-    covers_cluster(core) || caller.is_at_core && core.topology.flushes.is_shared()
+    covers_cluster(core) || (caller.is_at_core || caller.scans_cluster) && core.topology.flushes.is_shared()
 }
 
 /// The scan of all that the caller's port covers.

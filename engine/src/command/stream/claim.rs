@@ -1,6 +1,6 @@
 //! What becomes of pending entries: `XACK`, `XCLAIM`, `XAUTOCLAIM`.
 
-use super::replies::{FrozenStream, chain, id_list, once};
+use super::replies::{ReplyStream, chain, id_list, once};
 use super::{GroupEdit, find_group, growth_for, is, parse_id, range_start, shown};
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
@@ -118,7 +118,7 @@ impl GroupEdit for EntryClaim {
         group.store(draft, &names[0]);
         group.store_consumer(draft, &names[1], consumer);
         let stream = StreamView(draft.view());
-        let claimed = if rules.wants_ids { id_list(claimed) } else { FrozenStream::of(stream).entries_of(claimed) };
+        let claimed = if rules.wants_ids { id_list(claimed) } else { ReplyStream::of(stream).entries_of(claimed) };
         if let ClaimCandidates::Listed(_) = candidates {
             return claimed;
         }

@@ -1,6 +1,6 @@
 //! Looking at streams and groups: `XPENDING` and `XINFO`.
 
-use super::replies::{FrozenStream, chain, once, write_entry};
+use super::replies::{ReplyStream, chain, once, write_entry};
 use super::{
     NO_KEY, count_or_all, find_group, first, integer, is, named_group, range_end, range_start, subcommand_syntax,
 };
@@ -39,7 +39,7 @@ pub(in crate::command) fn xpending(ctx: &mut CommandContext<'_>) {
             Some(None) => 0..0,
             consumer => group.pending_in(stream, consumer.flatten().map(|consumer| consumer.number), ids),
         };
-        let (frozen, mut ranks) = (FrozenStream::of(stream), if min_idle > 0 { ranks } else { first(ranks, count) });
+        let (frozen, mut ranks) = (ReplyStream::of(stream), if min_idle > 0 { ranks } else { first(ranks, count) });
         long::compute(ctx, ranks.len(), async move {
             let (mut chosen, mut meter) = (Vec::new(), WorkMeter::default());
             while let Some(rank) = ranks.next().filter(|_| chosen.len() < count) {
@@ -80,7 +80,7 @@ fn pending_summary(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
         out.integer(pending.len() as i64);
         edges.iter().for_each(|id| out.bulk(&id.text()));
     });
-    let frozen = FrozenStream::of(stream);
+    let frozen = ReplyStream::of(stream);
     long::compute(ctx, consumers.len(), async move {
         let (mut owners, mut meter) = (Vec::new(), WorkMeter::default());
         for (rank, element) in consumers.clone().zip(frozen.view().0.range(consumers)) {
@@ -105,7 +105,7 @@ pub(in crate::command) fn info_consumers(ctx: &mut CommandContext<'_>) {
         let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
         let (group, now) = (named_group(stream, ctx.args)?, ctx.now);
         let consumers = group.consumers(stream);
-        let parts = FrozenStream::of(stream).list(consumers.clone(), move |out, stream, element| {
+        let parts = ReplyStream::of(stream).list(consumers.clone(), move |out, stream, element| {
             let (name, consumer) = StreamConsumer::of(element);
             out.map(4);
             key(out, "name").bulk(name);
@@ -134,7 +134,7 @@ pub(in crate::command) fn info_groups(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let stream = ctx.store.collection(ctx.args[2], Stream, ctx.now)?.map(StreamView).ok_or(NO_KEY)?;
         let (counters, groups) = (stream.counters(), stream.groups());
-        let parts = FrozenStream::of(stream).list(groups.clone(), move |out, stream, element| {
+        let parts = ReplyStream::of(stream).list(groups.clone(), move |out, stream, element| {
             let (name, group) = ConsumerGroup::of(element);
             out.map(6);
             key(out, "name").bulk(name);
@@ -168,7 +168,7 @@ pub(in crate::command) fn info_stream(ctx: &mut CommandContext<'_>) {
         key(out, "entries-added").integer(counters.added as i64);
         key(out, "recorded-first-entry-id").bulk(&counters.first.text());
         if let Some(count) = full.map(|count| if count < 0 { 10 } else { count_or_all(count) }) {
-            let (frozen, entries) = (FrozenStream::of(stream), first(entries, count));
+            let (frozen, entries) = (ReplyStream::of(stream), first(entries, count));
             let groups = frozen.nested(stream.groups(), move |frozen, group| full_group(frozen, group, count));
             let parts = [frozen.entries(entries.clone(), false), once(|out| out.bulk(b"groups")), groups];
             long::reply_parts(key(out, "entries"), entries.end, chain(parts));
@@ -186,7 +186,7 @@ pub(in crate::command) fn info_stream(ctx: &mut CommandContext<'_>) {
     });
 }
 
-fn full_group(frozen: &FrozenStream, element: Element<'_>, count: usize) -> ReplyParts {
+fn full_group(frozen: &ReplyStream, element: Element<'_>, count: usize) -> ReplyParts {
     let (name, group) = ConsumerGroup::of(element);
     let (name, counters) = (name.to_vec(), frozen.view().counters());
     let header = once(move |out| {
@@ -208,7 +208,7 @@ fn full_group(frozen: &FrozenStream, element: Element<'_>, count: usize) -> Repl
     chain([header, full_pending(frozen, group, None, count), once(|out| out.bulk(b"consumers")), consumers])
 }
 
-fn full_pending(frozen: &FrozenStream, group: ConsumerGroup, consumer: Option<u64>, count: usize) -> ReplyParts {
+fn full_pending(frozen: &ReplyStream, group: ConsumerGroup, consumer: Option<u64>, count: usize) -> ReplyParts {
     let ranks = group.pending_in(frozen.view(), consumer, EntryId::ALL);
     let list = frozen.list(first(ranks.clone(), count), move |out, stream, element| {
         let entry = group.pending_of(stream, element);

@@ -12,17 +12,16 @@ mod tests;
 mod write;
 
 use std::ops::Range;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 
+use super::elements::integer;
 use super::failure::CommandFailure::{self, Message, Text};
 use super::long::{self, ReplyParts, SHORT_WORK};
-use super::number::parse_i64;
 use super::{CommandContext, one_line};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::database::Database;
 use crate::store::Growth;
 use crate::stream::{ConsumerGroup, EntryId, StreamView};
+use crate::work::without_pause;
 
 pub(super) use claim::{xack, xautoclaim, xclaim};
 pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_id};
@@ -35,10 +34,6 @@ const NO_KEY: CommandFailure = Text("ERR no such key");
 
 fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
-}
-
-fn integer(arg: &[u8]) -> Result<i64, CommandFailure> {
-    parse_i64(arg).ok_or(CommandFailure::NOT_AN_INTEGER)
 }
 
 fn not_negative(arg: &[u8], otherwise: &'static str) -> Result<u64, CommandFailure> {
@@ -134,12 +129,7 @@ trait GroupEdit: Send + Sized + 'static {
         if writer.view().is_empty() {
             return Err(NO_KEY);
         }
-        let mut work = pin!(self.apply(&mut writer));
-        loop {
-            if let Poll::Ready(parts) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                return Ok(parts);
-            }
-        }
+        Ok(without_pause(self.apply(&mut writer)))
     }
 
     /// Ends a command with the edit, which concerns about so many entries.

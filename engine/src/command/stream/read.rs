@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::replies::{FrozenStream, chain, once};
+use super::replies::{ReplyStream, chain, once};
 use super::{
     GroupEdit, count_or_all, find_group, first, growth_for, integer, is, parse_id, range_end, range_start, shown,
 };
@@ -58,7 +58,7 @@ fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bo
         Some(stream) => {
             let all = stream.entries_in(ids);
             let ranks = if is_reversed { all.end - all.len().min(count)..all.end } else { first(all, count) };
-            long::reply_parts(ctx.out, ranks.len(), FrozenStream::of(stream).entries(ranks, is_reversed));
+            long::reply_parts(ctx.out, ranks.len(), ReplyStream::of(stream).entries(ranks, is_reversed));
         }
     }
     Ok(())
@@ -153,7 +153,7 @@ pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
             let stream = ctx.store.collection(key, Stream, ctx.now)?.map(StreamView);
             let after = match *id {
                 b"$" => EntryId::MAX,
-                b"+" => EntryId(stream.and_then(StreamView::top).unwrap_or_default().0.saturating_sub(1)),
+                b"+" => EntryId(stream.map_or(0, |stream| stream.header().last.0.saturating_sub(1))),
                 b">" => {
                     return Err(Text(
                         "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
@@ -166,7 +166,7 @@ pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
             if !ranks.is_empty() {
                 entries += ranks.len();
                 // One copy of a packed stream, however often the request names it.
-                let frozen = frozen.entry(key).or_insert_with(|| FrozenStream::of(stream)).clone();
+                let frozen = frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone();
                 parts.extend([key_header(key), frozen.entries(ranks, false)]);
             }
         }
@@ -231,7 +231,7 @@ impl GroupEdit for GroupDelivery {
         group.store(draft, &self.reader[0]);
         group.store_consumer(draft, &self.reader[1], consumer);
         if !self.parts.is_empty() {
-            let frozen = FrozenStream::of(StreamView(draft.view()));
+            let frozen = ReplyStream::of(StreamView(draft.view()));
             self.parts.push(match self.history {
                 Some(_) => frozen.entries_of(ids),
                 None => frozen.entries(moved(due.start, draft)..moved(due.end, draft), false),

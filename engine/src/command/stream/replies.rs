@@ -55,11 +55,11 @@ pub(super) fn id_list(ids: Vec<EntryId>) -> ReplyParts {
 
 /// A stream as it was, shared by the parts of a reply.
 #[derive(Clone, Debug)]
-pub(super) struct FrozenStream(Arc<Collection>);
+pub(super) struct ReplyStream(Arc<Collection>);
 
-impl FrozenStream {
-    pub(super) fn of(stream: StreamView<'_>) -> FrozenStream {
-        FrozenStream(Arc::new(stream.0.freeze()))
+impl ReplyStream {
+    pub(super) fn of(stream: StreamView<'_>) -> ReplyStream {
+        ReplyStream(Arc::new(stream.0.freeze()))
     }
 
     pub(super) fn view(&self) -> StreamView<'_> {
@@ -83,7 +83,7 @@ impl FrozenStream {
     pub(super) fn nested(
         &self,
         ranks: Range<usize>,
-        item: impl Fn(&FrozenStream, Element<'_>) -> ReplyParts + Send + 'static,
+        item: impl Fn(&ReplyStream, Element<'_>) -> ReplyParts + Send + 'static,
     ) -> ReplyParts {
         let (frozen, len) = (self.clone(), ranks.len());
         let items = ranks.filter_map(move |rank| Some(item(&frozen, frozen.view().0.at(rank)?)));

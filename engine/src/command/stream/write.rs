@@ -43,7 +43,7 @@ impl WantedId {
 
 /// The options of `XADD`; `XTRIM` has the first three.
 #[derive(Debug, Default)]
-struct AddOptions {
+struct AppendOptions {
     threshold: Option<TrimThreshold>,
     is_approximate: bool,
     limit: Option<u64>,
@@ -51,10 +51,10 @@ struct AddOptions {
     id: WantedId,
 }
 
-impl AddOptions {
+impl AppendOptions {
     /// Takes the arguments up to the first field.
-    fn take(args: &mut &[&[u8]], adds: bool) -> Result<AddOptions, CommandFailure> {
-        let mut options = AddOptions::default();
+    fn take(args: &mut &[&[u8]], adds: bool) -> Result<AppendOptions, CommandFailure> {
+        let mut options = AppendOptions::default();
         while let Some(&word) = args.split_off_first() {
             match *args {
                 _ if adds && word == b"*" => break,
@@ -128,7 +128,7 @@ impl AddOptions {
 pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let mut pairs = &ctx.args[2..];
-        let options = AddOptions::take(&mut pairs, true)?;
+        let options = AppendOptions::take(&mut pairs, true)?;
         if pairs.is_empty() || pairs.len() % 2 == 1 {
             return Err(Text("ERR wrong number of arguments for 'xadd' command"));
         }
@@ -155,7 +155,7 @@ pub(in crate::command) fn xadd(ctx: &mut CommandContext<'_>) {
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`
 pub(in crate::command) fn xtrim(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        let options = AddOptions::take(&mut &ctx.args[2..], false)?;
+        let options = AppendOptions::take(&mut &ctx.args[2..], false)?;
         let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
         let header = StreamView(writer.view()).header();
         ctx.out.integer(options.trim(&mut writer, header) as i64);

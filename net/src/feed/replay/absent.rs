@@ -1,24 +1,20 @@
 //! What must be remembered about keys that the other server has and this node lacks, in bounded memory.
 //!
-//! - A **lost** key is a string that was left out. `APPEND` or `INCR` would make a false value of it, so it stays away
-//!   until the server writes all of it or removes it. Beyond `most` of them, a Bloom filter takes the others. It cannot
-//!   forget a key and may name a wrong one, so more is left out than necessary, but nothing is false.
-//! - A **timed** key has another type, and an expiry. `SET … KEEPTTL` makes a string with that expiry of it.
+//! A **lost** key was left out. `APPEND` or `HSET` would make a false value of it, so it stays away until the server
+//! writes all of it or removes it. Beyond `most` of them, a Bloom filter takes the others. It cannot forget a key and
+//! may name a wrong one, so more is left out than necessary, but nothing is false.
 //!
 //! Keys are held as 60 bits of a hash with a random seed, behind their database.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 
-use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 
 /// Bits of the filter: 4 MiB. With a million keys in it, one in 1600 others seems to be among them.
 const FILTER_BITS: usize = 1 << 25;
 /// Bits of a print that are a hash.
 const HASH_BITS: u32 = 60;
-/// Time between two searches for timed keys whose time is over.
-const BETWEEN_PURGES: Millis = 10_000;
 
 /// A key in its database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -60,27 +56,15 @@ enum UnlistedLosses {
     Any,
 }
 
-/// The expiry of a key that the node may lack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TimedKey {
-    pub(super) expires_at: Millis,
-    /// Tells this note from later ones about the same key.
-    pub(super) serial: u32,
-    /// The key may have lost its last element since. A server does not say when that removes a key.
-    pub(super) may_be_gone: bool,
-}
-
 #[derive(Debug)]
 pub(super) struct AbsentKeys {
     seed: RandomState,
-    /// Most entries of `lost`, and of `timed`.
+    /// Most entries of `lost`.
     most: usize,
     lost: HashSet<KeyPrint>,
     /// Empty until it is needed.
     filter: Vec<u64>,
     unlisted: [UnlistedLosses; Database::COUNT],
-    timed: HashMap<KeyPrint, TimedKey>,
-    next_purge: Millis,
 }
 
 impl AbsentKeys {
@@ -91,8 +75,6 @@ impl AbsentKeys {
             lost: HashSet::new(),
             filter: Vec::new(),
             unlisted: Default::default(),
-            timed: HashMap::new(),
-            next_purge: 0,
         }
     }
 
@@ -111,7 +93,6 @@ impl AbsentKeys {
     }
 
     pub(super) fn lose(&mut self, key: KeyPrint) {
-        self.take_timed(key);
         if self.lost.len() < self.most || self.lost.contains(&key) {
             self.lost.insert(key);
         } else if self.unlisted[key.database()] != UnlistedLosses::Any {
@@ -126,34 +107,11 @@ impl AbsentKeys {
         if !self.lost.is_empty() {
             self.lost.remove(&key);
         }
-        self.take_timed(key);
-    }
-
-    /// Notes an expiry. Returns false if there is no room for it.
-    pub(super) fn time(&mut self, key: KeyPrint, timed: TimedKey, now: Millis) -> bool {
-        if self.timed.len() >= self.most && now >= self.next_purge {
-            self.next_purge = now + BETWEEN_PURGES;
-            self.timed.retain(|_, timed| timed.expires_at > now);
-        }
-        let has_room = self.timed.len() < self.most || self.timed.contains_key(&key);
-        if has_room {
-            self.timed.insert(key, timed);
-        }
-        has_room
-    }
-
-    pub(super) fn timed(&mut self, key: KeyPrint) -> Option<&mut TimedKey> {
-        self.timed.get_mut(&key)
-    }
-
-    pub(super) fn take_timed(&mut self, key: KeyPrint) -> Option<TimedKey> {
-        if self.timed.is_empty() { None } else { self.timed.remove(&key) }
     }
 
     /// The database is empty now, here and there.
     pub(super) fn empty(&mut self, database: Database) {
         self.lost.retain(|key| key.database() != database.index());
-        self.timed.retain(|key, _| key.database() != database.index());
         self.unlisted[database.index()] = UnlistedLosses::None;
         if !self.unlisted.contains(&UnlistedLosses::InFilter) {
             self.filter = Vec::new();
@@ -174,7 +132,6 @@ impl AbsentKeys {
             _ => key,
         };
         self.lost = self.lost.drain().map(swapped).collect();
-        self.timed = self.timed.drain().map(|(key, timed)| (swapped(key), timed)).collect();
         self.unlisted.swap(one, other);
     }
 }
@@ -187,14 +144,11 @@ mod tests {
     fn any_number_of_keys_takes_bounded_memory_and_no_lost_one_is_forgotten() {
         let mut absent = AbsentKeys::new(10);
         let keys: Vec<_> = (0..2000u32).map(|nth| absent.print(Database::FIRST, &nth.to_le_bytes())).collect();
-        let (lost, timed) = keys.split_at(1000);
+        let (lost, others) = keys.split_at(1000);
         lost.iter().for_each(|key| absent.lose(*key));
         assert!(lost.iter().all(|key| absent.is_lost(*key) != LossVerdict::No));
-        assert!(timed.iter().filter(|key| absent.is_lost(**key) != LossVerdict::No).count() < 10);
-        let soon = TimedKey { expires_at: 5, serial: 0, may_be_gone: false };
-        assert_eq!(timed.iter().filter(|key| absent.time(**key, soon, 0)).count(), 10);
-        assert_eq!((absent.lost.len(), absent.timed.len()), (10, 10));
-        assert!(absent.time(timed[999], soon, BETWEEN_PURGES), "keys whose time is over make room");
+        assert!(others.iter().filter(|key| absent.is_lost(**key) != LossVerdict::No).count() < 10);
+        assert_eq!(absent.lost.len(), 10);
         absent.empty(Database::FIRST);
         assert!(absent.filter.is_empty() && lost.iter().all(|key| absent.is_lost(*key) == LossVerdict::No));
     }

@@ -1,18 +1,17 @@
-//! What a command of a replication stream or an append-only file does to the strings of its server. Pure.
+//! What a command of a replication stream or an append-only file does to the keys of its server. Pure.
 //!
 //! A server passes on only commands that have changed its data. So their conditions (`NX`, `IFEQ`, `GT`) held, and are
-//! dropped: here they could fail, because a key of another type is missing. Times to live, which servers before Redis 7
+//! dropped: here they could fail, because a key was left out. Times to live, which servers before Redis 7
 //! send, become moments.
 //!
-//! A command that is not named here works on another type, or belongs to a module. It cannot replace a string, because
-//! it would have failed with `WRONGTYPE`; the commands that can are all named.
+//! Nothing is known about a command that is not named here, so the key that it names first counts as changed.
 //!
 //! Not here: which keys this node has, and what is sent to it (the parent module).
 
 use std::ops::RangeInclusive;
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::command::{self, number::parse_i64};
 
 /// Most operations in one `BITFIELD` that is sent on.
 const FIELDS_AT_ONCE: usize = 1024;
@@ -58,7 +57,7 @@ pub(super) enum StreamChange<'a> {
     Expire(&'a [u8], Millis),
     Remove(SentWords<'a>),
     Append(&'a [u8], &'a [u8]),
-    /// These commands change a string or make one. It has at least `reach` bytes afterwards, and grows no further.
+    /// These commands change a key or make one. They need room for a string or an element of `reach` bytes.
     Edit {
         key: &'a [u8],
         commands: Vec<Vec<&'a [u8]>>,
@@ -71,17 +70,25 @@ pub(super) enum StreamChange<'a> {
         database: Option<u64>,
         is_copy: bool,
     },
-    /// `BITOP`
+    /// The command computes one key from others.
     Combine {
-        operation: &'a [u8],
         to: &'a [u8],
-        from: SentWords<'a>,
+        from: Vec<&'a [u8]>,
     },
-    /// The key has a value of another type now, or none.
-    Replace(&'a [u8]),
-    /// The keys may be strings that have changed in a way that cannot be repeated here.
+    /// An item goes from one list to another. Each is a command and its key.
+    Shift {
+        pop: [&'a [u8]; 2],
+        push: [&'a [u8]; 2],
+    },
+    /// A member goes from one set to another.
+    Transfer {
+        from: &'a [u8],
+        to: &'a [u8],
+        member: &'a [u8],
+    },
+    /// The keys may have changed in a way that cannot be repeated here.
     Spoil(SentWords<'a>),
-    /// It is not about strings. It may have removed the last element of this key, and so the key.
+    /// It is about no key, or it is a command of a module, which may have made this key.
     Other(Option<&'a [u8]>),
     EmptyDatabase,
     EmptyAll,
@@ -95,10 +102,11 @@ pub(super) fn meaning<'a>(words: SentWords<'a>, now: Millis) -> StreamChange<'a>
 }
 
 fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>> {
-    use StreamChange::{Carry, Expire, Other, Remove, Replace, Spoil, Whole, Write};
+    use StreamChange::{Carry, Combine, Expire, Other, Remove, Spoil, Whole, Write};
     let name = words[0].to_ascii_lowercase();
     let args = &words[1..];
     let edit = |key, reach| StreamChange::Edit { key, commands: vec![words.to_vec()], reach };
+    let longest = || words.iter().skip(2).map(|word| word.len() as u64).max().unwrap_or(0);
     let at = |unit: &[u8], amount| moment(unit, amount, now);
     Some(match (name.as_slice(), args) {
         // Nobody here has subscribed to anything.
@@ -140,7 +148,7 @@ fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>>
         (b"setrange", [key, offset, part]) => edit(key, number(offset)?.saturating_add(part.len() as u64)),
         (b"setbit", [key, offset, _]) => edit(key, number(offset)? / 8 + 1),
         (b"bitfield", [key, operations @ ..]) => fields(key, operations).unwrap_or(Spoil(&args[..1])),
-        (b"bitop", [operation, to, from @ ..]) => StreamChange::Combine { operation, to, from },
+        (b"bitop", [_, to, from @ ..]) => Combine { to, from: from.to_vec() },
 
         (b"rename" | b"renamenx", [from, to]) => Carry { from, to, database: None, is_copy: false },
         (b"move", [key, database, ..]) => {
@@ -158,14 +166,31 @@ fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>>
             b"sdiffstore" | b"sinterstore" | b"sunionstore" | b"zdiffstore" | b"zinterstore" | b"zunionstore"
             | b"zrangestore" | b"geosearchstore",
             [key, ..],
-        ) => Replace(key),
-        (b"sort", [_, options @ ..]) => Replace(value_of(options, &["store"], &["by", "get"])?),
-        (b"georadius", [_, _, _, _, _, options @ ..]) | (b"georadiusbymember", [_, _, _, _, options @ ..]) => {
-            Replace(value_of(options, &["store", "storedist"], &[])?)
+        ) => match command::resolve(words) {
+            Ok(spec) => Combine { to: key, from: spec.keys(words).filter(|at| *at > 1).map(|at| words[at]).collect() },
+            Err(_) => Spoil(&args[..1]),
+        },
+        (b"sort", [from, options @ ..]) => {
+            let to = value_of(options, &["store"], &["by", "get"])?;
+            let is_pattern = |pair: &[&[u8]]| (is(pair[0], "by") || is(pair[0], "get")) && pair[1].contains(&b'*');
+            if options.windows(2).any(is_pattern) {
+                Spoil(std::slice::from_ref(to))
+            } else {
+                Combine { to, from: vec![from] }
+            }
         }
+        (b"georadius", [from, _, _, _, _, options @ ..]) | (b"georadiusbymember", [from, _, _, _, options @ ..]) => {
+            Combine { to: value_of(options, &["store", "storedist"], &[])?, from: vec![from] }
+        }
+        (b"pfmerge", [to, ..]) => Combine { to, from: args.to_vec() },
+        (b"rpoplpush" | b"lmove" | b"smove", [from, to, ..]) if from == to => edit(from, 0),
+        (b"rpoplpush", [from, to]) => StreamChange::Shift { pop: [b"RPOP", from], push: [b"LPUSH", to] },
+        (b"lmove", [from, to, out, into]) => StreamChange::Shift {
+            pop: [if is(out, "left") { b"LPOP" } else { b"RPOP" }, from],
+            push: [if is(into, "left") { b"LPUSH" } else { b"RPUSH" }, to],
+        },
+        (b"smove", [from, to, member]) => StreamChange::Transfer { from, to, member },
 
-        // A HyperLogLog is a string, and even counting changes it. Servers send INCREX as SET.
-        (b"pfadd" | b"pfmerge" | b"pfcount" | b"increx", [_, ..]) => Spoil(&args[..1]),
         (b"pfdebug", [_, _, ..]) => Spoil(&args[1..2]),
         // Redis 4 sends a script instead of its effects; 5 and 6 can be told to.
         (b"eval" | b"evalsha" | b"fcall", [_, count, rest @ ..]) => {
@@ -181,14 +206,43 @@ fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>>
             Whole(WholeChange::DropSlots(vec![number(slot)?..=number(slot)?]))
         }
 
-        // These remove nothing.
+        // Servers send random, blocking and relative commands as one of these. Even counting changes a HyperLogLog.
         (
-            b"hset" | b"hmset" | b"hsetnx" | b"hincrby" | b"lpush" | b"lpushx" | b"rpush" | b"rpushx" | b"linsert"
-            | b"lset" | b"sadd" | b"zadd" | b"zincrby" | b"geoadd" | b"xadd",
-            _,
-        ) => Other(None),
-        _ => Other(args.first().copied()),
+            b"hset" | b"hmset" | b"hsetnx" | b"hsetex" | b"hdel" | b"hgetdel" | b"hincrby" | b"hpexpireat"
+            | b"hexpireat" | b"hpersist" | b"lpush" | b"lpushx" | b"rpush" | b"rpushx" | b"lpop" | b"rpop" | b"linsert"
+            | b"lset" | b"lrem" | b"ltrim" | b"sadd" | b"srem" | b"zadd" | b"zincrby" | b"zrem" | b"zpopmin"
+            | b"zpopmax" | b"zremrangebyrank" | b"zremrangebyscore" | b"zremrangebylex" | b"geoadd" | b"pfadd"
+            | b"xdel" | b"xack" | b"xclaim" | b"xsetid",
+            [key, ..],
+        )
+        | (b"pfcount", [key])
+        | (b"xgroup", [_, key, ..]) => edit(key, longest()),
+        (b"xadd" | b"xtrim", [key, ..]) => {
+            StreamChange::Edit { key, commands: vec![plain_trim(words)], reach: longest() }
+        }
+        (b"function" | b"script" | b"xcfgset" | b"xidmprecord", _) => Other(None),
+        _ if name.contains(&b'.') => Other(args.first().copied()),
+        (b"lmovem" | b"zmove" | b"zmovemember" | b"himport", [_, _, ..]) => Spoil(&args[..2]),
+        _ => Spoil(args.get(..1)?),
     })
+}
+
+/// `XADD` or `XTRIM` without the options that a replica ignores. A server makes `~` exact, but leaves its `LIMIT`.
+fn plain_trim<'a>(words: SentWords<'a>) -> Vec<&'a [u8]> {
+    let (mut plain, mut rest) = (words[..2].to_vec(), &words[2..]);
+    while let [option, more @ ..] = rest {
+        let (len, stays) = match (option.to_ascii_lowercase().as_slice(), more) {
+            (b"maxlen" | b"minid", [b"=" | b"~", _, ..]) => (3, true),
+            (b"maxlen" | b"minid", [_, ..]) => (2, true),
+            (b"nomkstream" | b"keepref", _) => (1, false),
+            (b"limit" | b"idmpauto", [_, ..]) => (2, false),
+            (b"idmp", [_, _, ..]) => (3, false),
+            _ => break,
+        };
+        plain.extend(rest[..len].iter().filter(|_| stays));
+        rest = &rest[len..];
+    }
+    [&plain, rest].concat()
 }
 
 fn is(word: &[u8], name: &str) -> bool {
@@ -231,11 +285,11 @@ fn written_expiry(options: SentWords<'_>, now: Millis) -> Option<WrittenExpiry> 
 }
 
 /// The word behind the last option with one of these `names`. Any text may follow the options `others`.
-fn value_of<'a>(options: SentWords<'a>, names: &[&str], others: &[&str]) -> Option<&'a [u8]> {
+fn value_of<'a>(options: SentWords<'a>, names: &[&str], others: &[&str]) -> Option<&'a &'a [u8]> {
     let (mut found, mut options) = (None, options.iter());
     while let Some(option) = options.next() {
         if names.iter().any(|name| is(option, name)) {
-            found = options.next().copied();
+            found = options.next();
         } else if others.iter().any(|name| is(option, name)) {
             options.next();
         }

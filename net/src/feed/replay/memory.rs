@@ -1,9 +1,9 @@
 //! A target in memory, for an append-only file.
 //!
 //! The file's `FLUSHALL`, `DEL` and `INCR` are about the data of its own server. They must not touch what a node has
-//! under the same keys, so they are repeated here, and only the strings at the end go to the node.
+//! under the same keys, so they are repeated here, and only the keys at the end go to the node.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
@@ -17,9 +17,9 @@ use crate::feed::load::database_of;
 use crate::feed::{FeedReply, LoadCounts, read_reply};
 use crate::resp::{Protocol, Writer};
 
-/// The strings of all databases.
+/// The keys of all databases.
 #[derive(Default)]
-pub struct ReplayedStrings {
+pub struct ReplayedKeys {
     /// One store for each database that has keys. Its keys are not inner keys.
     stores: [Option<Store>; Database::COUNT],
     replies: VecDeque<(ReplayTicket, FeedReply)>,
@@ -27,13 +27,13 @@ pub struct ReplayedStrings {
     pub counts: LoadCounts,
 }
 
-impl std::fmt::Debug for ReplayedStrings {
+impl std::fmt::Debug for ReplayedKeys {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ReplayedStrings").field("counts", &self.counts).finish_non_exhaustive()
+        f.debug_struct("ReplayedKeys").field("counts", &self.counts).finish_non_exhaustive()
     }
 }
 
-impl ReplayedStrings {
+impl ReplayedKeys {
     /// The store of each database, with the keys as clients name them.
     pub fn into_stores(self) -> impl Iterator<Item = (Database, Store)> {
         Database::all().zip(self.stores).filter_map(|(database, store)| Some((database, store?)))
@@ -44,14 +44,14 @@ impl ReplayedStrings {
     }
 }
 
-impl ReplayTarget for ReplayedStrings {
+impl ReplayTarget for ReplayedKeys {
     fn send(&mut self, database: Database, words: &[&[u8]], ticket: Option<ReplayTicket>) -> io::Result<()> {
         match words {
             [b"FLUSHALL"] => self.stores = Default::default(),
             [b"FLUSHDB"] => self.stores[database.index()] = None,
             _ => {
                 let reply = run(self.store(database), words);
-                self.replies.extend(ticket.filter(|ticket| ticket.matters(&reply)).map(|ticket| (ticket, reply)));
+                self.replies.extend(ticket.filter(|ticket| ticket.loses_key(&reply)).map(|ticket| (ticket, reply)));
             }
         }
         Ok(())
@@ -70,7 +70,7 @@ impl ReplayTarget for ReplayedStrings {
     }
 }
 
-impl Replay<ReplayedStrings> {
+impl Replay<ReplayedKeys> {
     /// Makes a change of whole databases.
     ///
     /// # Errors
@@ -109,21 +109,6 @@ impl Replay<ReplayedStrings> {
     }
 }
 
-/// The result of `BITOP` on these values; `None` if there is no such operation.
-pub(super) fn combined(
-    operation: &[u8],
-    to: &[u8],
-    from: &[&[u8]],
-    values: HashMap<&[u8], Vec<u8>>,
-) -> Option<Vec<u8>> {
-    let mut store = new_store();
-    for (key, value) in values {
-        store.set(store.locate(key), key, &value, 0, 0).ok()?;
-    }
-    let FeedReply::Number(_) = run(&mut store, &[&[&b"BITOP"[..], operation, to], from].concat()) else { return None };
-    Some(store.get(store.locate(to), to, 0).map(|entry| entry.value.to_vec()).unwrap_or_default())
-}
-
 fn new_store() -> Store {
     let config = StoreConfig::default();
     let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).expect("the default backend exists");
@@ -142,5 +127,6 @@ fn run(store: &mut Store, words: &[&[u8]]) -> FeedReply {
             aux: 0,
         });
     }
+    while store.reclaim(1024) {}
     read_reply(&mut &reply[..]).unwrap_or_else(|error| FeedReply::Error(error.to_string()))
 }

@@ -16,10 +16,11 @@ fn words(line: &str) -> Vec<&[u8]> {
 
 #[test]
 fn commands_of_all_servers_have_a_meaning() {
-    use StreamChange::{Carry, Expire, Nothing, Other, Remove, Replace, Spoil, Whole};
+    use StreamChange::{Carry, Combine, Expire, Nothing, Other, Remove, Spoil, Whole};
     let write = |expiry| StreamChange::Write(vec![(b"k", b"v")], expiry);
     let at = |moment| write(WrittenExpiry::At(moment));
     let restore = |expires_at| StreamChange::Restore { key: b"k", payload: b"p", expires_at };
+    let combine = || Combine { to: b"k", from: vec![b"store"] };
     let k: &[&[u8]] = &[b"k"];
     for (lines, expected) in [
         (&["SET k v", "set k v NX GET", "SET k v IFEQ ex", "SETNX k v", "GETSET k v", "MSETNX k v"][..], at(0)),
@@ -37,14 +38,17 @@ fn commands_of_all_servers_have_a_meaning() {
         (&["DEL k", "UNLINK k", "GETDEL k", "DELEX k IFEQ v", "DELIFEQ k v"], Remove(k)),
         (&["COPY db k DB 20 REPLACE"], Carry { from: b"db", to: b"k", database: Some(20), is_copy: true }),
         (&["MOVE k 2"], Carry { from: b"k", to: b"k", database: Some(2), is_copy: false }),
-        (&["SORT store BY store GET store STORE a LIMIT 0 1 STORE k", "ZRANGESTORE k z 0 1"], Replace(b"k")),
-        (&["GEORADIUS store 1 1 9 km COUNT 1 STORE k", "GEORADIUSBYMEMBER g store 9 km STOREDIST k"], Replace(b"k")),
-        (&["PFADD k a", "PFCOUNT k", "PFMERGE k a", "PFDEBUG TODENSE k", "EVALSHA 0a 1 k a", "SET k v NEW"], Spoil(k)),
+        (&["SORT store BY store GET store STORE a LIMIT 0 1 STORE k", "ZRANGESTORE k store 0 1"], combine()),
+        (&["GEORADIUS store 1 1 9 km COUNT 1 STORE k", "GEORADIUSBYMEMBER store store 9 km STOREDIST k"], combine()),
+        (
+            &["XDELEX k IDS 1 1", "SORT l BY w* STORE k", "PFDEBUG TODENSE k", "EVALSHA 0a 1 k a", "SET k v NEW"],
+            Spoil(k),
+        ),
         (&["SWAPDB 1 20"], Whole(WholeChange::Swap(1, 20))),
         (&["TRIMSLOTS RANGES 1 7 7", "CLUSTER FLUSHSLOT 7 ASYNC"], Whole(WholeChange::DropSlots(vec![7..=7]))),
         (&["PING", "MULTI", "EXEC", "PUBLISH __sentinel__:hello x"], Nothing),
-        (&["LPOP k", "JSON.DEL k $"], Other(Some(b"k"))),
-        (&["LPUSH k a", "MSET k", "EXPIRE k soon", "EVAL x 9 k"], Other(None)),
+        (&["JSON.DEL k $"], Other(Some(b"k"))),
+        (&["FUNCTION FLUSH", "MSET k", "EXPIRE k soon", "EVAL x 9 k"], Other(None)),
     ] {
         for line in lines {
             assert_eq!(meaning(&words(line), NOW), expected, "{line}");
@@ -65,7 +69,7 @@ fn a_long_bitfield_goes_in_parts_that_keep_their_overflow() {
 struct LateTarget {
     /// As a node in a container does. Others let a value grow beyond the limit.
     refuses_growth: bool,
-    strings: ReplayedStrings,
+    strings: ReplayedKeys,
     under_way: VecDeque<(ReplayTicket, FeedReply)>,
     arrived: VecDeque<(ReplayTicket, FeedReply)>,
 }
@@ -123,8 +127,6 @@ struct ModelKey {
 #[derive(Default)]
 struct ModelServer {
     keys: BTreeMap<(u64, &'static str), ModelKey>,
-    /// Keys whose expiry the target cannot know for sure, because they were lists with one that may have become empty.
-    popped: BTreeMap<(u64, &'static str), bool>,
 }
 
 /// What is done, in which database, to which key; another database and key; a value and a time.
@@ -137,13 +139,12 @@ impl ModelServer {
         let string = old.clone().filter(|old| old.elements == 0);
         let as_string = || Some(old.clone().unwrap_or_default()).filter(|old| old.elements == 0);
         let fresh = ModelKey { value: text.clone().into_bytes(), ..ModelKey::default() };
-        let (mut place, mut popped) = (here, self.popped.get(&here).copied());
+        let mut place = here;
         let (line, new) = match kind {
             0 => (format!("SET {key} {text}"), Some(fresh)),
             1 => (format!("SET {key} {text} PX {time}"), Some(ModelKey { expires_at: NOW + time, ..fresh })),
             2 => {
                 let ModelKey { expires_at, is_unknown, .. } = old.clone().unwrap_or_default();
-                let is_unknown = is_unknown || string.is_none() && popped == Some(true);
                 (format!("SET {key} {text} KEEPTTL"), Some(ModelKey { expires_at, is_unknown, ..fresh }))
             }
             3..=5 => {
@@ -158,20 +159,13 @@ impl ModelServer {
                 (format!("SETRANGE {key} {at} {text}"), Some(new))
             }
             7 => (format!("DEL {key}"), old.map(|_| None)?),
-            8 | 9 => {
-                popped = Some(false);
-                (format!("PEXPIRE {key} {time}"), Some(ModelKey { expires_at: NOW + time, ..old? }))
-            }
-            10 => {
-                popped = None;
-                (format!("PERSIST {key}"), Some(ModelKey { expires_at: 0, ..old? }))
-            }
+            8 | 9 => (format!("PEXPIRE {key} {time}"), Some(ModelKey { expires_at: NOW + time, ..old? })),
+            10 => (format!("PERSIST {key}"), Some(ModelKey { expires_at: 0, ..old? })),
             11 | 12 if string.is_none() => {
                 let list = old.unwrap_or_default();
                 (format!("RPUSH {key} x"), Some(ModelKey { elements: list.elements + 1, ..list }))
             }
             13 if string.is_none() => {
-                popped = popped.map(|_| true);
                 let list = old?;
                 let rest = ModelKey { elements: list.elements - 1, ..list };
                 // The target never hears that an unknown list is gone.
@@ -180,10 +174,10 @@ impl ModelServer {
                 }
                 (format!("LPOP {key}"), Some(rest).filter(|rest| rest.elements > 0))
             }
-            14 => {
-                popped = None;
-                (format!("SORT l STORE {key}"), Some(ModelKey { elements: 1, ..ModelKey::default() }))
-            }
+            14 => (
+                format!("SORT l BY * STORE {key}"),
+                Some(ModelKey { elements: 1, is_unknown: true, ..ModelKey::default() }),
+            ),
             15 => (format!("EVAL script 1 {key}"), Some(ModelKey { is_unknown: true, ..fresh })),
             16..=18 => {
                 let line;
@@ -195,22 +189,15 @@ impl ModelServer {
                 let old = old.filter(|_| place != here)?;
                 if *kind != 18 {
                     self.keys.remove(&here);
-                    self.popped.remove(&here);
                 }
                 (line, Some(old))
             }
             19 if *time == 1 => {
                 self.keys.retain(|(of, _), _| of != database);
-                self.popped.retain(|(of, _), _| of != database);
                 return Some("FLUSHDB".to_owned());
             }
             _ => return None,
         };
-        let stays_list = matches!(kind, 13) || new.as_ref().is_some_and(|new| new.elements > 0);
-        match popped.filter(|_| stays_list) {
-            Some(popped) => _ = self.popped.insert(place, popped),
-            None => _ = self.popped.remove(&place),
-        }
         match new {
             Some(mut new) => {
                 new.is_unknown |= new.value.len() > MOST || place.0 > 15;
@@ -259,12 +246,12 @@ proptest! {
         for place in places() {
             let there = server.keys.get(&place).filter(|key| key.elements == 0);
             let left_out = &replay.target.strings.counts.left_out;
-            let (is_counted, forgets) = (!left_out.is_empty(), left_out.contains_key(FORGOTTEN_EXPIRIES));
+            let is_counted = !left_out.is_empty();
             match (there, replay.target.string(place.0, place.1)) {
                 (None, None) => {}
                 (_, Some((value, _))) if value.len() > MOST => prop_assert!(false, "too long after {:?}", lines),
                 (Some(there), None) if (there.is_unknown || is_cramped) && is_counted => {}
-                (Some(there), Some((value, at))) if value == there.value && (at == there.expires_at || forgets) => {}
+                (Some(there), Some((value, at))) if value == there.value && at == there.expires_at => {}
                 (there, here) => prop_assert!(false, "{:?} is {:?}, and {:?} here, after {:?}", place, there, here, lines),
             }
         }
@@ -276,7 +263,7 @@ proptest! {
         rest in prop::collection::vec("k|0|1|-1|9223372036854775807|#9223372036854775807|u8|set|ex|db|store|not|", 0..7),
     ) {
         let words: Vec<&[u8]> = std::iter::once(&name).chain(&rest).map(|word| word.as_bytes()).collect();
-        let mut replay = Replay::new(ReplayedStrings::default(), MOST);
+        let mut replay = Replay::new(ReplayedKeys::default(), MOST);
         prop_assert!(replay.apply(&words, NOW).is_ok() && replay.settle().is_ok());
     }
 }

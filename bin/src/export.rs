@@ -1,0 +1,226 @@
+//! `gridkv-node export`: writes all keys of a running node or cluster as an RDB file.
+//!
+//! It is a client that scans each database and reads each key in parts. Every value is whole and of one moment, but
+//! different keys are of different moments. The file gets its name when it is complete and synced.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgMatches, Command, value_parser};
+use gridkv::engine::Millis;
+use gridkv::engine::database::Database;
+use gridkv::engine::disk::sync_directory;
+use gridkv::engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
+use gridkv_net::feed::{FeedReply, LoadCounts, random_seed, read_reply};
+
+use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
+use crate::import::now;
+use crate::refusal::Refusal;
+
+/// Most keys that are asked for at once, and their bytes. The requests must fit the sockets while replies wait.
+const BATCH_KEYS: usize = 64;
+const BATCH_BYTES: usize = 16 << 10;
+const FORMATS: [(&str, RdbDialect); 3] =
+    [("redis-7.0", RdbDialect::Redis70), ("redis-7.4", RdbDialect::Redis74), ("valkey-9", RdbDialect::Valkey9)];
+
+/// The export that the command line asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Export {
+    file: PathBuf,
+    from: NodeAccess,
+    dialect: RdbDialect,
+}
+
+/// Defines the command line of `export`.
+pub(crate) fn command() -> Command {
+    let format = Arg::new("format").long("format").value_name("SERVER").value_parser(FORMATS.map(|(name, _)| name));
+    Command::new("export")
+        .about("Writes all keys of a running node or cluster as an RDB file, which Redis and Valkey load")
+        .after_help("Each key is read at a moment of its own: stop the writers for an exact copy.")
+        .arg(
+            Arg::new("file")
+                .value_name("FILE")
+                .required(true)
+                .value_parser(value_parser!(PathBuf))
+                .help("The file to write or replace, such as dump.rdb"),
+        )
+        .arg(format.default_value("redis-7.0").help(
+            "The oldest server that loads the file. Every Valkey loads redis-7.0, in which hash fields do not expire",
+        ))
+        .args(client::options("from"))
+}
+
+/// Reads the command line of `export`.
+pub(crate) fn export(matches: &ArgMatches) -> Export {
+    let format = matches.get_one::<String>("format").expect("it has a default");
+    Export {
+        file: matches.get_one::<PathBuf>("file").expect("clap demands it").clone(),
+        from: NodeAccess::from(matches, "from"),
+        dialect: FORMATS.iter().find(|(name, _)| name == format).expect("clap has checked it").1,
+    }
+}
+
+/// Runs the export. Returns the text to print.
+///
+/// # Errors
+/// The node cannot give all keys, or the file cannot be written. An earlier file of that name stays.
+pub(crate) fn run(export: &Export) -> Result<String, Refusal> {
+    let path = fs::canonicalize(&export.file).unwrap_or_else(|_| Path::new(".").join(&export.file));
+    if export.file == Path::new("-") || path.exists() && !path.is_file() {
+        return Err(Refusal::new(format!("{} is not a regular file", export.file.display()))
+            .with_hint("name a file such as dump.rdb"));
+    }
+    let mut node = ExportedNode { access: &export.from, stream: export.from.connect()?, seed: random_seed() };
+    node.ask(&[b"CLIENT", b"SCAN-CLUSTER"])?;
+    let draft = path.with_extension(format!("{:x}.unfinished", random_seed()));
+    let unwritable = |error| export.unwritable(error);
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&draft).map_err(unwritable)?;
+    let written = export.write(&mut node, &file).and_then(|text| {
+        file.sync_all().and_then(|()| fs::rename(&draft, &path)).map_err(unwritable)?;
+        sync_directory(&path.with_file_name(".")).map_err(unwritable).map(|()| text)
+    });
+    written.inspect_err(|_| _ = fs::remove_file(&draft))
+}
+
+impl Export {
+    fn unwritable(&self, error: io::Error) -> Refusal {
+        Refusal::new(format!("{} cannot be written: {error}", self.file.display()))
+    }
+
+    fn write(&self, node: &mut ExportedNode<'_>, file: &File) -> Result<String, Refusal> {
+        let mut writer = RdbWriter::new(BufWriter::with_capacity(1 << 20, file), self.dialect);
+        let (mut counts, mut timed_hashes) = (LoadCounts::default(), 0);
+        for database in Database::all() {
+            node.walk(database, |key, value, expires_at| {
+                let Some(value) = value.alive_at(now()) else { return Ok(()) };
+                *counts.of(value.collection().is_some()) += 1;
+                timed_hashes += u64::from(value.collection().is_some_and(|it| it.earliest_deadline() < Millis::MAX));
+                writer.write(database, key, &value, expires_at).map_err(|error| self.unwritable(error))
+            })?;
+        }
+        writer.finish().map_err(|error| self.unwritable(error))?;
+        let mut text = format!("{} were exported to {}\n", counts.keys(), self.file.display());
+        if timed_hashes > 0 && self.dialect == RdbDialect::Redis70 {
+            text += &format!(
+                "warning: fields of {timed_hashes} hashes expire here, and never in this file; to keep their expiry, \
+                 give --format valkey-9 or --format redis-7.4\n"
+            );
+        }
+        Ok(text)
+    }
+}
+
+/// The connection over which keys are read.
+struct ExportedNode<'a> {
+    access: &'a NodeAccess,
+    stream: BufReader<NodeStream>,
+    seed: u64,
+}
+
+impl ExportedNode<'_> {
+    /// Shows each key of a database once, with its value and expiry.
+    fn walk(
+        &mut self,
+        database: Database,
+        mut take: impl FnMut(&[u8], WholeValue, Millis) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        self.ask(&[b"SELECT", database.index().to_string().as_bytes()])?;
+        if self.ask(&[b"DBSIZE"])? == FeedReply::Number(0) {
+            return Ok(());
+        }
+        // A scan may repeat a key.
+        let (mut seen, hashers) = (HashSet::new(), [RandomState::new(), RandomState::new()]);
+        let mut cursor = b"0".to_vec();
+        loop {
+            self.send(&[&[b"SCAN", &cursor, b"COUNT", b"1000"]])?;
+            self.array()?;
+            cursor = self.bulk()?.ok_or_else(|| self.garbled())?;
+            let mut keys = (0..self.array()?).filter_map(|_| self.bulk().transpose()).collect::<Result<Vec<_>, _>>()?;
+            keys.retain(|key| seen.insert(hashers.each_ref().map(|hasher| hasher.hash_one(key))));
+            let longest = keys.iter().map(Vec::len).fold(1, usize::max);
+            for batch in keys.chunks((BATCH_BYTES / longest).clamp(1, BATCH_KEYS)) {
+                let requests: Vec<_> = batch.iter().map(|key| [&b"DUMPPART"[..], key, b"0"]).collect();
+                self.send(&requests.iter().map(|words| &words[..]).collect::<Vec<_>>())?;
+                let firsts = batch.iter().map(|_| self.bulk()).collect::<Result<Vec<_>, _>>()?;
+                for (key, first) in batch.iter().zip(firsts).filter_map(|(key, first)| Some((key, first?))) {
+                    self.value(key, first)?.map_or(Ok(()), |(value, expires_at)| take(key, value, expires_at))?;
+                }
+            }
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// `None` if the key has gone since its first part.
+    fn value(&mut self, key: &[u8], first: Vec<u8>) -> Result<Option<(WholeValue, Millis)>, Refusal> {
+        let joined = join_parts(first, self.seed, |start| {
+            self.send(&[&[b"DUMPPART", key, start.to_string().as_bytes()]]).and_then(|()| self.bulk())
+        })?;
+        if joined.is_some() {
+            return Ok(joined);
+        }
+        // It is being written. One reply shows one moment, if it fits.
+        let dumped = self.ask(&[b"DUMP", key]).map_err(|refusal| {
+            let key = key[..key.len().min(64)].escape_ascii();
+            Refusal::new(format!("\"{key}\" changes, and cannot be read at once: {}", refusal.message))
+                .with_hint("stop the writers of that key, and export again")
+        })?;
+        let (FeedReply::Value(Some(payload)), FeedReply::Number(expiry @ -1..)) =
+            (dumped, self.ask(&[b"PEXPIRETIME", key])?)
+        else {
+            return Ok(None);
+        };
+        let value = DumpPayload::open(&payload).and_then(|payload| payload.value(self.seed, isize::MAX as usize).ok());
+        Ok(Some((value.ok_or_else(|| self.garbled())?, expiry.max(0) as Millis)))
+    }
+
+    fn send(&mut self, commands: &[&[&[u8]]]) -> Result<(), Refusal> {
+        let mut bytes = Vec::new();
+        for words in commands {
+            bytes.extend(format!("*{}\r\n", words.len()).bytes());
+            words
+                .iter()
+                .for_each(|word| bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat()));
+        }
+        let stream = self.stream.get_mut();
+        stream.write_all(&bytes).and_then(|()| stream.flush()).map_err(|error| self.access.unreachable(error))
+    }
+
+    fn ask(&mut self, words: &[&[u8]]) -> Result<FeedReply, Refusal> {
+        self.send(&[words]).and_then(|()| self.reply())
+    }
+
+    fn reply(&mut self) -> Result<FeedReply, Refusal> {
+        let reply = read_reply(&mut self.stream).map_err(|error| self.access.unreachable(error))?;
+        let FeedReply::Error(text) = &reply else { return Ok(reply) };
+        Err(client::refused(text).with_hint(match text.split(' ').next() {
+            Some("NOAUTH") => GIVE_PASSWORD,
+            Some("NOPERM") => "the user needs ~* +@read +@connection",
+            _ if text.starts_with("ERR unknown") => "all nodes must run this version of GridKV, or a later one",
+            _ => "nothing was written; `gridkv-node admin status` says what to do, then export again",
+        }))
+    }
+
+    fn bulk(&mut self) -> Result<Option<Vec<u8>>, Refusal> {
+        if let FeedReply::Value(value) = self.reply()? { Ok(value) } else { Err(self.garbled()) }
+    }
+
+    /// Reads the beginning of an array, and returns its length.
+    fn array(&mut self) -> Result<usize, Refusal> {
+        if !matches!(self.stream.fill_buf(), Ok([b'*', ..])) {
+            return self.reply().and(Err(self.garbled()));
+        }
+        let mut line = String::new();
+        self.stream.by_ref().take(32).read_line(&mut line).map_err(|error| self.access.unreachable(error))?;
+        line[1..].trim_end().parse().map_err(|_| self.garbled())
+    }
+
+    fn garbled(&self) -> Refusal {
+        self.access.unreachable(io::Error::new(ErrorKind::InvalidData, "a reply makes no sense"))
+    }
+}

@@ -1,0 +1,119 @@
+//! The payload of `DUMP` and `RESTORE`: one value of an RDB file.
+//!
+//! ```text
+//!   type:u8 value version:u16 crc:u64        little endian; the checksum covers all before it
+//! ```
+//!
+//! A written payload names the oldest version that has its encoding, so that most servers take it.
+
+use super::skip::{self, HashTemplates};
+use super::value::{CollectionDecoder, kind_of};
+use super::write::RdbOutput;
+use super::{RdbDialect, RdbError, RdbInput, STRING, WholeValue, crc64};
+use crate::collection::{Collection, CollectionDraft, CollectionKind, CollectionView};
+use crate::work::{WorkMeter, without_pause};
+
+/// Valkey's own versions begin here.
+const VALKEY_VERSION: u16 = 80;
+/// Bytes whose checksum is about as much work as an element.
+const SUMMED_AT_ONCE: usize = 512;
+
+async fn sealed(RdbOutput(mut bytes): RdbOutput, version: u16, meter: &mut WorkMeter) -> Vec<u8> {
+    bytes.extend(version.to_le_bytes());
+    let mut sum = 0;
+    for part in bytes.chunks(SUMMED_AT_ONCE) {
+        sum = crc64(sum, part);
+        meter.tick().await;
+    }
+    bytes.extend(sum.to_le_bytes());
+    bytes
+}
+
+pub(crate) fn dump_string(value: &[u8]) -> Vec<u8> {
+    let mut out = RdbOutput(Vec::with_capacity(value.len() + 16));
+    out.0.push(STRING);
+    out.string(value);
+    without_pause(sealed(out, 6, &mut WorkMeter::default()))
+}
+
+pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
+    let code =
+        if view.kind() == CollectionKind::Hash { RdbDialect::Valkey9 } else { RdbDialect::Redis70 }.code_of(view);
+    let (mut out, mut meter) = (RdbOutput(Vec::with_capacity(view.memory_bytes())), WorkMeter::default());
+    out.0.push(code);
+    out.collection(view, code, &mut meter).await;
+    let version = match code {
+        22 => VALKEY_VERSION,
+        19 => 10,
+        5 => 8,
+        _ => 6,
+    };
+    sealed(out, version, &mut meter).await
+}
+
+/// A payload whose checksum is right.
+#[derive(Clone, Copy, Debug)]
+pub struct DumpPayload<'a> {
+    code: Option<u8>,
+    is_valkey: bool,
+    value: &'a [u8],
+}
+
+impl<'a> DumpPayload<'a> {
+    /// `None` if the checksum is wrong.
+    pub fn open(bytes: &'a [u8]) -> Option<DumpPayload<'a>> {
+        let (summed, _) = bytes.split_last_chunk().filter(|(summed, sum)| crc64(0, summed).to_le_bytes() == **sum)?;
+        let (mut value, version) = summed.split_last_chunk()?;
+        let mut code = value.split_off_first();
+        if code == Some(&243) {
+            code = skip::key_notes(&mut RdbInput::checked(&mut value)).ok().and(value.split_off_first());
+        }
+        Some(DumpPayload { code: code.copied(), is_valkey: u16::from_le_bytes(*version) >= VALKEY_VERSION, value })
+    }
+
+    /// `None` unless it has a collection.
+    pub(crate) fn kind(&self) -> Option<CollectionKind> {
+        kind_of(self.code?, self.is_valkey)
+    }
+
+    pub(crate) fn string(&self, most_bytes: usize) -> Result<Vec<u8>, RdbError> {
+        let mut input = RdbInput::checked(self.value);
+        match self.code.ok_or(RdbError::Short { position: 0 })? {
+            STRING => input.string(most_bytes).and_then(|value| ended(input).map(|()| value)),
+            code => Err(RdbError::Unknown { position: 0, code }),
+        }
+    }
+
+    /// Fills an empty draft of its kind. The work has its own copy of the bytes.
+    pub(crate) fn fill(
+        &self,
+        mut draft: CollectionDraft,
+        most_bytes: usize,
+    ) -> impl Future<Output = Result<CollectionDraft, RdbError>> + Send + use<> {
+        let (bytes, code, is_valkey) = (self.value.to_vec(), self.code.unwrap_or_default(), self.is_valkey);
+        async move {
+            let (mut input, meter) = (RdbInput::checked(&bytes[..]), WorkMeter::default());
+            let reader = CollectionDecoder { input: &mut input, draft: &mut draft, code, is_valkey, most_bytes, meter };
+            reader.read(&HashTemplates::default()).await?;
+            if draft.view().is_empty() {
+                Err(input.damaged("a collection is empty"))
+            } else {
+                ended(input).map(|()| draft)
+            }
+        }
+    }
+
+    /// Its value. `seed` is as in [`Collection::new`].
+    ///
+    /// # Errors
+    /// It takes more than `most_bytes` of memory, is of an unknown type, or makes no sense.
+    pub fn value(&self, seed: u64, most_bytes: usize) -> Result<WholeValue, RdbError> {
+        let Some(kind) = self.kind() else { return self.string(most_bytes).map(WholeValue::String) };
+        let draft = without_pause(self.fill(CollectionDraft::new(Collection::new(kind, seed)), most_bytes))?;
+        Ok(WholeValue::Collection(draft.into_collection()))
+    }
+}
+
+fn ended(mut input: RdbInput<&[u8]>) -> Result<(), RdbError> {
+    if input.array::<1>().is_ok() { Err(input.damaged("bytes follow the value")) } else { Ok(()) }
+}

@@ -1,0 +1,147 @@
+//! Writes RDB files. Values get the plainest encoding of their type, uncompressed; a server packs them as it loads.
+
+use std::io::{self, Write};
+
+use super::{STRING, WholeValue, crc64};
+use crate::Millis;
+use crate::collection::{CollectionKind, CollectionView};
+use crate::database::Database;
+use crate::stream::StreamView;
+use crate::work::{WorkMeter, without_pause};
+
+/// The oldest server that loads a file. Redis and Valkey have no common form for hash fields that expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RdbDialect {
+    /// Redis 7.0 and every Valkey. Hash fields lose their expiry.
+    Redis70,
+    /// Redis 7.4.
+    Redis74,
+    /// Valkey 9.
+    Valkey9,
+}
+
+impl RdbDialect {
+    pub(super) fn code_of(self, view: CollectionView<'_>) -> u8 {
+        match (view.kind(), self) {
+            (CollectionKind::List, _) => 1,
+            (CollectionKind::Set, _) => 2,
+            (CollectionKind::SortedSet, _) => 5,
+            (CollectionKind::Stream, RdbDialect::Redis70) => 19,
+            (CollectionKind::Stream, _) => 21,
+            (CollectionKind::Hash, RdbDialect::Redis74) if view.earliest_deadline() < Millis::MAX => 24,
+            (CollectionKind::Hash, RdbDialect::Valkey9) if view.earliest_deadline() < Millis::MAX => 22,
+            (CollectionKind::Hash, _) => 4,
+        }
+    }
+}
+
+/// The latest deadline of a field that Redis loads.
+const LATEST_IN_REDIS: Millis = (1 << 46) - 1;
+
+/// The bytes of the parts that `input.rs` draws.
+#[derive(Debug)]
+pub(super) struct RdbOutput(pub(super) Vec<u8>);
+
+impl RdbOutput {
+    pub(super) fn length(&mut self, len: u64) {
+        match len {
+            ..64 => self.0.push(len as u8),
+            64..0x4000 => self.0.extend((0x4000 | len as u16).to_be_bytes()),
+            0x4000..0x1_0000_0000 => self.0.extend([0x80].into_iter().chain((len as u32).to_be_bytes())),
+            _ => self.0.extend([0x81].into_iter().chain(len.to_be_bytes())),
+        }
+    }
+
+    pub(super) fn string(&mut self, string: &[u8]) {
+        self.length(string.len() as u64);
+        self.0.extend_from_slice(string);
+    }
+
+    pub(super) fn word(&mut self, number: u64) {
+        self.0.extend(number.to_le_bytes());
+    }
+
+    /// Writes a collection in the encoding that [`RdbDialect::code_of`] has chosen.
+    pub(super) async fn collection(&mut self, view: CollectionView<'_>, code: u8, meter: &mut WorkMeter) {
+        let earliest = view.earliest_deadline().min(LATEST_IN_REDIS);
+        match code {
+            19 | 21 => return self.stream(StreamView(view), code == 21, meter).await,
+            24 => self.word(earliest),
+            _ => {}
+        }
+        self.length(view.len() as u64);
+        for element in view.iter() {
+            let deadline = Some(element.deadline()).filter(|deadline| *deadline != 0);
+            if code == 24 {
+                self.length(deadline.map_or(0, |deadline| deadline.min(LATEST_IN_REDIS) - earliest + 1));
+            }
+            self.string(element.name);
+            match view.kind() {
+                CollectionKind::SortedSet => self.word(element.score().to_bits()),
+                CollectionKind::Hash => self.string(element.value),
+                _ => {}
+            }
+            if code == 22 {
+                self.word(deadline.unwrap_or(u64::MAX));
+            }
+            meter.tick().await;
+        }
+    }
+}
+
+/// Writes a file key by key. A server refuses one that has a key twice.
+#[derive(Debug)]
+pub struct RdbWriter<W> {
+    to: W,
+    dialect: RdbDialect,
+    database: Option<Database>,
+    unwritten: RdbOutput,
+    sum: u64,
+}
+
+impl<W: Write> RdbWriter<W> {
+    /// Begins a file.
+    pub fn new(to: W, dialect: RdbDialect) -> RdbWriter<W> {
+        let magic = match dialect {
+            RdbDialect::Redis70 => b"REDIS0010",
+            RdbDialect::Redis74 => b"REDIS0012",
+            RdbDialect::Valkey9 => b"VALKEY080",
+        };
+        RdbWriter { to, dialect, database: None, unwritten: RdbOutput(magic.to_vec()), sum: 0 }
+    }
+
+    /// Writes a key, which expires at that time; 0 = never.
+    ///
+    /// # Errors
+    /// Those of the writer.
+    pub fn write(&mut self, database: Database, key: &[u8], value: &WholeValue, expires_at: Millis) -> io::Result<()> {
+        let out = &mut self.unwritten;
+        if self.database.replace(database) != Some(database) {
+            out.0.extend([254, database.index() as u8]);
+        }
+        if expires_at != 0 {
+            out.0.push(252);
+            out.word(expires_at.min(i64::MAX as u64));
+        }
+        let code = value.collection().map_or(STRING, |view| self.dialect.code_of(view));
+        out.0.push(code);
+        out.string(key);
+        match value {
+            WholeValue::String(string) => out.string(string),
+            WholeValue::Collection(it) => without_pause(out.collection(it.view(), code, &mut WorkMeter::default())),
+        }
+        self.sum = crc64(self.sum, &out.0);
+        self.to.write_all(&std::mem::take(&mut out.0))
+    }
+
+    /// Ends the file.
+    ///
+    /// # Errors
+    /// Those of the writer.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.unwritten.0.push(255);
+        self.unwritten.word(crc64(self.sum, &self.unwritten.0));
+        self.to.write_all(&self.unwritten.0).and_then(|()| self.to.flush())
+    }
+}
