@@ -150,10 +150,10 @@ impl ColdRequests {
         }
         let keyspace = store.keyspace();
         let mut waits = takes_room(request) && store.is_tiered() && store.is_disk_behind();
-        each_key(keyspace, hash, request, &mut |hash, key, needs_value| {
+        each_key(keyspace, hash, request, &mut |hash, key, need| {
             waits = waits
                 || (!self.is_empty() && self.queues.contains_key(&hash))
-                || (needs_value && store.is_cold(hash, key));
+                || (need.applies(store, hash, key) && store.is_cold(hash, key));
         });
         waits
     }
@@ -317,9 +317,9 @@ fn ask_for_values(
 ) -> (AwaitedValues, bool) {
     let (keyspace, mut awaited, mut writes, mut args) = (store.keyspace(), AwaitedValues::default(), false, Vec::new());
     let mut needed = NeededValues::default();
-    let mut add = |hash: KeyHash, key: &[u8], needs_value: bool| {
+    let mut add = |hash: KeyHash, key: &[u8], need: ValueNeed| {
         touches(hash);
-        let asks = needs_value && needed.add(store, hash, key) && needed.fit(store);
+        let asks = need.applies(store, hash, key) && needed.add(store, hash, key) && needed.fit(store);
         if let Some(len) = asks.then(|| store.ask(hash, key, ticket)).flatten() {
             awaited.add(len);
         }
@@ -329,7 +329,7 @@ fn ask_for_values(
         if frame.kind == FrameKind::Group {
             for key in frame.keys(0) {
                 let key = key.expect("groups are made inside a node");
-                add(KeyHash(key.hash), key.bytes, true);
+                add(KeyHash(key.hash), key.bytes, ValueNeed::Always);
             }
         } else if let Ok(request) = Request::read(&frame, &mut args) {
             writes |= takes_room(&request);
@@ -350,14 +350,19 @@ fn takes_room(request: &Request<'_>) -> bool {
 
 /// Calls `look` with each key of a request, and whether the request needs its value.
 #[inline]
-fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut impl FnMut(KeyHash, &[u8], bool)) {
+fn each_key(
+    keyspace: Keyspace,
+    hash: KeyHash,
+    request: &Request<'_>,
+    look: &mut impl FnMut(KeyHash, &[u8], ValueNeed),
+) {
     let mut of_command = |spec: &'static Spec, args: &[&[u8]]| {
-        let needs_value = spec.needs_values(args);
-        spec.keys(args).for_each(|at| look(keyspace.locate(args[at]), args[at], needs_value));
+        let need = ValueNeed::of(spec, args);
+        spec.keys(args).for_each(|at| look(keyspace.locate(args[at]), args[at], need));
     };
     match *request {
-        Request::Get(key) => look(hash, key, true),
-        Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => look(hash, key, false),
+        Request::Get(key) => look(hash, key, ValueNeed::Always),
+        Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => look(hash, key, ValueNeed::Never),
         Request::Command(spec, args, _) => of_command(spec, args),
         Request::Exec(packed, _) => {
             // A malformed transaction gets its error when it runs.
@@ -374,6 +379,29 @@ fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut
                 }
             }
         }
+    }
+}
+
+/// Whether a request needs the value of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ValueNeed {
+    Never,
+    /// A new expiry is an edit of a collection.
+    IfCollection,
+    Always,
+}
+
+impl ValueNeed {
+    fn of(spec: &Spec, args: &[&[u8]]) -> ValueNeed {
+        match spec.name {
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => ValueNeed::IfCollection,
+            _ if spec.needs_values(args) => ValueNeed::Always,
+            _ => ValueNeed::Never,
+        }
+    }
+
+    fn applies(self, store: &Store, hash: KeyHash, key: &[u8]) -> bool {
+        self == ValueNeed::Always || self == ValueNeed::IfCollection && store.kind_of(hash, key, 0).is_some()
     }
 }
 
