@@ -3,6 +3,8 @@
 //!
 //! Not here: power cuts, full and hanging disks (`scripts/test-power`), and linearizability (`gridkv-bench chaos`).
 
+#[path = "replicated_disks/collections.rs"]
+mod collections;
 mod support;
 
 use std::fs;
