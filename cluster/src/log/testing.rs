@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
+use gridkv_engine::collection::CollectionKind;
 use gridkv_engine::evict::EvictionPolicy;
-use gridkv_engine::store::{Store, StoreConfig};
+use gridkv_engine::store::{Growth, Store, StoreConfig};
 use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
@@ -22,6 +23,8 @@ pub(super) struct KeySetter {
     pub(super) refused: usize,
     /// Bytes that are added to each reply.
     pub(super) padding: usize,
+    /// If not 0, the value goes to the end of a list instead, which keeps so many items.
+    pub(super) queued: usize,
     /// The length of the last reply, or why there was none.
     pub(super) last: Option<Result<usize, RequestError>>,
 }
@@ -33,6 +36,13 @@ impl RequestRunner for KeySetter {
 
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
         let key = &run.request[..8];
+        if self.queued > 0 {
+            let mut list = run.store.write_collection(key, CollectionKind::List, Growth::NONE, run.wall).unwrap();
+            let len = list.view().len();
+            list.insert(len, &[run.history.index() as u8; 500]);
+            list.cut(0..usize::from(len == self.queued));
+            return reply.push(1);
+        }
         let set = run.store.set(run.store.locate(key), key, &[7; 500], 0, run.wall);
         reply.resize(1 + self.padding, set.is_ok().into());
     }

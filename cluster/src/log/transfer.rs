@@ -242,3 +242,41 @@ impl IncomingTransfer {
         Ok(if self.deferred.is_empty() { TransferState::Done } else { TransferState::Running })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+
+    use super::super::testing::TrioWorld;
+    use super::super::{LogRequest, RequestKind};
+    use crate::ids::NodeNo;
+    use crate::quorum::Level;
+
+    /// The queue gets more bytes in each round trip than a usual piece has.
+    #[test]
+    fn a_long_collection_comes_in_short_pieces_while_it_is_written() {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let view = world.nodes[0].0.view();
+        let is_own = |key: &[u8; 8]| view.map.placement(view.shard(view.keyspace().locate(key))).primary == NodeNo(1);
+        let key = (0..).map(u64::to_le_bytes).find(is_own).unwrap();
+        let hash = view.keyspace().locate(&key);
+        let shard = view.shard(hash);
+        world.runner.queued = 3000;
+        for ms in 0..200 {
+            let ((log, store), kind, level) = (&mut world.nodes[0], RequestKind::Blind, Level::Quorum);
+            for token in 50 * ms..50 * (ms + 1) {
+                log.begin(world.now, store, LogRequest { token, hash, kind, level, bytes: &[&key] });
+            }
+            if ms == 60 {
+                world.nodes[2].1.discard(shard, &key);
+            }
+            world.run(1, 0);
+            assert!(world.messages.iter().all(|(.., bytes)| bytes.len() < 200_000));
+        }
+        assert!(world.nodes[2].0.copy(shard).is_whole);
+        world.run(10, 0);
+        let [(_, primary), _, (log, replica)] = &mut world.nodes[..] else { unreachable!() };
+        assert!(primary.raw_collection(hash, &key).unwrap() == replica.raw_collection(hash, &key).unwrap());
+        assert_eq!((log.stats().mismatches, world.runner.refused), (1, 0));
+    }
+}
