@@ -168,6 +168,16 @@ impl Store {
         matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.large.bytes > 0)
     }
 
+    /// A frozen copy of [`Store::raw_collection`]. One that is only on disk stays out of memory, as a walk needs.
+    pub fn frozen_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<Collection> {
+        let was_cold = self.is_cold(hash, key);
+        let frozen = self.raw_collection(hash, key)?.0.freeze();
+        if was_cold {
+            self.cool(hash, key);
+        }
+        Some(frozen)
+    }
+
     /// The live collection under a key; counts as a hit or a miss.
     ///
     /// # Errors

@@ -128,6 +128,7 @@ fn a_cold_collection_keeps_its_kind_and_a_hash_with_deadlines_stays_in_memory() 
     let (hash, field) = (store.locate(key), crate::collection::Element::pair(b"field", &[7; 100]));
     store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field);
     assert!(store.cool(hash, key) && store.kind_of(hash, key, 1) == Some(kind) && store.is_cold(hash, key));
+    assert!(store.frozen_collection(hash, key).is_some() && store.is_cold(hash, key));
     assert!(!store.set_leaderless(true));
     assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.cool(hash, key));
     assert_eq!(store.collection(key, kind, 1).unwrap().unwrap().get(b"field"), Some(field));
