@@ -136,7 +136,6 @@ fn every_copy_has_the_collections_of_the_model_after_kills_a_lost_disk_and_a_mov
         fourth
     });
     writes.assert_equal(&fourth);
-    // IMPORT
 }
 
 #[test]
@@ -163,7 +162,9 @@ fn a_leaderless_cluster_takes_no_collection_from_a_client_or_from_a_directory() 
 
     let three = super::support::Cluster::of_three_with(&["--replication", "leaderless"]);
     three.nodes.iter().for_each(assert_refuses);
-    let switch = ["admin", "--node", &three.nodes[0].resp.to_string(), "replication", "log"];
-    until("the cluster switches", || refused(&switch).status.success().then_some(()));
+    let admin = ["admin", "--node", &three.nodes[0].resp.to_string()];
+    for order in [&["upgrade"][..], &["replication", "log"]] {
+        until("the cluster switches", || refused(&[&admin[..], order].concat()).status.success().then_some(()));
+    }
     until("it takes a list", || (!ask(&mut three.nodes[1].connect(), "RPUSH list item").is_error()).then_some(()));
 }

@@ -38,7 +38,8 @@ pub use writer::CollectionWriter;
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const STRINGS_ONLY: &str = "ERR a custom backend stores strings only; the built-in backends have all types";
 const LEADERLESS: &str = "ERR a leaderless cluster stores strings only, because its replicas exchange whole values; \
-                          switch it with `gridkv-node admin replication log`";
+                          run `gridkv-node admin upgrade`, then `gridkv-node admin replication log`; \
+                          if it is on disk, import its backup into a new cluster";
 const TOO_MANY: &str = "ERR a collection has at most 4294967295 elements; nothing was done: spread them over more keys";
 const TOO_MUCH: &str = "ERR one command logs at most 1 GiB of a collection; nothing was done: write it in parts";
 const CHANGED: &str = "TRYAGAIN the key was changed while this command ran; nothing was done";
