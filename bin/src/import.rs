@@ -274,10 +274,11 @@ fn entries_of(
             found
                 .extend((!entry.tombstone).then(|| (hash, entry.key.to_vec(), entry.value.to_vec(), entry.expires_at)));
             bytes += entry.key.len() + entry.value.len();
-            bytes < BUFFER
+            // A packed collection shows no value here, and is copied below.
+            bytes < BUFFER && found.len() < 1024
         });
         for (hash, key, string, expires_at) in found {
-            let collection = store.raw_collection(hash, &key).map(|(view, _)| WholeValue::Collection(view.freeze()));
+            let collection = store.frozen_collection(hash, &key).map(WholeValue::Collection);
             let (database, key) = database.map_or_else(|| Database::of(&key), |database| (database, &key[..]));
             let value = collection.unwrap_or(WholeValue::String(string));
             items[database.index()].push(RdbEntry::new(database.index() as u64, key.to_vec(), value, expires_at));

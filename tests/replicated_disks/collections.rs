@@ -101,7 +101,7 @@ impl ModelledWrites {
 }
 
 #[test]
-fn every_copy_has_the_collections_of_the_model_after_kills_a_lost_disk_and_a_move() {
+fn every_copy_and_a_backup_have_the_collections_of_the_model_after_kills_a_lost_disk_and_a_move() {
     let mut cluster = DiskCluster::alone(&["--backend", "tiered", "--maxmemory", "9mb"], MANY_KEYS * 2);
     let mut writes = ModelledWrites { model: Node::start(&[]), seed: 1 };
     writes.fill(&mut cluster.nodes[0].connect());
@@ -136,6 +136,18 @@ fn every_copy_has_the_collections_of_the_model_after_kills_a_lost_disk_and_a_mov
         fourth
     });
     writes.assert_equal(&fourth);
+
+    let made = until("a backup is made", || {
+        serde_json::from_slice::<Value>(ask(&mut fourth.connect(), "CLUSTER GRIDKV BACKUP all").bytes()).ok()
+    });
+    let (parts, single) = (cluster.folder.join("parts"), Node::start(&[]));
+    fs::create_dir(&parts).unwrap();
+    for (at, part) in made["parts"].as_array().unwrap().iter().enumerate() {
+        fs::rename(part["path"].as_str().unwrap(), parts.join(at.to_string())).unwrap();
+    }
+    let import = refused(&["import", parts.to_str().unwrap(), "--into", &single.resp.to_string()]);
+    assert!(import.status.success(), "{}", import.output);
+    writes.assert_equal(&single);
 }
 
 #[test]
