@@ -11,14 +11,16 @@
 //!            clear  5 0 shard:u16
 //!            end    6 0 0:u16 entries:u64            ends a snapshot
 //!            after  7 0 0:u16 length:u64             begins a log: the one before was that long
-//!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only
-//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs of format 2 only
+//!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only.
+//!                     The high three bits of `value_len` are the kind of a packed collection, or 0
+//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs only
+//!            edits 11 as put; the value is a change of a collection (`collection/change.rs`)
 //!   frame    "GKVF" len:u32 check:u64 position:u64 synced:u64 hlc:u64, then `len` bytes of records
 //! ```
 //!
 //! All numbers are little endian. Records are **absolute**: each gives the state after the change. So a snapshot
 //! may be taken while entries change: the snapshot plus all changes since its start give the state after the last
-//! change.
+//! change. Edits are the exception: they name the version that they build on, and are skipped on any other.
 //!
 //! `check` is the xxh3 of the frame, header included, seeded with a number specific to the file. `position` is the
 //! offset of the frame. `synced` is the length of the file that was known to be on disk when the frame was made.
@@ -28,11 +30,15 @@
 //!
 //! Not here: files ([`crate::disk`]), and the choice of changes (the store).
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::cold::ColdPlace;
+use crate::cold::{ColdPlace, ColdShape};
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
+use crate::kind::CollectionKind;
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
 // Deprecated names, which programs of a release may use.
@@ -50,6 +56,11 @@ const EXPIRES: u8 = 1;
 const TOMBSTONE: u8 = 2;
 /// The kind of a note.
 const NOTE: u8 = 10;
+const EDITS: u8 = 11;
+/// A `Patch` at this offset, which no string has, is a `CollectionChange`. The released enum can gain no variant.
+pub const OF_COLLECTION: u32 = u32::MAX;
+/// Its bytes before the edits. The first is the kind.
+pub(crate) const CHANGE_HEAD: usize = 11;
 
 /// One record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +96,7 @@ pub enum JournalChange<'a> {
     Cold {
         /// Its key.
         key: &'a [u8],
-        /// Length of its value.
+        /// Length of its value. From bit 29 on it has the kind of a packed collection.
         len: u32,
         /// Version and expiry.
         meta: Meta,
@@ -129,6 +140,11 @@ impl JournalChange<'_> {
             JournalChange::Meta { key, meta } => {
                 described(to, 2, key, 0, meta);
                 to.extend_from_slice(key);
+            }
+            JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } => {
+                described(to, EDITS, key, bytes.len(), meta);
+                to.extend_from_slice(key);
+                to.extend_from_slice(bytes);
             }
             JournalChange::Patch { key, at, bytes, meta } => {
                 described(to, 3, key, bytes.len(), meta);
@@ -267,12 +283,12 @@ impl<'a> Changes<'a> {
         let &[kind, flags] = self.take(2)? else { unreachable!("two bytes") };
         let number = self.u16()?;
         Ok(match kind {
-            1..=3 | 9 => {
+            1..=3 | 9 | EDITS => {
                 if usize::from(number) > MAX_KEY_LEN {
                     return Err(MalformedChange("its key is too long"));
                 }
                 let len = self.u32()? as usize;
-                if len > MAX_VALUE_LEN {
+                if len > MAX_VALUE_LEN && kind <= 3 {
                     return Err(MalformedChange("its value is too long"));
                 }
                 if flags & !(EXPIRES | TOMBSTONE) != 0 {
@@ -282,7 +298,7 @@ impl<'a> Changes<'a> {
                 let expires_at = if flags & EXPIRES != 0 { self.u64()? } else { 0 };
                 let meta = Meta { version, expires_at, tombstone: flags & TOMBSTONE != 0 };
                 if kind == 9 {
-                    if meta.tombstone || len == 0 || len == MAX_VALUE_LEN {
+                    if meta.tombstone || !ColdShape::is_valid(len as u32) {
                         return Err(MalformedChange("such a value is never on disk only"));
                     }
                     let place = ColdPlace::from_bits(self.u64()?);
@@ -294,8 +310,13 @@ impl<'a> Changes<'a> {
                 match kind {
                     1 if meta.tombstone && len > 0 => return Err(MalformedChange("it is a tombstone with a value")),
                     1 => JournalChange::Put { key, value: bytes, meta },
-                    2 | 3 if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
+                    _ if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
                     2 => JournalChange::Meta { key, meta },
+                    EDITS if len >= CHANGE_HEAD && CollectionKind::from_number(bytes[0]).is_some() => {
+                        JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta }
+                    }
+                    EDITS => return Err(MalformedChange("its type is unknown")),
+                    _ if at == OF_COLLECTION => return Err(MalformedChange("it begins behind any value")),
                     _ => JournalChange::Patch { key, at, bytes, meta },
                 }
             }
@@ -396,6 +417,8 @@ pub struct Journal {
     follows_log: bool,
     records: Vec<u8>,
     spill: Option<Spill>,
+    /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
+    pub(crate) has_collections: Rc<Cell<bool>>,
 }
 
 /// Receives collected records in the middle of a turn.
@@ -416,7 +439,7 @@ impl Journal {
 
     /// Stops collecting, and drops `spill`.
     pub fn stop(&mut self) {
-        *self = Journal::default();
+        *self = Journal { has_collections: self.has_collections.clone(), ..Journal::default() };
     }
 
     /// Whether there are no records to take.
@@ -434,6 +457,12 @@ impl Journal {
         }
     }
 
+    /// Whether [`Journal::note`] collects.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.on
+    }
+
     /// Adds a change.
     #[inline]
     pub fn note(&mut self, change: JournalChange<'_>) {
@@ -445,6 +474,13 @@ impl Journal {
                 self.spill();
             }
         }
+    }
+
+    /// [`Journal::note`] for a `CollectionChange`.
+    #[inline]
+    pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
+        self.has_collections.set(true);
+        self.note(change);
     }
 
     /// Sets whether a replicated log says what is kept, with [`Journal::note_log`]. The backend's own changes are left

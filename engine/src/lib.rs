@@ -18,6 +18,8 @@
 //! | `arena` | where that memory comes from, and how it is freed |
 //! | `table` | how entries are found, and how a table grows without a pause |
 //! | [`journal`] | the format of recorded changes |
+//! | [`collection`] | the structure of hashes, lists, sets, sorted sets and streams, and their edits |
+//! | `stream` | which elements hold the entries and groups of a stream |
 //! | [`backend`] | where entries are stored, behind one trait |
 //! | [`digest`] | what replicas compare |
 //! | [`evict`] | which entry is evicted when memory is full |
@@ -25,13 +27,15 @@
 //! | [`changes`] | how other threads learn that a key has changed |
 //! | [`store`] | what a write means: version, expiry, tombstone, limit |
 //! | [`disk`] | the files that keep the data of the backends `file` and `tiered` after their process has ended |
-//! | [`rdb`] | the files of Redis and Valkey: how their strings are read |
+//! | `work` | where a long computation can pause |
+//! | [`rdb`] | the files of Redis and Valkey: how they are read and written |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |
 
 mod arena;
 pub mod backend;
 pub mod changes;
 pub mod cold;
+pub mod collection;
 pub mod command;
 pub mod database;
 pub mod digest;
@@ -40,14 +44,18 @@ pub mod evict;
 pub mod hash;
 pub mod hlc;
 pub mod hot;
+mod integer;
 pub mod journal;
+mod kind;
 pub mod rdb;
 pub mod record;
 pub mod reply;
 pub mod store;
 #[doc(hidden)]
+mod stream;
 pub mod system;
 mod table;
+mod work;
 
 /// Unix time in milliseconds.
 pub type Millis = u64;

@@ -12,6 +12,9 @@
 //! place is set, the value is only there: the record ends with the place, and `value_len` is the length on disk.
 //! Values of exactly 2^29 bytes, the longest ones, have only bit 29 in `value_len`, and never a place.
 //!
+//! A tombstone has no length. Its bit with a length marks a collection, whose [`Entry`] shows an empty value. With a
+//! place, a collection has its kind in bits 16 to 18 of `value_len`.
+//!
 //! Each record is owned by exactly one table slot, which may move it (`arena.rs`). A new value is written in place
 //! if it needs a block of the same size; otherwise a new record is made. All `unsafe` code that reads and writes
 //! these bytes is in this file.
@@ -21,8 +24,9 @@ use std::ptr::NonNull;
 
 use crate::Millis;
 use crate::arena::{self, Arena, block_size};
-use crate::cold::ColdPlace;
+use crate::cold::{ColdPlace, ColdShape};
 use crate::hlc::{Hlc, Version};
+use crate::kind::CollectionKind;
 
 /// Longest key, in bytes.
 pub const MAX_KEY_LEN: usize = u16::MAX as usize;
@@ -38,6 +42,8 @@ const TOMBSTONE: u32 = 1 << 30;
 const LEN: u32 = TOMBSTONE - 1;
 const PLACED: u32 = 1 << 29;
 const _: () = assert!(MAX_VALUE_LEN == PLACED as usize);
+/// Where a collection with a place has its kind.
+const KIND_SHIFT: u32 = ColdShape::LONGEST_PACKED.count_ones();
 /// In a place: the value is only on disk.
 const COLD: u64 = 1 << 63;
 
@@ -113,6 +119,68 @@ impl Record {
         record
     }
 
+    /// The record of a collection whose value consists of these parts.
+    pub(crate) fn of_collection(arena: &Arena, key: &[u8], parts: [&[u8]; 2], meta: Meta) -> Record {
+        let mut record = Record(arena.take(size(key.len(), parts[0].len() + parts[1].len(), meta.expires_at != 0)));
+        // SAFETY: the block has room for this header, the key and both parts, which come from elsewhere.
+        unsafe {
+            record.write_collection(key.len(), parts, meta);
+            record.block().add(record.key_at()).copy_from_nonoverlapping(NonNull::from(key).cast(), key.len());
+        }
+        record
+    }
+
+    /// As [`Record::overwrite`], with the value of a collection.
+    #[inline]
+    pub(crate) fn overwrite_collection(&mut self, parts: [&[u8]; 2], meta: Meta) -> bool {
+        let fits = self.has_block_for(parts[0].len() + parts[1].len(), meta);
+        if fits {
+            // SAFETY: that was just checked.
+            unsafe { self.write_collection(self.key_len(), parts, meta) };
+        }
+        fits
+    }
+
+    /// # Safety
+    /// The block has the size for this header, a key of that length and both parts.
+    #[inline]
+    unsafe fn write_collection(&mut self, key_len: usize, [first, second]: [&[u8]; 2], meta: Meta) {
+        let len = first.len() + second.len();
+        debug_assert!((1..MAX_VALUE_LEN).contains(&len) && key_len <= MAX_KEY_LEN && !meta.tombstone);
+        self.write_header(key_len, len | TOMBSTONE as usize, meta);
+        // SAFETY: the caller promises the room, and `self` is borrowed mutably, so the parts lie elsewhere.
+        unsafe {
+            let at = self.block().add(self.key_at() + key_len);
+            at.copy_from_nonoverlapping(NonNull::from(first).cast(), first.len());
+            at.add(first.len()).copy_from_nonoverlapping(NonNull::from(second).cast(), second.len());
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_collection(&self) -> bool {
+        self.len_word() & !HAS_EXPIRY > TOMBSTONE
+    }
+
+    /// The value, if it is a collection's, and in memory.
+    #[inline]
+    pub(crate) fn collection_value(&self) -> Option<&[u8]> {
+        if self.len_word() & PLACED != 0 {
+            return (self.is_collection() && !self.is_cold()).then(|| self.placed_value());
+        }
+        let (from, len) = (self.key_at() + self.key_len(), (self.len_word() & LEN) as usize);
+        // SAFETY: `write_collection` wrote that many bytes there, and `self` is borrowed.
+        self.is_collection().then(|| unsafe { std::slice::from_raw_parts(self.block().add(from).as_ptr(), len) })
+    }
+
+    /// `None` for a string or a tombstone.
+    #[inline]
+    pub(crate) fn collection_kind(&self) -> Option<CollectionKind> {
+        if self.len_word() & (PLACED | TOMBSTONE) == PLACED | TOMBSTONE {
+            return CollectionKind::from_number((self.len_word() >> KIND_SHIFT) as u8);
+        }
+        CollectionKind::from_number(self.collection_value()?.last()? >> 4)
+    }
+
     /// The start of its memory.
     #[inline(always)]
     fn block(&self) -> NonNull<u8> {
@@ -180,7 +248,16 @@ impl Record {
     #[inline]
     pub(crate) fn value_len(&self) -> usize {
         let len = self.len_word();
-        (if is_placed(len) { len & (PLACED - 1) } else { len & LEN }) as usize
+        match is_placed(len) {
+            false => (len & LEN) as usize,
+            true if len & TOMBSTONE == 0 => (len & (PLACED - 1)) as usize,
+            true => len as usize & ColdShape::LONGEST_PACKED,
+        }
+    }
+
+    /// The length and the kind of the value, wherever it is.
+    pub(crate) fn shape(&self) -> ColdShape {
+        ColdShape { len: self.value_len(), kind: self.collection_kind() }
     }
 
     /// The place of the value on disk, with the bit [`COLD`]; `None` if it has none.
@@ -245,6 +322,16 @@ impl Record {
         record
     }
 
+    /// With a kind, marks the value of a [placed](Record::placed) record as a packed collection.
+    pub(crate) fn of_kind(mut self, kind: Option<CollectionKind>) -> Record {
+        if let Some(kind) = kind {
+            let (len, marks) = (self.value_len(), TOMBSTONE | PLACED | (kind as u32) << KIND_SHIFT);
+            assert!(self.place().is_some() && len <= ColdShape::LONGEST_PACKED, "the record keeps its size");
+            self.write_header(self.key_len(), len | marks as usize, self.meta());
+        }
+        self
+    }
+
     /// The value, if it is in memory.
     fn held_value(&self) -> Result<&[u8], usize> {
         if self.is_cold() { Err(self.value_len()) } else { Ok(self.entry().value) }
@@ -284,7 +371,7 @@ impl Record {
         own == key
     }
 
-    /// The value, unless the record is a tombstone or has expired at `now`.
+    /// The value, unless the record is a tombstone or a collection, or has expired at `now`.
     #[inline]
     pub(crate) fn live_value(&self, now: Millis) -> Option<&[u8]> {
         let len = self.len_word();
@@ -302,7 +389,7 @@ impl Record {
     #[cold]
     fn live_placed(&self, now: Millis) -> Option<&[u8]> {
         let expires_at = self.expires_at();
-        if expires_at != 0 && expires_at <= now {
+        if expires_at != 0 && expires_at <= now || self.is_collection() {
             return None;
         }
         assert!(!self.is_cold(), "a value is brought into memory before it is read");
@@ -311,7 +398,7 @@ impl Record {
 
     /// Whether it is a recorded delete.
     pub(crate) fn is_tombstone(&self) -> bool {
-        self.len_word() & TOMBSTONE != 0
+        self.len_word() & !HAS_EXPIRY == TOMBSTONE
     }
 
     /// Unix milliseconds after which the entry is gone; 0 = never.
@@ -331,7 +418,7 @@ impl Record {
         if len & PLACED != 0 && is_placed(len) {
             return self.placed_entry();
         }
-        let (key_len, value_len) = (self.key_len(), (len & LEN) as usize);
+        let (key_len, value_len) = (self.key_len(), if len & TOMBSTONE == 0 { (len & LEN) as usize } else { 0 });
         let has_expiry = len & HAS_EXPIRY != 0;
         let from = HEADER + if has_expiry { 8 } else { 0 };
         // SAFETY: `new` wrote header, expiry when flagged, key and value at those places; `self` is borrowed.
@@ -342,21 +429,29 @@ impl Record {
                 value: std::slice::from_raw_parts(key.add(key_len).as_ptr(), value_len),
                 version: self.version(),
                 expires_at: self.expires_at(),
-                tombstone: len & TOMBSTONE != 0,
+                tombstone: self.is_tombstone(),
             }
         }
     }
 
     #[cold]
     fn placed_entry(&self) -> Entry<'_> {
-        let len = if self.is_cold() { 0 } else { self.value_len() };
         let Meta { version, expires_at, tombstone } = self.meta();
-        // SAFETY: `placed` wrote that many bytes behind the place, and `self` is borrowed.
-        let value = unsafe {
-            let at = self.block().add(self.key_at() + self.key_len() + 8);
-            std::slice::from_raw_parts(at.as_ptr(), len)
-        };
+        let value = if self.is_collection() { &[] } else { self.placed_value() };
         Entry { key: self.key(), value, version, expires_at, tombstone }
+    }
+
+    /// The value behind the place; empty if there is none.
+    #[cold]
+    fn placed_value(&self) -> &[u8] {
+        if self.place().is_none() || self.is_cold() {
+            return &[];
+        }
+        // SAFETY: `placed` wrote that many bytes behind the place, and `self` is borrowed.
+        unsafe {
+            let at = self.block().add(self.key_at() + self.key_len() + 8);
+            std::slice::from_raw_parts(at.as_ptr(), self.value_len())
+        }
     }
 
     /// Gives the entry new metadata, and extends its value with zeros to `len` bytes: in place if there is room. It has
@@ -395,18 +490,20 @@ impl Record {
     /// returns false.
     #[inline]
     pub(crate) fn overwrite(&mut self, value: &[u8], meta: Meta) -> bool {
-        if self.len_word() & PLACED != 0 {
-            return false;
-        }
-        let key = self.key_len();
-        let has_expiry = self.len_word() & HAS_EXPIRY != 0;
-        let block = block_size(size(key, value.len(), has_expiry));
-        if has_expiry != (meta.expires_at != 0) || block != block_size(self.size()) {
+        if !self.has_block_for(value.len(), meta) {
             return false;
         }
         self.write_header(self.key_len(), value.len(), meta);
         self.value_mut().copy_from_slice(value);
         true
+    }
+
+    #[inline]
+    fn has_block_for(&self, value_len: usize, meta: Meta) -> bool {
+        let has_expiry = self.len_word() & HAS_EXPIRY != 0;
+        self.len_word() & PLACED == 0
+            && has_expiry == (meta.expires_at != 0)
+            && block_size(size(self.key_len(), value_len, has_expiry)) == block_size(self.size())
     }
 
     /// As [`Record::overwrite`], for a record that has no expiry and gets none. Returns the old version.

@@ -11,6 +11,8 @@
 //!   SET a   behind GET a: kept ────────────────────┴──▶ runs
 //! ```
 //!
+//! **A write that is computed ahead**, such as a large `SUNIONSTORE`, waits here in the same way, with any backend.
+//!
 //! **If the disk is behind** with the values that leave memory, writes are kept here, too, until it has caught up.
 //! Reads go on.
 //!
@@ -22,6 +24,7 @@
 use std::collections::VecDeque;
 
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
+use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::{Flags, Spec};
@@ -35,6 +38,7 @@ use gridkv_net::request::Request;
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
 use crate::data::exchange::ReplyTo;
+use crate::data::run::time_of;
 
 /// From this many waiting requests on, or bytes of them and their values, connections and siblings must wait with
 /// further ones.
@@ -73,6 +77,8 @@ pub(crate) struct ColdRequests {
     candidates: VecDeque<u64>,
     /// Writes that only wait for the disk to catch up.
     held_back: Vec<u64>,
+    /// Writes that only wait for their computations.
+    unprepared: Vec<u64>,
     /// Tickets of values that have arrived for the cluster's machines.
     pub(crate) for_cluster: Vec<u64>,
     /// Whether values were asked for that the kernel does not know yet.
@@ -117,6 +123,25 @@ impl ColdRequests {
         (self.bytes, self.holds_much) = (bytes, bytes >= MOST_BYTES.min(store.most_brought() / cores).max(1));
     }
 
+    /// Whether even a GET or a SET may have to wait.
+    #[inline]
+    pub(crate) fn may_hold(&self, store: &Store) -> bool {
+        store.is_tiered() || !self.is_empty()
+    }
+
+    /// Whether a request has to wait, for any reason.
+    #[inline(always)]
+    pub(crate) fn waits(&self, store: &mut Store, now: Millis, hash: KeyHash, request: &Request<'_>) -> bool {
+        self.may_hold(store) && self.must_wait(store, hash, request)
+            || matches!(request, Request::Command(spec, args, _)
+                if spec.may_be_prepared() && spec.is_prepared(args, store, now) == Some(false))
+    }
+
+    /// A computation has ended, or left its place.
+    pub(crate) fn on_prepared(&mut self) {
+        self.candidates.extend(self.unprepared.drain(..));
+    }
+
     /// Whether a request has to wait: for a value on disk, or for an earlier request with the same key.
     #[inline(never)]
     pub(crate) fn must_wait(&self, store: &mut Store, hash: KeyHash, request: &Request<'_>) -> bool {
@@ -124,11 +149,11 @@ impl ColdRequests {
             return !self.is_empty() && self.queues.contains_key(&hash) || store.is_cold(hash, key);
         }
         let keyspace = store.keyspace();
-        let mut waits = takes_room(request) && store.is_disk_behind();
-        each_key(keyspace, hash, request, &mut |hash, key, needs_value| {
+        let mut waits = takes_room(request) && store.is_tiered() && store.is_disk_behind();
+        each_key(keyspace, hash, request, &mut |hash, key, need| {
             waits = waits
                 || (!self.is_empty() && self.queues.contains_key(&hash))
-                || (needs_value && store.is_cold(hash, key));
+                || (need.applies(store, hash, key) && store.is_cold(hash, key));
         });
         waits
     }
@@ -194,7 +219,7 @@ impl ColdRequests {
     }
 
     /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run.
-    pub(crate) fn next(&mut self, store: &mut Store) -> Option<(u64, WaitingRequest)> {
+    pub(crate) fn next(&mut self, store: &mut Store, now: Millis) -> Option<(u64, WaitingRequest)> {
         store.arrived(&mut |id| {
             if id & CLUSTER_TICKET != 0 {
                 self.for_cluster.push(id);
@@ -205,7 +230,7 @@ impl ColdRequests {
                 }
             }
         });
-        let is_behind = store.is_disk_behind();
+        let is_behind = store.is_tiered() && store.is_disk_behind();
         if !is_behind {
             self.candidates.extend(self.held_back.drain(..));
         }
@@ -221,6 +246,10 @@ impl ColdRequests {
                 request.missing = ask_for_values(store, &request.requests, id, drop).0.values;
                 if request.missing > 0 {
                     self.is_fresh = true;
+                    continue;
+                }
+                if !is_prepared(store, now, &request.requests) {
+                    self.unprepared.push(id);
                     continue;
                 }
                 let request = self.waiting.remove(&id)?;
@@ -243,6 +272,18 @@ impl ColdRequests {
             }
         }
     }
+}
+
+/// Whether a batch can run without waiting for a computation. Only its first long write gets one.
+pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
+    let (has_any, mut args) =
+        (store.has_large_collections() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
+    let mut frames = requests.frames().flatten().filter(|frame| frame.kind == FrameKind::Command);
+    let look = |frame| match Request::read(&frame, &mut args) {
+        Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now)),
+        _ => None,
+    };
+    !has_any || frames.find_map(look) != Some(false)
 }
 
 /// The values on disk that a request needs, each once.
@@ -276,9 +317,9 @@ fn ask_for_values(
 ) -> (AwaitedValues, bool) {
     let (keyspace, mut awaited, mut writes, mut args) = (store.keyspace(), AwaitedValues::default(), false, Vec::new());
     let mut needed = NeededValues::default();
-    let mut add = |hash: KeyHash, key: &[u8], needs_value: bool| {
+    let mut add = |hash: KeyHash, key: &[u8], need: ValueNeed| {
         touches(hash);
-        let asks = needs_value && needed.add(store, hash, key) && needed.fit(store);
+        let asks = need.applies(store, hash, key) && needed.add(store, hash, key) && needed.fit(store);
         if let Some(len) = asks.then(|| store.ask(hash, key, ticket)).flatten() {
             awaited.add(len);
         }
@@ -288,7 +329,7 @@ fn ask_for_values(
         if frame.kind == FrameKind::Group {
             for key in frame.keys(0) {
                 let key = key.expect("groups are made inside a node");
-                add(KeyHash(key.hash), key.bytes, true);
+                add(KeyHash(key.hash), key.bytes, ValueNeed::Always);
             }
         } else if let Ok(request) = Request::read(&frame, &mut args) {
             writes |= takes_room(&request);
@@ -309,14 +350,19 @@ fn takes_room(request: &Request<'_>) -> bool {
 
 /// Calls `look` with each key of a request, and whether the request needs its value.
 #[inline]
-fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut impl FnMut(KeyHash, &[u8], bool)) {
+fn each_key(
+    keyspace: Keyspace,
+    hash: KeyHash,
+    request: &Request<'_>,
+    look: &mut impl FnMut(KeyHash, &[u8], ValueNeed),
+) {
     let mut of_command = |spec: &'static Spec, args: &[&[u8]]| {
-        let needs_value = spec.needs_values(args);
-        spec.keys(args).for_each(|at| look(keyspace.locate(args[at]), args[at], needs_value));
+        let need = ValueNeed::of(spec, args);
+        spec.keys(args).for_each(|at| look(keyspace.locate(args[at]), args[at], need));
     };
     match *request {
-        Request::Get(key) => look(hash, key, true),
-        Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => look(hash, key, false),
+        Request::Get(key) => look(hash, key, ValueNeed::Always),
+        Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => look(hash, key, ValueNeed::Never),
         Request::Command(spec, args, _) => of_command(spec, args),
         Request::Exec(packed, _) => {
             // A malformed transaction gets its error when it runs.
@@ -333,6 +379,29 @@ fn each_key(keyspace: Keyspace, hash: KeyHash, request: &Request<'_>, look: &mut
                 }
             }
         }
+    }
+}
+
+/// Whether a request needs the value of a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ValueNeed {
+    Never,
+    /// A new expiry is an edit of a collection.
+    IfCollection,
+    Always,
+}
+
+impl ValueNeed {
+    fn of(spec: &Spec, args: &[&[u8]]) -> ValueNeed {
+        match spec.name {
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => ValueNeed::IfCollection,
+            _ if spec.needs_values(args) => ValueNeed::Always,
+            _ => ValueNeed::Never,
+        }
+    }
+
+    fn applies(self, store: &Store, hash: KeyHash, key: &[u8]) -> bool {
+        self == ValueNeed::Always || self == ValueNeed::IfCollection && store.kind_of(hash, key, 0).is_some()
     }
 }
 
@@ -388,7 +457,7 @@ mod tests {
         assert!(cold.must_wait(&mut store, b, &Request::Set(b"b", b"4", 0)));
         assert!(!cold.must_wait(&mut store, hash(b"d"), &Request::Set(b"d", b"4", 0)));
         let mut order = Vec::new();
-        while let Some((id, request)) = cold.next(&mut store) {
+        while let Some((id, request)) = cold.next(&mut store, 0) {
             order.push(request.requests.frames().next().unwrap().unwrap().head.slot);
             cold.done(&mut store, id, &request);
         }
@@ -442,10 +511,10 @@ mod tests {
         assert!(!cold.must_wait(&mut store, hash, &Request::Delete(b"a")));
         cold.keep(&mut store, CoreId(0), FrameHead { hash: hash.0, ..FrameHead::default() }, set);
         assert!(cold.must_wait(&mut store, hash, &Request::Get(b"a")), "behind the write of the same key");
-        assert!(cold.next(&mut store).is_none() && !cold.has_work());
+        assert!(cold.next(&mut store, 0).is_none() && !cold.has_work());
         is_behind.set(false);
-        let (id, request) = cold.next(&mut store).expect("the disk has caught up");
+        let (id, request) = cold.next(&mut store, 0).expect("the disk has caught up");
         cold.done(&mut store, id, &request);
-        assert!(cold.is_empty() && cold.next(&mut store).is_none());
+        assert!(cold.is_empty() && cold.next(&mut store, 0).is_none());
     }
 }

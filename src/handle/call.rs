@@ -23,6 +23,7 @@ use crate::cluster::requests::level_word;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::replies::{OwnedReply, RespReply};
 use crate::data::run::Asker;
+use crate::data::terms::ReplyTerms;
 use crate::data::{LOCAL, buffers};
 use crate::handle::on_core::CoreHandle;
 use crate::handle::{check_key, check_value, inner};
@@ -215,7 +216,9 @@ impl<'a> CommandCall<'a> {
     async fn one(&self, spec: &'static Spec, words: &[&[u8]]) -> Result<CommandReply, Error> {
         let keyspace = self.db.topology().owners.keyspace();
         let mut keys = spec.keys(words).map(|at| words[at]);
-        let first = keys.next().ok_or_else(|| Error::Reply(command::CommandRefusal::arity(spec).text().to_owned()))?;
+        let refusal =
+            || command::CommandRefusal::keyless(spec, words).unwrap_or_else(|| command::CommandRefusal::arity(spec));
+        let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
         let shard = keyspace.shard(keyspace.locate(first));
         if keys.any(|key| keyspace.shard(keyspace.locate(key)) != shard) {
             return Err(Error::Reply(
@@ -301,8 +304,15 @@ impl<'a> CommandCall<'a> {
     /// Runs a command about the node.
     async fn node(self, spec: &'static Spec) -> Result<CommandReply, Error> {
         let level = level_word(self.level);
-        let caller =
-            Caller { client: 0, protocol: PROTOCOL, level, database: Database::FIRST, is_at_core: false, user: None };
+        let caller = Caller {
+            client: 0,
+            protocol: PROTOCOL,
+            level,
+            database: Database::FIRST,
+            is_at_core: false,
+            scans_cluster: false,
+            user: None,
+        };
         let words = self.words;
         let answer = self
             .db
@@ -325,7 +335,13 @@ impl CoreHandle {
     fn run_part(&self, spec: &'static Spec, words: &[Vec<u8>], merge: Merge) -> Vec<u8> {
         let (words, mut out): (Vec<&[u8]>, _) = (words.iter().map(Vec::as_slice).collect(), Vec::new());
         let reply = &mut RespReply::new(PROTOCOL, &mut out);
-        let count = self.core().state.borrow_mut().runner().command(spec, &words, Asker::APPLICATION, reply);
+        let count = self.core().state.borrow_mut().runner().command(
+            spec,
+            &words,
+            Asker::APPLICATION,
+            &mut ReplyTerms::default(),
+            reply,
+        );
         if merge == Merge::Concat && !out.starts_with(b"-") {
             // A part is written without its list head.
             out.splice(..0, format!("*{count}\r\n").into_bytes());

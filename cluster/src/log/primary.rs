@@ -10,6 +10,7 @@
 //! Not here: what is sent and committed (`followers`), and when a reply leaves (`waiters`).
 
 use gridkv_engine::Millis;
+use gridkv_engine::command::Spec;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::ShardRole;
 
@@ -157,6 +158,7 @@ impl Primary {
             self.check(cx, copy, (NodeNo(0), 0));
             is_due = true;
         }
+        self.followers.all.iter_mut().for_each(|follower| follower.transfer.expire(now, cx.store));
         self.followers.on_tick(now, &copy.log) | is_due
     }
 
@@ -214,6 +216,12 @@ impl Primary {
             return false;
         }
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
+            return false;
+        }
+        if (cx.store.has_large_collections() || request.bytes.len() > Spec::SHORT_PAYLOAD)
+            && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
+            && !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall)
+        {
             return false;
         }
         let (index, answer, bytes) = match request.kind {
@@ -364,7 +372,7 @@ pub(super) fn record_upkeep(cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
 }
 
 /// Removes the expired keys that a request names, so that it sees no absence that the log lacks. Returns false if
-/// that is not possible now.
+/// that is not possible now. Of a hash's expired fields it removes one slice: the shard must not wait for a million.
 #[inline]
 fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     if !meets_expired(cx, runner, request) {
@@ -374,7 +382,7 @@ fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, re
     runner.keys(request, &mut |key| {
         let hash = cx.store.locate(key);
         if are_removed && cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall) {
-            are_removed = cx.store.delete(hash, key, cx.now.wall).is_ok();
+            are_removed = cx.store.remove_expired(hash, key, cx.now.wall).is_ok();
         }
     });
     are_removed

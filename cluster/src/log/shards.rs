@@ -90,6 +90,7 @@ impl LogShards {
             is_solo: false,
             disk: None,
             wants_sync: false,
+            unfinished: Vec::new(),
             cold: ColdReads::default(),
             hot: HotKeyCache::default(),
             spare: Vec::new(),
@@ -159,6 +160,13 @@ impl LogShards {
             if let Some(at) = self.core.cold.on_arrived(ticket).and_then(|shard| self.place(shard)) {
                 self.mark(at);
             }
+        }
+    }
+
+    /// Writes of this shard that were not [prepared](RequestRunner::is_prepared) may be now.
+    pub fn on_prepared(&mut self, shard: ShardId) {
+        if let Some(at) = self.place(shard) {
+            self.mark(at);
         }
     }
 
@@ -402,6 +410,9 @@ impl LogShards {
                     self.confirming.push(at);
                 }
             }
+        }
+        while let Some(at) = self.core.unfinished.pop().and_then(|shard| self.place(shard)) {
+            self.mark(at);
         }
         self.core.cold.release(store);
         self.trim(now, store, out);

@@ -15,31 +15,12 @@ pub(super) struct Absence {
 
 #[rustfmt::skip]
 pub(super) static ABSENT: &[Absence] = &[
-    Absence { why: "GridKV holds byte strings only, no lists", names: &[
-        "blmove", "blmpop", "blpop", "brpop", "brpoplpush", "lindex", "linsert", "llen", "lmove", "lmpop", "lpop", "lpos",
-        "lpush", "lpushx", "lrange", "lrem", "lset", "ltrim", "rpop", "rpoplpush", "rpush", "rpushx",
+    Absence { why: "no command waits for data; poll with LPOP, RPOP, LMPOP or LMOVE", names: &[
+        "blmove", "blmpop", "blpop", "brpop", "brpoplpush",
     ] },
-    Absence { why: "GridKV holds byte strings only, no hashes; use a key for each field, with a common hash tag", names: &[
-        "hdel", "hexists", "hexpire", "hexpireat", "hexpiretime", "hget", "hgetall", "hgetdel", "hgetex", "hincrby",
-        "hincrbyfloat", "hkeys", "hlen", "hmget", "hmset", "hpersist", "hpexpire", "hpexpireat", "hpexpiretime", "hpttl",
-        "hrandfield", "hscan", "hset", "hsetex", "hsetnx", "hstrlen", "httl", "hvals",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no sets", names: &[
-        "sadd", "scard", "sdiff", "sdiffstore", "sinter", "sintercard", "sinterstore", "sismember", "smembers",
-        "smismember", "smove", "spop", "srandmember", "srem", "sscan", "sunion", "sunionstore",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no sorted sets", names: &[
-        "bzmpop", "bzpopmax", "bzpopmin", "zadd", "zcard", "zcount", "zdiff", "zdiffstore", "zincrby", "zinter",
-        "zintercard", "zinterstore", "zlexcount", "zmpop", "zmscore", "zpopmax", "zpopmin", "zrandmember", "zrange",
-        "zrangebylex", "zrangebyscore", "zrangestore", "zrank", "zrem", "zremrangebylex", "zremrangebyrank",
-        "zremrangebyscore", "zrevrange", "zrevrangebylex", "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion",
-        "zunionstore",
-        "geoadd", "geodist", "geohash", "geopos", "georadius", "georadius_ro", "georadiusbymember",
-        "georadiusbymember_ro", "geosearch", "geosearchstore",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no streams", names: &[
-        "xack", "xackdel", "xadd", "xautoclaim", "xclaim", "xdel", "xdelex", "xgroup", "xinfo", "xlen", "xpending", "xrange",
-        "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim", "xcfgset", "xidmprecord", "xnack",
+    Absence { why: "no command waits for data; poll with ZPOPMIN, ZPOPMAX or ZMPOP", names: &["bzmpop", "bzpopmax", "bzpopmin"] },
+    Absence { why: "streams have the commands of Valkey 9, not those that Redis 8 has added", names: &[
+        "xackdel", "xdelex", "xcfgset", "xidmprecord", "xnack",
     ] },
     Absence { why: "GridKV holds byte strings only, no arrays", names: &[
         "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",
@@ -49,12 +30,6 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "use SCAN", names: &["clusterscan"] },
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
-    ] },
-    Absence { why: "GridKV holds byte strings only, no HyperLogLogs", names: &[
-        "pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest",
-    ] },
-    Absence { why: "it sorts lists and sets, and GridKV holds byte strings only; read with MGET and sort in the client", names: &[
-        "sort", "sort_ro",
     ] },
     Absence { why: "there is no publish/subscribe", names: &[
         "psubscribe", "publish", "pubsub", "punsubscribe", "spublish", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe",
@@ -125,7 +100,6 @@ mod tests {
             ("EVAL return 0", "ERR 'eval' is not supported: there are no scripts; DELIFEQ key value releases a lock"),
             ("SUBSCRIBE news", "ERR 'subscribe' is not supported: there is no publish/subscribe"),
             ("publish news x", "ERR 'publish' is not supported: there is no publish/subscribe"),
-            ("SORT k", "ERR 'sort' is not supported: it sorts lists and sets"),
             ("MONITOR", "ERR 'monitor' is not supported: SLOWLOG"),
             ("JSON.SET k $ 1", "ERR 'json.set' is not supported: there are no modules"),
             ("CLIENT Tracking on", "ERR 'client tracking' is not supported: the node does not remember"),

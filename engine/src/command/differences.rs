@@ -13,10 +13,14 @@ use super::{Route, Spec};
 
 /// Commands with no known difference from Redis or Valkey on a standalone node.
 const AS_IN_REDIS: &str = "\
+    hdel hexists hexpire hexpireat hexpiretime hget hgetall hgetdel hgetex hincrby hkeys hmget hmset hpersist \
+    hpexpire hpexpireat hpexpiretime hpttl hset hsetex hsetnx hstrlen httl hvals lindex linsert llen lpop lpos lpush \
+    lpushx lrange lrem lset ltrim rpop rpush rpushx sadd scard sismember smembers smismember spop srem \
     append bitcount bitfield bitfield_ro bitpos client|getname client|id client|setinfo client|setname dbsize decr \
     decrby delex delifeq digest discard echo expire expireat expiretime flushall flushdb get getbit getdel getex \
     getrange getset incr incrby keys lastsave move multi object|refcount persist pexpire pexpireat pexpiretime ping \
-    psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch";
+    psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch \
+    xack xdel xgroup xlen xpending xrange xrevrange xsetid";
 
 /// Commands, and how they differ on every node.
 #[rustfmt::skip]
@@ -26,17 +30,27 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("exec watch", "Atomic if all keys are in one shard, and no command needs all shards, as `DBSIZE` does. Otherwise the commands run in order, each on its own; with `WATCH` such a transaction is refused. `-OOM` comes at `EXEC`, not when a command is queued."),
     ("auth hello client|reply", "Refused inside `MULTI`; `CLIENT REPLY` only if it would turn replies off or on."),
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
-    ("incrbyfloat increx", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
-    ("dump restore", "Exchange strings with Redis and Valkey; other types are refused. `IDLETIME` and `FREQ` have no effect."),
-    ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
-    ("object|encoding", "Follows from the value alone: `int`, `embstr` or `raw`."),
+    ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
+    ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. An unknown `TYPE` matches no key. Cursors fit a JavaScript number."),
+    ("dump restore", "Exchange all types with Redis and Valkey, but not values of modules. A hash whose fields expire is dumped for Valkey 9 only. `IDLETIME` and `FREQ` have no effect."),
+    ("hscan sscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
+    ("hrandfield srandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
+    ("hlen", "Never counts an expired field."),
+    ("smove", "Refused at the memory limit, like `SADD`."),
+    ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
     ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
+    ("xread xreadgroup", "All keys must be in one shard. With `BLOCK` they answer if there are entries, and are refused where Redis would wait."),
+    ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size."),
+    ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
+    ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
     ("select", "Always 16 databases."),
     ("hello info", "Report Redis 7.2.0; `INFO` adds `gridkv_version`. The mode is `cluster` unless the node has `--peer-listen none`. Fields about features that GridKV lacks are 0."),
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
+    ("client|scan-cluster", "GridKV's own: until `RESET`, this connection's [scans](CONSISTENCY.md#scans) cover the whole cluster, whatever the setting and the port."),
+    ("dumppart restorepart", "GridKV's own: [`export` and `import`](MOVING.md) move values of any size with them."),
     ("delprefix", "GridKV's own: `DELPREFIX prefix` deletes the keys of the database that begin so, in the whole cluster, and answers their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),
     ("changes", "GridKV's own: the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
@@ -48,13 +62,21 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("replicaof slaveof", "Follow a Redis or Valkey server until the next restart, never a GridKV node: see [MOVING](MOVING.md)."),
     ("wait waitaof", "Wait 60 s at most, also with timeout 0."),
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
+    ("zscore", "In all replies a score has the fewest digits that read back as the same number; Valkey's last digits sometimes differ. `-0` is stored as `0`."),
+    ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),
+    ("sort sort_ro", "A `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. Patterns read at most 256 MiB, and the core serves nobody else meanwhile. `ALPHA` compares bytes, in any locale."),
+    ("pfcount", "Never changes the string: it computes the count each time."),
+    ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),
     ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node does not record a plain `GET` or `SET` as slow."),
     ("memory", "`STATS` has fewer fields. `USAGE` is exact and ignores `SAMPLES`."),
     ("debug", "Only `CHANGE-REPL-ID` (no effect), `OBJECT`, `PROTOCOL`, `SET-ACTIVE-EXPIRE` and `SLEEP`, which delays only its own connection."),
 ];
 
 /// The commands with [`Route::Shard`], except MOVE: a key has the same shard in all databases.
-const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy";
+const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
+    zrangestore zmpop zunion zunionstore zinter zinterstore zintercard zdiff zdiffstore \
+    geosearchstore georadius georadiusbymember pfcount pfmerge sort \
+    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard";
 
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]
@@ -118,9 +140,16 @@ GridKV holds byte strings only. Each of these commands gets an error with the re
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 14] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
+    ("hash", "hashes"),
+    ("list", "lists"),
+    ("set", "sets"),
+    ("sorted-set", "sorted sets"),
+    ("stream", "streams"),
+    ("geo", "geo"),
+    ("hyperloglog", "HyperLogLog"),
     ("generic", "keys"),
     ("transactions", "transactions"),
     ("connection", "connection"),

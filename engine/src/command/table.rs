@@ -2,12 +2,15 @@
 //!
 //! The columns: name, arity, flags, (first key, last key, step), extra ACL categories, route, function, group,
 //! first version of Redis, complexity, summary. Subcommands follow their container as `container|name`. Flags that
-//! a whole family of commands shares are Redis's, so that clients that rely on `COMMAND` work.
+//! a whole family of commands shares are Redis's, so that clients that rely on `COMMAND` work. `movable.rs` has the
+//! places of keys that depend on the arguments.
 
 use super::Merge::{Array, Concat, Ok as AllOk, One, Sum};
 use super::Route::{Every, Key, Node, Session, Shard, Split};
-use super::{Categories, CommandFunction, CommandId, Flags, Route, Spec};
-use super::{bitfield, bits, compare, counter, dump, expire, keys, string};
+use super::{Categories, CommandFunction, CommandId, Flags, KeyLayout, Route, Spec};
+use super::{bitfield, bits, compare, counter, dump, expire, keys, parts, stream, string};
+use super::{geo, hyperloglog, sort, sorted_set};
+use super::{hash, hash_expiry, list, set};
 
 macro_rules! commands {
     ($($name:literal $arity:literal $flags:literal ($first:literal $last:literal $step:literal) $categories:literal
@@ -45,6 +48,7 @@ const fn row(
         group,
         complexity,
         subcommands: (0, 0),
+        layout: KeyLayout::of(name, keys.0, keys.1),
     }
 }
 
@@ -64,7 +68,8 @@ const fn belongs(name: &[u8], container: &[u8]) -> bool {
 }
 
 /// Gives rows their ids and containers their subcommands.
-const fn number<const N: usize>(mut rows: [Spec; N]) -> [Spec; N] {
+const fn number<const N: usize>(rows: &[Spec]) -> [Spec; N] {
+    let mut rows = *rows.first_chunk::<N>().expect("so many rows");
     let mut at = 0;
     while at < N {
         rows[at].id = CommandId(at as u16);
@@ -78,11 +83,13 @@ const fn number<const N: usize>(mut rows: [Spec; N]) -> [Spec; N] {
     rows
 }
 
+/// The id of the first command about collections.
+pub(super) const FIRST_OF_TYPES: u16 = 168;
+
 pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
 
 #[rustfmt::skip]
-#[expect(clippy::large_const_arrays, reason = "it is used while compiling, and is no part of the program")]
-const ROWS: [Spec; 168] = commands! {
+const ROWS: &[Spec] = &commands! {
     // Connection.
     "ping" -1 "fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers PONG, or what it was sent."
     "echo" 2 "loading stale fast" (0 0 0) "connection" Session, None; "connection" "1.0.0" "O(1)" "Answers what it was sent."
@@ -97,7 +104,7 @@ const ROWS: [Spec; 168] = commands! {
     "cluster" -2 "" (0 0 0) "" Node, None; "cluster" "3.0.0" "Depends on the subcommand." "Container of the commands about the cluster."
     "cluster|countkeysinslot" 3 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with N keys of the node" "How many keys of a slot have a copy on this node."
     "cluster|getkeysinslot" 4 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with N keys of the node" "Keys of a slot that have a copy on this node."
-    "cluster|gridkv" -3 "admin noscript loading stale" (0 0 0) "" Node, None; "cluster" "7.2.0" "O(N) with N members and shards" "STATUS, MEMBERS, SHARDS as JSON; DRAIN, UNDRAIN, REMOVE a member; REPAIR of copies and REPAIR-STATUS; ACCEPT-LOSS of shards; TAKEOVER without the voters; REPLICAS for the number of copies; UPGRADE of the cluster version; REPLICATION LOG and REPLICATION-STATUS for the switch to the log; LINKS RESET; BACKUP of the data on disk; HOTKEYS of this node."
+    "cluster|gridkv" -3 "admin noscript loading stale" (0 0 0) "" Node, None; "cluster" "7.2.0" "O(N) with N members and shards" "STATUS, MEMBERS, SHARDS as JSON; DRAIN, UNDRAIN, REMOVE a member; REPAIR of copies and REPAIR-STATUS; ACCEPT-LOSS of shards; TAKEOVER without the voters; REPLICAS for the number of copies; UPGRADE of the cluster version; REPLICATION LOG and REPLICATION-STATUS for the switch to the log; LINKS RESET; BACKUP of the data on disk; SHUTDOWN of all nodes; HOTKEYS of this node."
     "cluster|info" 2 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(1)" "The state of the cluster as this node sees it."
     "cluster|keyslot" 3 "stale" (0 0 0) "" Node, None; "cluster" "3.0.0" "O(N) with the length of the key" "The slot of a key."
     "cluster|links" 2 "stale" (0 0 0) "" Node, None; "cluster" "7.0.0" "O(1)" "No links: nodes are not joined as those of Redis Cluster."
@@ -119,6 +126,7 @@ const ROWS: [Spec; 168] = commands! {
     "client|list" -2 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Lists connections."
     "client|info" 2 "noscript loading stale" (0 0 0) "connection" Node, None; "connection" "6.2.0" "O(1)" "Describes this connection."
     "client|kill" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Closes connections."
+    "client|scan-cluster" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
     "client|help" 2 "loading stale" (0 0 0) "connection" Session, None; "connection" "5.0.0" "O(1)" "Prints this help."
     "acl" -2 "" (0 0 0) "" Node, None; "server" "6.0.0" "Depends on the subcommand." "Container of the commands about users and their rights."
     "acl|cat" -2 "noscript loading stale" (0 0 0) "" Node, None; "server" "6.0.0" "O(N) with N commands" "Categories of commands, or the commands of one."
@@ -232,7 +240,7 @@ const ROWS: [Spec; 168] = commands! {
     "unlink" -2 "write fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::del); "generic" "4.0.0" "O(N) with N keys" "Deletes keys; the same as DEL."
     "exists" -2 "readonly fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::exists); "generic" "1.0.0" "O(N) with N keys" "How many of the keys exist."
     "touch" -2 "readonly fast" (1 -1 1) "keyspace" Split(Sum), Some(keys::exists); "generic" "3.2.1" "O(N) with N keys" "How many of the keys exist; counts as a use of them."
-    "type" 2 "readonly fast" (1 1 1) "keyspace" Key, Some(keys::kind); "generic" "1.0.0" "O(1)" "The type of a value: string, or none."
+    "type" 2 "readonly fast" (1 1 1) "keyspace" Key, Some(keys::kind); "generic" "1.0.0" "O(1)" "The type of a value: string, hash, list, set, zset, stream, or none."
     "rename" 3 "write" (1 2 1) "keyspace" Shard, Some(keys::rename); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key, in the same shard."
     "renamenx" 3 "write fast" (1 2 1) "keyspace" Shard, Some(keys::renamenx); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key that does not exist, in the same shard."
     "copy" -3 "write denyoom" (1 2 1) "keyspace" Shard, Some(keys::copy); "generic" "6.2.0" "O(N) with the length of the value" "Copies a value to another key in the same shard, or to another database."
@@ -262,6 +270,160 @@ const ROWS: [Spec; 168] = commands! {
     "waitaof" 4 "noscript" (0 0 0) "connection" Node, None; "generic" "7.2.0" "O(1)" "Waits until the primary and replicas have this connection's writes on disk."
     "changes" -2 "readonly noscript no_multi" (0 0 0) "keyspace blocking dangerous" Node, None; "generic" "7.2.0" "O(N) with N changes" "The changes of all keys behind a cursor."
     "delprefix" 2 "write noscript" (0 0 0) "keyspace dangerous" Node, None; "generic" "7.2.0" "O(N) with N keys in the database" "Removes all keys that begin with a prefix."
+
+    // Hashes.
+    "hset" -4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hset); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash, and answers how many are new."
+    "hmset" -4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hmset); "hash" "2.0.0" "O(log N) for each field" "Sets fields of a hash; the old form of HSET."
+    "hsetnx" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hsetnx); "hash" "2.0.0" "O(log N) with N fields" "Sets a field that does not exist."
+    "hget" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hget); "hash" "2.0.0" "O(log N) with N fields" "The value of a field."
+    "hmget" -3 "readonly fast" (1 1 1) "" Key, Some(hash::hmget); "hash" "2.0.0" "O(log N) for each field" "Values of fields."
+    "hexists" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hexists); "hash" "2.0.0" "O(log N) with N fields" "Whether a hash has a field."
+    "hstrlen" 3 "readonly fast" (1 1 1) "" Key, Some(hash::hstrlen); "hash" "3.2.0" "O(log N) with N fields" "Length of a field's value."
+    "hlen" 2 "readonly fast" (1 1 1) "" Key, Some(hash::hlen); "hash" "2.0.0" "O(1)" "Number of fields of a hash."
+    "hdel" -3 "write fast" (1 1 1) "" Key, Some(hash::hdel); "hash" "2.0.0" "O(log N) for each field" "Deletes fields."
+    "hincrby" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hincrby); "hash" "2.0.0" "O(log N) with N fields" "Adds to the number in a field."
+    "hincrbyfloat" 4 "write denyoom fast" (1 1 1) "" Key, Some(hash::hincrbyfloat); "hash" "2.6.0" "O(log N) with N fields" "Adds to the floating-point number in a field."
+    "hgetall" 2 "readonly" (1 1 1) "" Key, Some(hash::hgetall); "hash" "2.0.0" "O(N) with N fields" "All fields of a hash with their values."
+    "hkeys" 2 "readonly" (1 1 1) "" Key, Some(hash::hkeys); "hash" "2.0.0" "O(N) with N fields" "All fields of a hash."
+    "hvals" 2 "readonly" (1 1 1) "" Key, Some(hash::hvals); "hash" "2.0.0" "O(N) with N fields" "All values of a hash."
+    "hrandfield" -2 "readonly" (1 1 1) "" Key, Some(hash::hrandfield); "hash" "6.2.0" "O(log N) for each field" "Random fields of a hash."
+    "hscan" -3 "readonly" (1 1 1) "" Key, Some(hash::hscan); "hash" "2.8.0" "O(log N) for a step; O(N) with N fields for all" "Fields of a hash, step by step."
+    "hexpire" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hexpire); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in seconds."
+    "hpexpire" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpexpire); "hash" "7.4.0" "O(log N) for each field" "Sets the time to live of fields in milliseconds."
+    "hexpireat" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hexpireat); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix seconds."
+    "hpexpireat" -6 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpexpireat); "hash" "7.4.0" "O(log N) for each field" "Sets when fields expire, in Unix milliseconds."
+    "hpersist" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hpersist); "hash" "7.4.0" "O(log N) for each field" "Takes the time to live of fields away."
+    "httl" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::httl); "hash" "7.4.0" "O(log N) for each field" "Seconds that fields have left."
+    "hpttl" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hpttl); "hash" "7.4.0" "O(log N) for each field" "Milliseconds that fields have left."
+    "hexpiretime" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix seconds."
+    "hpexpiretime" -5 "readonly fast" (1 1 1) "" Key, Some(hash_expiry::hpexpiretime); "hash" "7.4.0" "O(log N) for each field" "When fields expire, in Unix milliseconds."
+    "hgetdel" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hgetdel); "hash" "8.0.0" "O(log N) for each field" "Deletes fields and answers their values."
+    "hgetex" -5 "write fast" (1 1 1) "" Key, Some(hash_expiry::hgetex); "hash" "8.0.0" "O(log N) for each field" "Values of fields, their time to live changed."
+    "hsetex" -6 "write denyoom fast" (1 1 1) "" Key, Some(hash_expiry::hsetex); "hash" "8.0.0" "O(log N) for each field" "Sets fields, with conditions and a time to live if asked."
+
+    // Lists.
+    "lpush" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::lpush); "list" "1.0.0" "O(log N) for each item" "Adds items at the head of a list."
+    "rpush" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::rpush); "list" "1.0.0" "O(log N) for each item" "Adds items at the tail of a list."
+    "lpushx" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::lpushx); "list" "2.2.0" "O(log N) for each item" "Adds items at the head of a list that exists."
+    "rpushx" -3 "write denyoom fast" (1 1 1) "" Key, Some(list::rpushx); "list" "2.2.0" "O(log N) for each item" "Adds items at the tail of a list that exists."
+    "lpop" -2 "write fast" (1 1 1) "" Key, Some(list::lpop); "list" "1.0.0" "O(log N + M) with M items in the reply" "Takes items from the head of a list."
+    "rpop" -2 "write fast" (1 1 1) "" Key, Some(list::rpop); "list" "1.0.0" "O(log N + M) with M items in the reply" "Takes items from the tail of a list."
+    "lmpop" -4 "write movablekeys" (2 0 1) "" Shard, Some(list::lmpop); "list" "7.0.0" "O(log N + M) with M items in the reply" "Takes items from the first list that has any; the keys must share a shard."
+    "lmove" 5 "write denyoom" (1 2 1) "" Shard, Some(list::lmove); "list" "6.2.0" "O(log N) with N items" "Moves an item from an end of one list to an end of another; the keys must share a shard."
+    "rpoplpush" 3 "write denyoom" (1 2 1) "" Shard, Some(list::rpoplpush); "list" "1.2.0" "O(log N) with N items" "Moves an item from the tail of one list to the head of another; the keys must share a shard."
+    "llen" 2 "readonly fast" (1 1 1) "" Key, Some(list::llen); "list" "1.0.0" "O(1)" "Number of items of a list."
+    "lindex" 3 "readonly" (1 1 1) "" Key, Some(list::lindex); "list" "1.0.0" "O(log N) with N items" "The item at an index."
+    "lset" 4 "write denyoom" (1 1 1) "" Key, Some(list::lset); "list" "1.0.0" "O(log N) with N items" "Replaces the item at an index."
+    "lrange" 4 "readonly" (1 1 1) "" Key, Some(list::lrange); "list" "1.0.0" "O(log N + M) with M items in the reply" "The items between two indices."
+    "ltrim" 4 "write" (1 1 1) "" Key, Some(list::ltrim); "list" "1.0.0" "O(log N) with N items" "Keeps only the items between two indices."
+    "linsert" 5 "write denyoom" (1 1 1) "" Key, Some(list::linsert); "list" "2.2.0" "O(N) with N items" "Inserts an item beside another."
+    "lrem" 4 "write" (1 1 1) "" Key, Some(list::lrem); "list" "1.0.0" "O(N) with N items" "Removes items that equal a value."
+    "lpos" -3 "readonly" (1 1 1) "" Key, Some(list::lpos); "list" "6.0.6" "O(N) with N items" "Indices of items that equal a value."
+
+    // Sets.
+    "sadd" -3 "write denyoom fast" (1 1 1) "" Key, Some(set::sadd); "set" "1.0.0" "O(log N) for each member" "Adds members to a set."
+    "srem" -3 "write fast" (1 1 1) "" Key, Some(set::srem); "set" "1.0.0" "O(log N) for each member" "Removes members of a set."
+    "smove" 4 "write fast" (1 2 1) "" Shard, Some(set::smove); "set" "1.0.0" "O(log N) with N members" "Moves a member to another set; the keys must share a shard."
+    "scard" 2 "readonly fast" (1 1 1) "" Key, Some(set::scard); "set" "1.0.0" "O(1)" "Number of members of a set."
+    "sismember" 3 "readonly fast" (1 1 1) "" Key, Some(set::sismember); "set" "1.0.0" "O(log N) with N members" "Whether a set has a member."
+    "smismember" -3 "readonly fast" (1 1 1) "" Key, Some(set::smismember); "set" "6.2.0" "O(log N) for each member" "Whether a set has each of several members."
+    "smembers" 2 "readonly" (1 1 1) "" Key, Some(set::smembers); "set" "1.0.0" "O(N) with N members" "All members of a set."
+    "srandmember" -2 "readonly" (1 1 1) "" Key, Some(set::srandmember); "set" "1.0.0" "O(log N) for each member" "Random members of a set."
+    "spop" -2 "write fast" (1 1 1) "" Key, Some(set::spop); "set" "1.0.0" "O(log N) for each member" "Takes random members from a set."
+    "sscan" -3 "readonly" (1 1 1) "" Key, Some(set::sscan); "set" "2.8.0" "O(log N) for a step; O(N) with N members for all" "Members of a set, step by step."
+    "sunion" -2 "readonly" (1 -1 1) "" Shard, Some(set::sunion); "set" "1.0.0" "O(N log N) with N members of all sets" "The members that any of the sets has; the keys must share a shard."
+    "sinter" -2 "readonly" (1 -1 1) "" Shard, Some(set::sinter); "set" "1.0.0" "O(M N log N) with M sets and N members of the smallest" "The members that all the sets have; the keys must share a shard."
+    "sdiff" -2 "readonly" (1 -1 1) "" Shard, Some(set::sdiff); "set" "1.0.0" "O(M N log N) with M sets and N members of the first" "The members that only the first set has; the keys must share a shard."
+    "sunionstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sunionstore); "set" "1.0.0" "O(N log N) with N members of all sets" "Stores the result of SUNION; the keys must share a shard."
+    "sinterstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sinterstore); "set" "1.0.0" "O(M N log N) with M sets and N members of the smallest" "Stores the result of SINTER; the keys must share a shard."
+    "sdiffstore" -3 "write denyoom" (1 -1 1) "" Shard, Some(set::sdiffstore); "set" "1.0.0" "O(M N log N) with M sets and N members of the first" "Stores the result of SDIFF; the keys must share a shard."
+    "sintercard" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(set::sintercard); "set" "7.0.0" "O(M N log N) with M sets and N members of the smallest" "How many members all the sets have; the keys must share a shard."
+
+    // Sorted sets.
+    "zadd" -4 "write denyoom fast" (1 1 1) "" Key, Some(sorted_set::zadd); "sorted-set" "1.2.0" "O(log N) for each named member, with N members" "Adds members, or changes their scores."
+    "zincrby" 4 "write denyoom fast" (1 1 1) "" Key, Some(sorted_set::zincrby); "sorted-set" "1.2.0" "O(log N) with N members" "Adds to the score of a member."
+    "zrem" -3 "write fast" (1 1 1) "" Key, Some(sorted_set::zrem); "sorted-set" "1.2.0" "O(log N) for each named member, with N members" "Removes members."
+    "zcard" 2 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zcard); "sorted-set" "1.2.0" "O(1)" "The number of members."
+    "zscore" 3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zscore); "sorted-set" "1.2.0" "O(log N) with N members" "The score of a member."
+    "zmscore" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zmscore); "sorted-set" "6.2.0" "O(log N) for each named member, with N members" "The scores of members."
+    "zrank" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zrank); "sorted-set" "2.0.0" "O(log N) with N members" "The rank of a member, from the lowest score."
+    "zrevrank" -3 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zrevrank); "sorted-set" "2.0.0" "O(log N) with N members" "The rank of a member, from the highest score."
+    "zcount" 4 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zcount); "sorted-set" "2.0.0" "O(log N) with N members" "The number of members between two scores."
+    "zlexcount" 4 "readonly fast" (1 1 1) "" Key, Some(sorted_set::zlexcount); "sorted-set" "2.8.9" "O(log N) with N members" "The number of members between two names."
+    "zrange" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrange); "sorted-set" "1.2.0" "O(log N + M) with M of N members" "Members between two ranks, scores or names."
+    "zrevrange" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrange); "sorted-set" "1.2.0" "O(log N + M) with M of N members" "Members between two ranks, highest first."
+    "zrangebyscore" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrangebyscore); "sorted-set" "1.0.5" "O(log N + M) with M of N members" "Members between two scores."
+    "zrevrangebyscore" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrangebyscore); "sorted-set" "2.2.0" "O(log N + M) with M of N members" "Members between two scores, highest first."
+    "zrangebylex" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrangebylex); "sorted-set" "2.8.9" "O(log N + M) with M of N members" "Members between two names."
+    "zrevrangebylex" -4 "readonly" (1 1 1) "" Key, Some(sorted_set::zrevrangebylex); "sorted-set" "2.8.9" "O(log N + M) with M of N members" "Members between two names, last first."
+    "zrangestore" -5 "write denyoom" (1 2 1) "" Shard, Some(sorted_set::zrangestore); "sorted-set" "6.2.0" "O(M log N) with M of N members" "Stores a range of members under another key."
+    "zremrangebyrank" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebyrank); "sorted-set" "2.0.0" "O(M log N) with M of N members" "Removes the members between two ranks."
+    "zremrangebyscore" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebyscore); "sorted-set" "1.2.0" "O(M log N) with M of N members" "Removes the members between two scores."
+    "zremrangebylex" 4 "write" (1 1 1) "" Key, Some(sorted_set::zremrangebylex); "sorted-set" "2.8.9" "O(M log N) with M of N members" "Removes the members between two names."
+    "zpopmin" -2 "write fast" (1 1 1) "" Key, Some(sorted_set::zpopmin); "sorted-set" "5.0.0" "O(M log N) with M of N members" "Takes the members with the lowest scores."
+    "zpopmax" -2 "write fast" (1 1 1) "" Key, Some(sorted_set::zpopmax); "sorted-set" "5.0.0" "O(M log N) with M of N members" "Takes the members with the highest scores."
+    "zmpop" -4 "write movablekeys" (2 0 1) "" Shard, Some(sorted_set::zmpop); "sorted-set" "7.0.0" "O(M log N) with M of N members" "Takes members from the first of some keys that has any."
+    "zrandmember" -2 "readonly" (1 1 1) "" Key, Some(sorted_set::zrandmember); "sorted-set" "6.2.0" "O(M log N) with M of N members" "Members chosen at random."
+    "zscan" -3 "readonly" (1 1 1) "" Key, Some(sorted_set::zscan); "sorted-set" "2.8.0" "O(1) for a step; O(N) with N members for all" "Members and scores, step by step."
+    "zunion" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zunion); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that any of some keys has."
+    "zunionstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zunionstore); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that any of some keys has."
+    "zinter" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zinter); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that all of some keys have."
+    "zinterstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zinterstore); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that all of some keys have."
+    "zintercard" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zintercard); "sorted-set" "7.0.0" "O(N log N) with N members of all keys" "Counts the members that all of some keys have."
+    "zdiff" -3 "readonly movablekeys" (2 0 1) "" Shard, Some(sorted_set::zdiff); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that only the first of some keys has."
+    "zdiffstore" -4 "write denyoom movablekeys" (1 1 1) "" Shard, Some(sorted_set::zdiffstore); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "Stores the members that only the first of some keys has."
+
+    // Geo.
+    "geoadd" -5 "write denyoom" (1 1 1) "" Key, Some(geo::geoadd); "geo" "3.2.0" "O(log N) for each named member, with N members" "Adds members with positions, or moves them."
+    "geopos" -2 "readonly" (1 1 1) "" Key, Some(geo::geopos); "geo" "3.2.0" "O(log N) for each named member, with N members" "The positions of members."
+    "geohash" -2 "readonly" (1 1 1) "" Key, Some(geo::geohash); "geo" "3.2.0" "O(log N) for each named member, with N members" "The positions of members as geohashes."
+    "geodist" -4 "readonly" (1 1 1) "" Key, Some(geo::geodist); "geo" "3.2.0" "O(log N) with N members" "The distance between two members."
+    "geosearch" -7 "readonly" (1 1 1) "" Key, Some(geo::geosearch); "geo" "6.2.0" "O(N log N) with N members near the area" "The members in a circle, a box or a polygon."
+    "geosearchstore" -8 "write denyoom" (1 2 1) "" Shard, Some(geo::geosearchstore); "geo" "6.2.0" "O(N log N) with N members near the area" "Stores the members in a circle, a box or a polygon."
+    "georadius" -6 "write denyoom movablekeys" (1 1 1) "" Shard, Some(geo::georadius); "geo" "3.2.0" "O(N log N) with N members near the area" "Lists or stores the members around a position."
+    "georadius_ro" -6 "readonly" (1 1 1) "" Key, Some(geo::georadius_ro); "geo" "3.2.10" "O(N log N) with N members near the area" "The members around a position."
+    "georadiusbymember" -5 "write denyoom movablekeys" (1 1 1) "" Shard, Some(geo::georadiusbymember); "geo" "3.2.0" "O(N log N) with N members near the area" "Lists or stores the members around a member."
+    "georadiusbymember_ro" -5 "readonly" (1 1 1) "" Key, Some(geo::georadiusbymember_ro); "geo" "3.2.10" "O(N log N) with N members near the area" "The members around a member."
+
+    // HyperLogLog and SORT.
+    "pfadd" -2 "write denyoom fast" (1 1 1) "" Key, Some(hyperloglog::pfadd); "hyperloglog" "2.8.9" "O(N) with N items" "Adds items to a HyperLogLog."
+    "pfcount" -2 "readonly" (1 -1 1) "" Shard, Some(hyperloglog::pfcount); "hyperloglog" "2.8.9" "O(N) with N keys" "Estimates the number of distinct items in HyperLogLogs."
+    "pfmerge" -2 "write denyoom" (1 -1 1) "" Shard, Some(hyperloglog::pfmerge); "hyperloglog" "2.8.9" "O(N) with N keys" "Adds the items of other HyperLogLogs to one."
+    "pfdebug" 3 "write denyoom admin" (2 2 1) "" Key, Some(hyperloglog::pfdebug); "hyperloglog" "2.8.9" "O(1)" "Shows or changes the encoding of a HyperLogLog."
+    "pfselftest" 1 "admin" (0 0 0) "" Session, None; "hyperloglog" "2.8.9" "O(1)" "Checks the encodings and the estimate of HyperLogLogs."
+    "sort" -2 "write denyoom movablekeys" (1 1 1) "set sortedset list dangerous" Shard, Some(sort::sort); "generic" "1.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set, and may store the result."
+    "sort_ro" -2 "readonly movablekeys" (1 1 1) "set sortedset list dangerous" Key, Some(sort::sort_ro); "generic" "7.0.0" "O(N log N) with N elements" "Sorts a list, a set or a sorted set."
+
+    // Values in parts.
+    "dumppart" 3 "readonly" (1 1 1) "keyspace" Key, Some(parts::dump_part); "generic" "7.2.0" "O(log N)" "A part of a value of any size, for gridkv-node export."
+    "restorepart" -4 "write denyoom" (1 1 1) "keyspace dangerous" Key, Some(parts::restore_part); "generic" "7.2.0" "O(log N) for each element" "Writes a part of a collection, for gridkv-node import."
+
+    // Streams.
+    "xadd" -5 "write denyoom fast" (1 1 1) "" Key, Some(stream::xadd); "stream" "5.0.0" "O(log N)" "Appends an entry to a stream, and may trim it."
+    "xlen" 2 "readonly fast" (1 1 1) "" Key, Some(stream::xlen); "stream" "5.0.0" "O(log N)" "The number of entries of a stream."
+    "xrange" -4 "readonly" (1 1 1) "" Key, Some(stream::xrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs."
+    "xrevrange" -4 "readonly" (1 1 1) "" Key, Some(stream::xrevrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs, the newest first."
+    "xdel" -3 "write fast" (1 1 1) "" Key, Some(stream::xdel); "stream" "5.0.0" "O(log N) for each entry" "Removes entries by their IDs."
+    "xtrim" -4 "write" (1 1 1) "" Key, Some(stream::xtrim); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
+    "xsetid" -3 "write denyoom fast" (1 1 1) "" Key, Some(stream::xsetid); "stream" "5.0.0" "O(log N)" "Sets the last ID and the counters of a stream."
+    "xread" -4 "readonly movablekeys" (1 0 1) "blocking" Shard, Some(stream::xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
+    "xreadgroup" -7 "write movablekeys" (1 0 1) "blocking" Shard, Some(stream::xreadgroup); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
+    "xack" -4 "write fast" (1 1 1) "" Key, Some(stream::xack); "stream" "5.0.0" "O(log N) for each entry" "Acknowledges pending entries."
+    "xpending" -3 "readonly" (1 1 1) "" Key, Some(stream::xpending); "stream" "5.0.0" "O(log N) for each entry" "The entries that a group has delivered and nobody has acknowledged."
+    "xclaim" -6 "write fast" (1 1 1) "" Key, Some(stream::xclaim); "stream" "5.0.0" "O(log N) for each entry" "Gives pending entries to another consumer."
+    "xautoclaim" -6 "write fast" (1 1 1) "" Key, Some(stream::xautoclaim); "stream" "6.2.0" "O(log N) for each entry" "Finds idle pending entries, and gives them to a consumer."
+    "xgroup" -2 "" (0 0 0) "" Session, None; "stream" "5.0.0" "Depends on the subcommand." "Container of the commands about consumer groups."
+    "xgroup|create" -5 "write denyoom" (2 2 1) "" Key, Some(stream::create); "stream" "5.0.0" "O(log N)" "Creates a group."
+    "xgroup|setid" -5 "write" (2 2 1) "" Key, Some(stream::set_id); "stream" "5.0.0" "O(log N)" "Sets after which ID a group goes on."
+    "xgroup|destroy" 4 "write" (2 2 1) "" Key, Some(stream::destroy); "stream" "5.0.0" "O(log N)" "Removes a group, with its consumers and pending entries."
+    "xgroup|createconsumer" 5 "write denyoom" (2 2 1) "" Key, Some(stream::create_consumer); "stream" "6.2.0" "O(log N)" "Adds a consumer to a group."
+    "xgroup|delconsumer" 5 "write" (2 2 1) "" Key, Some(stream::delete_consumer); "stream" "5.0.0" "O(log N) for each entry" "Removes a consumer and its pending entries."
+    "xgroup|help" 2 "loading stale" (0 0 0) "" Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
+    "xinfo" -2 "" (0 0 0) "" Session, None; "stream" "5.0.0" "Depends on the subcommand." "Container of the commands that describe streams."
+    "xinfo|stream" -3 "readonly" (2 2 1) "" Key, Some(stream::info_stream); "stream" "5.0.0" "O(log N + M) with M entries returned" "The counters of a stream, and with FULL its entries and groups."
+    "xinfo|groups" 3 "readonly" (2 2 1) "" Key, Some(stream::info_groups); "stream" "5.0.0" "O(log N) for each group" "The groups of a stream."
+    "xinfo|consumers" 4 "readonly" (2 2 1) "" Key, Some(stream::info_consumers); "stream" "5.0.0" "O(log N) for each consumer" "The consumers of a group."
+    "xinfo|help" 2 "loading stale" (0 0 0) "" Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
 };
 
 #[cfg(test)]
@@ -282,6 +444,8 @@ mod tests {
                 Route::Every(_) => assert!(!has_keys && spec.run.is_some(), "{}", spec.name),
                 Route::Session | Route::Node => assert!(spec.run.is_none(), "{}", spec.name),
             }
+            let is_movable = spec.flags.contains(Flags::of("movablekeys"));
+            assert_eq!(is_movable, spec.layout != KeyLayout::Fixed, "{}", spec.name);
             let writes = spec.flags.contains(Flags::WRITE);
             assert!(!(writes && spec.flags.contains(Flags::READONLY)), "{}", spec.name);
             if spec.name.contains('|') {

@@ -12,7 +12,9 @@
 //!
 //! | file | decides |
 //! |---|---|
+//! | `collections/` | how values that are no strings are read and written |
 //! | `limit.rs` | whether there is room for a write |
+//! | `pool.rs` | how much of the node's memory this core may use now |
 //! | `eviction.rs` | how a full store makes room |
 //! | `tiers.rs` | which values are in memory, and which only on disk |
 //! | `uses.rs` | what counts for the hot keys, and how reads from a cache count |
@@ -35,6 +37,7 @@
 
 mod backlog;
 mod books;
+mod collections;
 mod databases;
 mod eviction;
 mod expiry;
@@ -42,6 +45,7 @@ mod groups;
 mod limit;
 mod merge;
 mod pages;
+mod pool;
 mod present;
 mod recording;
 mod replay;
@@ -52,14 +56,16 @@ mod stamps;
 mod testing;
 mod tiers;
 mod tombstones;
+mod types;
 mod uses;
 mod walk;
 
 use std::ops::Range;
 
 use crate::Millis;
-use crate::backend::{Backend, BackendConfig, BackendError, Chosen, EntryFacts, InMemory, Old, ValuePart};
+use crate::backend::{Backend, BackendConfig, BackendDispatch, BackendError, EntryFacts, InMemory, Old, ValuePart};
 use crate::changes::ChangeTracker;
+use crate::collection::CollectionDraft;
 use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
@@ -68,24 +74,30 @@ use crate::hot::KeyHeat;
 use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use books::{Graves, Shard, grave_bytes};
+use collections::PreparedWrites;
 use databases::OtherDatabases;
 use eviction::Eviction;
 use expiry::{is_live, lives};
 use limit::MemoryBounds;
+use pool::PoolMember;
 use recording::Recordings;
 
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
+pub use collections::{ChangeRehearsal, CollectionWriter, Growth, PendingCollections};
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
-pub use pages::{HashRange, PageObstacle};
+pub use pages::{CommittedPage, HashRange, PageObstacle};
+pub use pool::MemoryPool;
 pub use present::{CopyEnd, CopyRoom};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
 pub use stamps::KeyStamp;
+pub(crate) use tiers::with_loaded;
 pub use tombstones::{Purged, Shed};
+pub use types::ValueType;
 pub use walk::Digested;
 
 /// Settings of a store.
@@ -147,10 +159,12 @@ pub enum StoreError {
     /// A version from too far in the future: the sender's clock is wrong.
     #[error("ERR {0}")]
     Clock(#[from] TooFarAhead),
-    /// The backend failed.
-    #[error("ERR {0}")]
+    /// The backend failed, or a rule about types forbids it ([`StoreError::wrong_type`]).
+    #[error("{}", collections::reply_to(.0))]
     Backend(#[from] BackendError),
 }
+
+type FoundValue<'a> = Result<Option<&'a [u8]>, StoreError>;
 
 /// Counters and leftovers of reads.
 #[derive(Debug, Default)]
@@ -188,7 +202,7 @@ impl ReadCounts {
         hash: KeyHash,
         key: &[u8],
         now: Millis,
-    ) -> Option<&'a [u8]> {
+    ) -> FoundValue<'a> {
         match candidate {
             Some(record) if record.is_under(key) => self.value(candidate, hash, key, now),
             _ => self.searched_value(tables, hash, key, now),
@@ -197,24 +211,27 @@ impl ReadCounts {
 
     #[cold]
     #[inline(never)]
-    fn searched_value<'a>(&mut self, tables: &'a InMemory, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
+    fn searched_value<'a>(&mut self, tables: &'a InMemory, hash: KeyHash, key: &[u8], now: Millis) -> FoundValue<'a> {
         self.value(tables.record(hash, key), hash, key, now)
     }
 
     /// The value of a record, if it is live.
     #[inline(always)]
-    fn value<'a>(&mut self, found: Option<&'a Record>, hash: KeyHash, key: &[u8], now: Millis) -> Option<&'a [u8]> {
+    fn value<'a>(&mut self, found: Option<&'a Record>, hash: KeyHash, key: &[u8], now: Millis) -> FoundValue<'a> {
         let Some(record) = found else {
             self.misses += 1;
-            return None;
+            return Ok(None);
         };
         let value = record.live_value(now);
         if value.is_some() {
             self.hits += 1;
+        } else if record.is_collection() && lives(record.meta(), now) {
+            self.hits += 1;
+            return Err(StoreError::wrong_type());
         } else {
             self.count_dead(hash, key, !record.is_tombstone());
         }
-        value
+        Ok(value)
     }
 }
 
@@ -223,13 +240,14 @@ pub struct Store {
     config: StoreConfig,
     /// The lowest and the highest hash of its shards.
     hashes: (KeyHash, KeyHash),
-    backend: Chosen,
+    backend: BackendDispatch,
     clock: Clock,
     shards: Vec<Shard>,
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
     /// above their share. 0 = no limit.
     limit: u64,
     bounds: MemoryBounds,
+    pool: Option<PoolMember>,
     /// Longest value of a local write; `config.max_value` at most.
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
@@ -251,6 +269,13 @@ pub struct Store {
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
     recordings: Recordings,
+    /// Its memory serves one edit of a collection after the other.
+    draft: Option<Box<CollectionDraft>>,
+    /// See [`Store::set_leaderless`].
+    is_leaderless: bool,
+    /// See [`Store::offer_rehearsal`].
+    rehearsed: Vec<collections::RehearsedChange>,
+    prepared: PreparedWrites,
 }
 
 impl std::fmt::Debug for Store {
@@ -272,6 +297,7 @@ impl Store {
             shedding: None,
             below_floor: 0,
             next_expiry: Millis::MAX,
+            fields: collections::FieldDeadlines::NONE,
             databases: OtherDatabases::default(),
             is_shared: false,
         };
@@ -284,13 +310,14 @@ impl Store {
             longest_write: config.max_value,
             largest_entry: limit::largest_entry(limit),
             config,
-            backend: Chosen::new(backend),
+            backend: BackendDispatch::new(backend),
             clock,
             changes: None,
             keeps_expired: false,
             shards,
             limit,
             bounds: MemoryBounds::default(),
+            pool: None,
             most_brought: usize::MAX,
             eviction: Eviction::default(),
             heat: KeyHeat::new(keyspace.seed),
@@ -301,6 +328,10 @@ impl Store {
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
             recordings: Recordings::default(),
+            draft: None,
+            is_leaderless: false,
+            rehearsed: Vec::new(),
+            prepared: PreparedWrites::default(),
         };
         store.set_eviction(eviction);
         store
@@ -394,10 +425,10 @@ impl Store {
     /// Backends are never asked for shards of another core. Those in memory check that themselves, at no cost.
     #[inline]
     fn may_prefetch(&self, hash: KeyHash) -> bool {
-        matches!(self.backend, Chosen::InMemory(_)) || self.owns(hash)
+        matches!(self.backend, BackendDispatch::InMemory(_)) || self.owns(hash)
     }
 
-    /// The live entry under a key; counts as a hit or a miss.
+    /// The live entry under a key; counts as a hit or a miss. A collection has an empty value here.
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         self.settle(now);
         let shard = self.shard_of(hash);
@@ -417,28 +448,30 @@ impl Store {
     /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     #[inline(always)]
     pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if self.reads.doomed.is_some() || !matches!(&self.backend, Chosen::InMemory(tables) if !tables.counts_uses) {
+        if self.reads.doomed.is_some()
+            || !matches!(&self.backend, BackendDispatch::InMemory(tables) if !tables.counts_uses)
+        {
             return self.settled_value(hash, key, now);
         }
-        let Chosen::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
-        Ok(self.reads.value_at(tables.candidate(hash), tables, hash, key, now))
+        let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        self.reads.value_at(tables.candidate(hash), tables, hash, key, now)
     }
 
     #[cold]
     #[inline(never)]
     fn settled_value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if matches!(self.backend, Chosen::Other(_)) {
+        if matches!(self.backend, BackendDispatch::Other(_)) {
             return Ok(self.get(hash, key, now).map(|entry| entry.value));
         }
         self.settle(now);
         if self.is_tiered() && self.is_cold(hash, key) {
             self.bring(hash, key)?;
         }
-        let Chosen::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
-        Ok(self.reads.value(tables.read(hash, key), hash, key, now))
+        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
+        self.reads.value(tables.read(hash, key), hash, key, now)
     }
 
-    /// The live entry under a key, without counting.
+    /// As [`Store::get`], without counting.
     #[inline]
     pub fn peek(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         let shard = self.shard_of(hash);
@@ -540,7 +573,7 @@ impl Store {
             return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
         }
         if expires_at == 0
-            && let Chosen::InMemory(tables) = &mut self.backend
+            && let BackendDispatch::InMemory(tables) = &mut self.backend
             && let Some(old) = tables.overwrite(hash, key, value, version)
         {
             self.account_overwrite(hash, old, version);
@@ -559,7 +592,7 @@ impl Store {
             self.save_entry(shard, hash, key);
         }
         if meta.expires_at == 0
-            && let Chosen::InMemory(tables) = &mut self.backend
+            && let BackendDispatch::InMemory(tables) = &mut self.backend
             && let Some(old) = tables.overwrite(hash, key, value, meta.version)
         {
             self.account_overwrite(hash, old, meta.version);
@@ -586,8 +619,10 @@ impl Store {
         if !self.exists(hash, key, now) {
             return Ok(false);
         }
-        if self.disk_full {
-            return Err(self.refuse_for_disk());
+        self.admit_deadline()?;
+        if let Some(kind) = self.kind_of(hash, key, now) {
+            self.write_collection(key, kind, Growth::NONE, now)?.expire_at(expires_at);
+            return Ok(true);
         }
         let shard = self.shard_of(hash);
         let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
@@ -618,6 +653,9 @@ impl Store {
     ) -> Result<usize, StoreError> {
         self.settle(now);
         let shard = self.shard_of(hash);
+        if self.kind_of(hash, key, now).is_some() {
+            return Err(StoreError::wrong_type());
+        }
         let known = self.describe(hash, key, now);
         let (len, expires_at) = known.map_or((None, 0), |known| (Some(known.value_len), known.meta.expires_at));
         let whole = part.end.max(len.unwrap_or(0));
@@ -680,6 +718,9 @@ impl Store {
         assert_ne!(from.1, to.1, "callers know that there is nothing to do");
         self.check(to.1, 0)?;
         self.settle(now);
+        if self.kind_of(from.0, from.1, now).is_some() {
+            return self.rename_collection(from, to, now);
+        }
         let Some(entry) = self.peek(from.0, from.1, now) else { return Ok(false) };
         let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);
         let mut takes = Entry { key: to.1, ..entry }.footprint();
@@ -716,6 +757,12 @@ impl Store {
     fn write(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<(), StoreError> {
         let shard = self.shard_of(hash);
         let old = self.backend.put(shard, hash, key, value, meta)?.map(|old: Old| old.meta);
+        self.account_write(shard, hash, key, old, meta);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn account_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], old: Option<Meta>, meta: Meta) {
         self.account(shard, hash, old, Some(meta));
         self.account_key(shard, key, old, Some(meta));
         if old.is_none() && self.eviction.is_on {
@@ -724,7 +771,6 @@ impl Store {
         if meta.tombstone || old.is_some_and(|old| old.tombstone) {
             self.account_graves(shard, key, old, Some(meta));
         }
-        Ok(())
     }
 
     /// Removes an entry, leaving a tombstone if they are kept.

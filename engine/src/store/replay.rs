@@ -7,12 +7,12 @@
 
 use super::recording::UndoEntry;
 use super::{Store, StoreError};
-use crate::backend::{Backend, BackendError, Chosen, ValuePart};
+use crate::backend::{Backend, BackendDispatch, BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
-use crate::journal::{Changes, JournalChange};
+use crate::journal::{Changes, JournalChange, OF_COLLECTION};
 use crate::record::{MAX_VALUE_LEN, Meta};
 
-fn misfit(why: &str) -> StoreError {
+pub(super) fn misfit(why: &str) -> StoreError {
     BackendError(format!("a change of the primary does not fit this replica: {why}")).into()
 }
 
@@ -86,7 +86,7 @@ impl Store {
                 self.clock.resume(meta.version.hlc);
                 if meta.expires_at == 0
                     && !meta.tombstone
-                    && let Chosen::InMemory(tables) = &mut self.backend
+                    && let BackendDispatch::InMemory(tables) = &mut self.backend
                     && let Some(old) = tables.overwrite(hash, key, value, meta.version)
                 {
                     self.account_overwrite(hash, old, meta.version);
@@ -102,6 +102,7 @@ impl Store {
                 self.account_key(shard, key, old, Some(meta));
                 Ok(())
             }
+            JournalChange::Patch { at: OF_COLLECTION, .. } => self.replay_edits(hash, change),
             JournalChange::Patch { key, at, bytes, meta } => {
                 self.clock.resume(meta.version.hlc);
                 self.bring(hash, key)?;
@@ -128,6 +129,9 @@ impl Store {
 
     /// The length of a value that is to be changed in part.
     fn length_for_change(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<usize, StoreError> {
+        if self.kind_of(hash, key, 0).is_some() {
+            return Err(misfit("its key has a collection"));
+        }
         let known = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone);
         known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
     }
@@ -169,9 +173,10 @@ impl Store {
         self.reads.doomed = None;
         match inverse {
             JournalChange::Cold { key, len, meta, place } => {
-                let value = self.load_former(place, key, len)?;
-                return self.write_anew(entry.hash, key, &value, meta);
+                let former = self.load_former(place, (key, len, meta))?;
+                return Changes::new(&former).flatten().try_for_each(|it| self.replay_one(shard, entry.hash, it));
             }
+            JournalChange::Patch { at: OF_COLLECTION, .. } => return self.replay_edits(entry.hash, inverse),
             JournalChange::Patch { key, .. } => self.bring(entry.hash, key)?,
             _ => {}
         }
@@ -252,10 +257,9 @@ mod tests {
 
             let (mut synced, mut from) = (logged(ShardRole::Closed).0, Some(KeyHash(0)));
             while let Some(at) = from {
-                let mut page = Vec::new();
-                let size = (page_bytes, 3, 0);
-                from = primary.committed_page(shard, (at, None), size, &mut |_, _| false, &mut page).unwrap();
-                synced.replay(shard, &page, None).unwrap();
+                let page = primary.committed_page(shard, (at, None), (page_bytes, 3, 0), &mut |_, _| false).unwrap();
+                synced.replay(shard, &page.changes, None).unwrap();
+                from = page.next;
             }
             prop_assert_eq!(&contents(&mut synced), &states[committed]);
 
