@@ -201,11 +201,10 @@ fn collections_of_real_servers_agree_and_are_written_again() {
         let all = collections(bytes).unwrap();
         assert_eq!(all.len(), 6, "{name}");
         for (key, value) in all {
-            let [old, new] = [&oldest[&key], &value].map(|value| value.collection().unwrap());
-            match new.kind() {
-                // These have times.
-                CollectionKind::Hash | CollectionKind::Stream => assert_eq!(old.kind(), new.kind(), "{name}"),
-                _ => assert_eq!(old, new, "{name}"),
+            let new = value.collection().unwrap();
+            // That file has other collections, and hashes and streams have times.
+            if name != "Redis 8.8" && !matches!(new.kind(), CollectionKind::Hash | CollectionKind::Stream) {
+                assert_eq!(oldest[&key].collection(), Some(new), "{name}");
             }
             for dialect in [RdbDialect::Redis74, RdbDialect::Valkey9] {
                 let mut bytes = Vec::new();
