@@ -207,10 +207,17 @@ fn collections_of_real_servers_agree_and_are_written_again() {
                 assert_eq!(oldest[&key].collection(), Some(new), "{name}");
             }
             for dialect in [RdbDialect::Redis74, RdbDialect::Valkey9] {
-                let mut bytes = Vec::new();
-                let mut writer = RdbWriter::new(&mut bytes, dialect);
-                writer.write(Database::FIRST, &key, &value, 0).and_then(|()| writer.finish()).unwrap();
-                assert_eq!(collections(&bytes).unwrap()[&key].collection(), Some(new), "{name}");
+                let written = |value: &WholeValue| {
+                    let mut bytes = Vec::new();
+                    let mut writer = RdbWriter::new(&mut bytes, dialect);
+                    writer.write(Database::FIRST, &key, value, 0).and_then(|()| writer.finish()).unwrap();
+                    bytes
+                };
+                let again = &collections(&written(&value)).unwrap()[&key];
+                assert_eq!(written(again), written(&value), "{name}");
+                // The consumers of a stream may get other numbers.
+                let again = again.collection().unwrap();
+                assert!(again == new || new.kind() == CollectionKind::Stream && again.len() == new.len(), "{name}");
             }
         }
     }
