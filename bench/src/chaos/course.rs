@@ -14,6 +14,7 @@ use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 
 use super::clients::ChaosClients;
+use super::collections::{CollectionWriters, WrittenCollections};
 use super::copies::MapSide;
 use super::fault::{ChaosFault, Damage, Scene};
 use super::fills::{FillRole, SecondKill};
@@ -224,6 +225,7 @@ pub(super) struct ChaosRecord {
     pub(super) last: Observations,
     /// Every operation of the clients, if linearizability is demanded.
     pub(super) histories: Option<KeyHistories>,
+    pub(super) collections: Option<WrittenCollections>,
 }
 
 /// Founds a cluster, puts load on it and causes all planned faults, until a contradiction is found or somebody
@@ -244,6 +246,8 @@ pub(super) fn run(
     args.entries.write(nodes)?;
     let clients = ChaosClients::start(&args.load, mode, nodes.clients(), args.nodes);
     let readers = args.hot_key_cache.then(|| HotKeyReaders::start(&nodes.clients(), args.load.clients()));
+    let has_collections = mode == ClusterMode::Log && !args.no_collections;
+    let writers = has_collections.then(|| CollectionWriters::start(&nodes.clients(), args.load.seed));
     std::thread::sleep(REST);
     let all = clients.take();
     eprintln!("before: {}", all.in_words());
@@ -256,11 +260,13 @@ pub(super) fn run(
         all,
         last: Observations::default(),
         histories: None,
+        collections: None,
     };
     let mut course = Course {
         args,
         mode,
         mismatches: 0,
+        writers,
         scene: Scene { nodes, network, clients, random },
         drained: BTreeSet::new(),
     };
@@ -290,8 +296,10 @@ pub(super) fn run(
     let Scene { nodes, clients, .. } = course.scene;
     let (rested, rest) = clients.stop();
     record.all.add(&rest);
+    record.collections = course.writers.map(CollectionWriters::stop);
     nodes.wait_until_whole(WHOLE)?;
     (record.last, record.histories) = rested.check(&nodes.live());
+    record.collections.iter_mut().try_for_each(|collections| collections.read_back(nodes))?;
     record.hot_key_hits = readers.map(HotKeyReaders::stop);
     if mode == ClusterMode::Log {
         let differ = mismatches::compared(nodes)?;
@@ -306,6 +314,7 @@ struct Course<'a> {
     mode: ClusterMode,
     /// The most mismatches that the nodes have reported at a time.
     mismatches: u64,
+    writers: Option<CollectionWriters>,
     scene: Scene<'a>,
     /// Nodes that were drained.
     drained: BTreeSet<usize>,
@@ -524,7 +533,8 @@ impl Course<'_> {
         let nodes = &*self.scene.nodes;
         let copies = copies::lives_and_shards(nodes)?.difference(before).count();
         let bytes = copies::sent_bytes(nodes, self.mode)? - sent;
-        let ideal = copies as u64 * self.args.entries.bytes() / u64::from(self.args.each.shards());
+        let stored = self.args.entries.bytes() + self.writers.as_ref().map_or(0, CollectionWriters::bytes);
+        let ideal = copies as u64 * stored / u64::from(self.args.each.shards());
         let per_node = nodes.wait(WHOLE, nodes.live()[0], "does not list its members", || copies::per_node(nodes))?;
         std::thread::sleep(REST);
         Ok(MovedCopies { copies, bytes, ideal, per_node, rest: self.scene.clients.take() })

@@ -12,6 +12,7 @@
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
+//! | [`collections`] | writes to collections; which elements each may hold |
 //! | [`hot_keys`] | which keys are kept in the nodes' hot-key caches |
 //! | [`probes`], [`outages`] | for how long a shard takes no writes |
 //! | [`saturation`], [`mismatches`] | failovers without a fault; replicas that differ from their primary |
@@ -20,6 +21,7 @@
 //! The exit code is 1 if a promise was broken; the logs are then kept.
 
 mod clients;
+mod collections;
 mod contention;
 mod copies;
 mod counter;
@@ -89,6 +91,9 @@ pub(crate) struct ChaosArgs {
     /// Turn on the nodes' hot-key caches, and keep the busiest keys in them. Needs the log, and more nodes than copies
     #[arg(long)]
     hot_key_cache: bool,
+    /// Write only strings. Otherwise a cluster under the log also gets hashes, lists, sets, sorted sets and streams
+    #[arg(long)]
+    no_collections: bool,
     /// Lose this share of the packets between nodes, such as 1%. Needs root
     #[arg(long, default_value = "0%", value_parser = units::percentage, value_name = "PERCENT")]
     loss: f64,
@@ -174,6 +179,7 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
         if let Some([lost, all]) = network.as_ref().filter(|_| args.loss > 0.0).map(SplitNetwork::losses) {
             eprintln!("{lost} of {all} packets between nodes were lost");
         }
+        record.collections.iter().for_each(|collections| collections.judge(&mut verdict));
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
         tell(&args, &record, &verdict);
         if verdict.is_good() { Ok(()) } else { Err(RunFailure::Broken) }

@@ -5,6 +5,7 @@
 //! | nothing that was acknowledged is lost, undone, or done twice; nothing that was refused is found | all |
 //! | the history of each key is linearizable ([`super::histories`]) | all, under the log or with `--linearizable` |
 //! | no replica differs from its primary ([`super::mismatches`]) | all, under the log |
+//! | collections hold each acknowledged element once, in order ([`super::collections`]) | all, under the log |
 //! | a hot-key cache has answered reads ([`super::hot_keys`]) | all, with `--hot-key-cache` |
 //! | a cluster that calls itself whole serves every key, and has all copies of the entries | all |
 //! | no operation takes longer than its deadline and a second, unless a node is paused | all |

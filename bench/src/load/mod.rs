@@ -1,5 +1,6 @@
 //! The parts of a load: operations, keys and values, rate, connections.
 
+pub(crate) mod collections;
 pub(crate) mod data;
 pub(crate) mod distribution;
 pub(crate) mod fleet;

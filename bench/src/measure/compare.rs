@@ -8,6 +8,8 @@
 //! After that, each server answers one blocking client that pauses between its requests
 //! ([`crate::measure::idle`]).
 //!
+//! `--collections` has other workloads and tables: [`crate::measure::collections`].
+//!
 //! The CPU time per request is that of the whole process, user and kernel. It depends less on neighbours than a
 //! rate does.
 //!
@@ -24,6 +26,7 @@ use crate::figures::{interrupt, units};
 use crate::load::fleet::{LoadFleet, LoadTarget};
 use crate::load::options::{DataArgs, PlaceArgs, count};
 use crate::load::workload::{OperationKind, OperationMix};
+use crate::measure::collections::CollectionArgs;
 use crate::measure::idle::{self, RestingRow};
 use crate::measure::rounds::{RoundArgs, in_turn};
 use crate::servers::child::{ChildServer, ServerRecipe, names};
@@ -61,6 +64,8 @@ pub(crate) struct CompareArgs {
     busy: bool,
     #[command(flatten)]
     data: DataArgs,
+    #[command(flatten)]
+    types: CollectionArgs,
 }
 
 fn operation(text: &str) -> Result<OperationMix, String> {
@@ -247,6 +252,10 @@ pub(crate) fn run(args: CompareArgs) -> Result<(), RunFailure> {
         let flags = ["--maxmemory", limit, "--maxmemory-policy", "allkeys-lfu"].map(str::to_owned);
         let limited = recipes.iter_mut().filter(|recipe| recipe.has_redis_flags());
         limited.for_each(|recipe| recipe.args.extend(flags.clone()));
+    }
+    if !args.types.collections.is_empty() {
+        let _busy = args.busy.then(|| pin::BusyLoops::start(&args.place.server_core.0)).transpose()?;
+        return args.types.compare(&recipes, args.data.keys, &args.pipelines, &args.place, &args.rounds);
     }
     let names = names(&recipes);
     let progress = args.rounds.progress();

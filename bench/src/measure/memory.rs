@@ -6,12 +6,12 @@
 //! in them and in the allocator. The node's own account of its memory, which its limit is based on, is shown next
 //! to it.
 //!
-//! Redis is measured in the same way: a fresh server without persistence, its resident memory before and after,
-//! and its own account `used_memory`.
+//! Redis and Valkey are measured in the same way: a fresh server without persistence, its resident memory before and
+//! after, and its own account `used_memory`. Not here: collections ([`footprint`]).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,11 @@ use crate::figures::table::TextTable;
 use crate::figures::units;
 use crate::load::data::{KeyNames, ValuePool};
 use crate::load::distribution::SizeDistribution;
+use crate::load::options::count;
 use crate::load::requests::{RequestTemplates, command};
+use crate::measure::collections::footprint;
 use crate::measure::embed::core_set;
+use crate::servers::child::ServerRecipe;
 use crate::servers::procfs::{self, line};
 use crate::servers::replies::ServerProtocol;
 
@@ -56,6 +59,21 @@ pub(crate) struct MemoryArgs {
     /// Path of redis-server
     #[arg(long, default_value = "redis-server", value_name = "PROGRAM")]
     redis_server: PathBuf,
+    /// Path of valkey-server
+    #[arg(long, default_value = "valkey-server", value_name = "PROGRAM")]
+    valkey_server: PathBuf,
+    /// Measure collections instead of strings: all bytes per element of a large one, and per key of small ones
+    #[arg(long, conflicts_with_all = ["entries", "value_size", "cores"])]
+    collections: bool,
+    /// Elements of the large collection
+    #[arg(long, default_value = "200k", value_parser = count, requires = "collections", value_name = "COUNT")]
+    elements: usize,
+    /// Number of small collections
+    #[arg(long, default_value = "50k", value_parser = count, requires = "collections", value_name = "COUNT")]
+    keys: usize,
+    /// Path of the gridkv-node that holds the collections [default: beside this program]
+    #[arg(long, requires = "collections", value_name = "PATH")]
+    node: Option<PathBuf>,
     /// Print JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -75,6 +93,16 @@ pub(crate) struct MemoryChildArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum MemoryRival {
     Redis,
+    Valkey,
+}
+
+impl MemoryArgs {
+    /// The name and the program of each other server.
+    fn rivals(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
+        [(MemoryRival::Redis, "redis", &self.redis_server), (MemoryRival::Valkey, "valkey", &self.valkey_server)]
+            .into_iter()
+            .filter_map(|(rival, name, program)| self.against.contains(&rival).then_some((name, program)))
+    }
 }
 
 /// Memory before and after loading.
@@ -108,6 +136,13 @@ impl MemoryRow {
 
 /// Measures and prints.
 pub(crate) fn run(args: MemoryArgs) -> Result<(), RunFailure> {
+    if args.collections {
+        let mut recipes = vec![ServerRecipe::ours(args.node.as_deref())?];
+        for (name, program) in args.rivals() {
+            recipes.push(ServerRecipe::other(&format!("{name}=\"{}\"", program.display()), 1)?);
+        }
+        return footprint::run(&recipes, args.keys as u64, args.elements as u64, args.json);
+    }
     if args.entries.contains(&0) {
         return Err(RunFailure::Usage("there must be an entry".into()));
     }
@@ -116,8 +151,8 @@ pub(crate) fn run(args: MemoryArgs) -> Result<(), RunFailure> {
         if !interrupt::requested() {
             rows.push(MemoryRow::new("gridkv", entries, args.value_size, in_child(&args, entries)?));
         }
-        if args.against.contains(&MemoryRival::Redis) && !interrupt::requested() {
-            rows.push(MemoryRow::new("redis", entries, args.value_size, in_redis(&args, entries)?));
+        for (name, program) in args.rivals().take_while(|_| !interrupt::requested()) {
+            rows.push(MemoryRow::new(name, entries, args.value_size, in_rival(&args, program, entries)?));
         }
     }
     if args.json {
@@ -214,11 +249,11 @@ impl Drop for MemoryServer {
     }
 }
 
-fn in_redis(args: &MemoryArgs, entries: u64) -> Result<MemoryMeasured, RunFailure> {
-    let program = args.redis_server.display().to_string();
+fn in_rival(args: &MemoryArgs, path: &Path, entries: u64) -> Result<MemoryMeasured, RunFailure> {
+    let program = path.display().to_string();
     let failed = |what: String| RunFailure::Program { program: program.clone(), what };
     let socket = std::env::temp_dir().join(format!("gridkv-bench-{}.sock", std::process::id()));
-    let child = Command::new(&args.redis_server)
+    let child = Command::new(path)
         .args(["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket"])
         .arg(&socket)
         .stdin(Stdio::null())

@@ -1,6 +1,7 @@
 //! The measurements: one file or folder for each command that prints figures.
 
 pub(crate) mod cluster;
+mod collections;
 pub(crate) mod compare;
 pub(crate) mod echo;
 #[cfg(feature = "embedded")]

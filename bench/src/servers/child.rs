@@ -337,6 +337,12 @@ impl ChildServer {
         Ok(procfs::figure(&self.child.id().to_string(), "status", "VmHWM:")? * 1024)
     }
 
+    /// Its resident memory now, in bytes.
+    #[cfg(feature = "embedded")]
+    pub(crate) fn resident_memory(&self) -> Result<u64, RunFailure> {
+        Ok(procfs::figure(&self.child.id().to_string(), "smaps_rollup", "Rss:")? * 1024)
+    }
+
     /// Bytes that it has written to disks, or will have when its pages are written.
     pub(crate) fn written(&self) -> Result<u64, RunFailure> {
         procfs::figure(&self.child.id().to_string(), "io", "write_bytes:")

@@ -6,6 +6,7 @@ pub(crate) mod mode;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod pin;
+pub(crate) mod pipeline;
 pub(crate) mod procfs;
 pub(crate) mod relay;
 pub(crate) mod replies;
