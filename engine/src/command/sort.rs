@@ -151,9 +151,9 @@ impl SortOrder {
     }
 }
 
-/// An integer that ascends with a number. A missing or empty one is 0.
+/// An integer that ascends with a number. A missing one is 0.
 fn numeric(weight: Option<&[u8]>) -> Result<i64, CommandFailure> {
-    let number = weight.filter(|text| !text.is_empty()).map_or(Some(0.0), |text| parse_double(text.trim_ascii_start()));
+    let number = weight.map_or(Some(0.0), parse_double);
     let number = number.ok_or(CommandFailure::Text("ERR One or more scores can't be converted into double"))?;
     Ok(number.abs().to_bits() as i64 * number.signum() as i64)
 }
@@ -278,6 +278,8 @@ mod tests {
             sort l alpha desc limit 1 2    => ["10", "-2"]
             sort l by none desc limit -1 2 => ["-1.5", "9"]
             sort_ro l store t              => ERR syntax error
+            rpush l ""                     => (integer) 5
+            sort l                         => ERR One or more scores can't be converted into double
             sadd s b a                     => (integer) 2
             sort s                         => ERR One or more scores can't be converted into double
             sort s by none store l         => (integer) 2
