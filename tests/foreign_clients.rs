@@ -368,7 +368,7 @@ fn every_command_of_redis_is_here_or_explained() {
         absent += 1;
     }
     println!("{} commands of Redis: {absent} absent, each with its reason", list.lines().count());
-    assert!(absent > 150, "{absent}");
+    assert!(absent > 20, "{absent}");
 }
 
 #[test]

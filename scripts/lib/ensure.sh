@@ -224,6 +224,19 @@ ensure_cargo_deny() {
     say "  installed $(cargo-deny --version), in target/tools"
 }
 
+# Sets VALKEY_SERVER, or skips the step. Replies differ between versions, so a distribution's own does not do.
+ensure_valkey() {
+    local own=$TARGET/tools/valkey by_hand="set VALKEY_SERVER to the program of Valkey 9.1"
+    if [ -z "${VALKEY_SERVER:-}" ] && [ ! -x "$own/bin/valkey-server" ]; then
+        have micromamba || skip "there is no micromamba to fetch Valkey; $by_hand"
+        rm -rf "$own"
+        micromamba create --yes --quiet --prefix "$own" --channel conda-forge valkey-server=9.1 ||
+            skip "micromamba could not fetch Valkey from conda-forge; $by_hand"
+    fi
+    VALKEY_SERVER=${VALKEY_SERVER:-$own/bin/valkey-server}
+    say "  have      $("$VALKEY_SERVER" --version)"
+}
+
 # go-redis 9.17 says 1.18 in its go.mod, and uses what came with 1.21.
 GO_WANTED=1.21
 
@@ -313,6 +326,16 @@ adjust_redis_suite() {
         -e 's/NOPERM\*keys\*/NOPERM*key*/g' \
         -e 's/"This user has no permissions to \(.*\) \[r ACL DRYRUN \([a-z-]*\) /"User \2 has no permissions to \1 [r ACL DRYRUN \2 /' \
         "$1/tests/unit/acl.tcl" "$1/tests/unit/acl-v2.tcl"
+    # These two are not served, and later tests need the user of the test that asks about them.
+    sed -i -E '/ACL DRYRUN command-test (MIGRATE|EVAL)/d' "$1/tests/unit/acl-v2.tcl"
+    # A node has no settings for Redis's encodings, but the rest of such a test is worth running. Tcl's `format OK`
+    # takes any words, and answers OK.
+    local encodings='[a-z]+-max-(ziplist|listpack|intset)|list-compress|stream-node-max|hll-sparse|sanitize-dump'
+    sed -i -E -e "s/\b(r config set|config_set|config_get_set) ($encodings)/format OK \2/I" \
+        -e 's/\br debug quicklist-packed-threshold/format OK/' "$1"/tests/unit/*.tcl "$1"/tests/unit/type/*.tcl
+    # The keys that SORT reads and writes must be in one shard.
+    sed -i -E -e 's/\b(weight|wobj)_/\1{t}_/g' -e 's/\b(score|x):/\1{t}:/g' \
+        -e '/(\br|assert_encoding) /s/ (tosort|sort-res|myset|mylist|zset|testa|testb)\b(\{t\})?/ \1{t}/g' "$1/tests/unit/sort.tcl"
 }
 
 # Redis's own test-suite comes with Redis's source. We take the distribution's source package, through

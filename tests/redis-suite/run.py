@@ -18,6 +18,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -31,11 +32,22 @@ ROOT = HERE.parent.parent
 UNITS = {
     "unit/type/string": 180,
     "unit/type/incr": 60,
+    "unit/type/hash": 300,
+    "unit/type/set": 300,
+    "unit/type/zset": 300,
+    "unit/type/list": 300,
+    "unit/type/list-2": 300,
+    "unit/type/list-3": 300,
+    "unit/type/stream": 300,
+    "unit/type/stream-cgroups": 300,
+    "unit/sort": 300,
+    "unit/geo": 300,
+    "unit/hyperloglog": 300,
     "unit/bitops": 120,
     "unit/bitfield": 60,
     "unit/keyspace": 120,
     "unit/expire": 180,
-    "unit/scan": 180,
+    "unit/scan": 300,
     "unit/multi": 120,
     "unit/protocol": 120,
     "unit/quit": 60,
@@ -51,8 +63,8 @@ UNITS = {
     "unit/acl-v2": 60,
 }
 
-# Whole classes of tests that ask for what a node does not have: replication, RDB files, HyperLogLogs.
-DENIED_TAGS = "-needs:repl -needs:save -needs:pfdebug"
+# Whole classes of tests that ask for what a node does not have: replication and RDB files.
+DENIED_TAGS = "-needs:repl -needs:save"
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 LINE = re.compile(r"^\[(ok|err|skip|ignore|exception|TIMEOUT)\]: ?(.*)$")
@@ -83,8 +95,11 @@ def run_unit(source, unit, port, skips, deadline, show):
     """One unit; returns its counts and the failures as text."""
     with tempfile.NamedTemporaryFile("w", suffix=".skips", delete=False) as skipfile:
         skipfile.write("\n".join(skips))
+    # The suite itself listens 32 below its base port, and does not notice if that port is taken.
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        base_port = free.getsockname()[1] + 32
     command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--single", unit,
-               "--ignore-encoding", "--ignore-digest", "--durable",
+               "--ignore-encoding", "--ignore-digest", "--durable", "--baseport", str(base_port),
                "--tags", DENIED_TAGS, "--skipfile", skipfile.name]
     started = time.monotonic()
     process = subprocess.Popen(command, cwd=source, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,

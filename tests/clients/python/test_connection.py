@@ -110,11 +110,11 @@ def test_unknown_commands_and_wrong_arity_have_redis_texts(r):
         r.execute_command("SET", "only-a-key")
 
 
-@pytest.mark.gridkv
 @pytest.mark.parametrize("command", [["LPUSH", "k", "v"], ["HSET", "k", "f", "v"], ["SADD", "k", "v"], ["ZADD", "k", "1", "v"]])
-def test_commands_of_other_types_say_so(r, command):
-    with pytest.raises(ResponseError, match="not supported: GridKV holds byte strings only"):
-        r.execute_command(*command)
+def test_a_collection_is_no_string(r, command):
+    assert r.execute_command(*command) == 1
+    with pytest.raises(ResponseError, match="^WRONGTYPE"):
+        r.get("k")
 
 
 def test_commands_describe_themselves(r):
