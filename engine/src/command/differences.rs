@@ -20,6 +20,8 @@ const AS_IN_REDIS: &str = "\
     decrby delex delifeq digest discard echo expire expireat expiretime flushall flushdb get getbit getdel getex \
     getrange getset incr incrby keys lastsave move multi object|refcount persist pexpire pexpireat pexpiretime ping \
     psetex pttl quit randomkey reset role set setbit setex setnx setrange strlen substr time ttl type unwatch \
+    geoadd geodist geohash geopos georadius_ro georadiusbymember_ro pfselftest zadd zcard zcount zincrby zlexcount \
+    zmscore zpopmax zpopmin zrank zrem zremrangebylex zremrangebyrank zremrangebyscore zrevrange zrevrank \
     xack xdel xgroup xlen xpending xrange xrevrange xsetid";
 
 /// Commands, and how they differ on every node.
@@ -33,8 +35,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
     ("scan", "A step looks at 10,000 keys at most, whatever `COUNT` says. An unknown `TYPE` matches no key. Cursors fit a JavaScript number."),
     ("dump restore", "Exchange all types with Redis and Valkey, but not values of modules. A hash whose fields expire is dumped for Valkey 9 only. `IDLETIME` and `FREQ` have no effect."),
-    ("hscan sscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
-    ("hrandfield srandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
+    ("hscan sscan zscan", "A step looks at 2,048 elements at most, whatever `COUNT` says. Cursors fit a JavaScript number."),
+    ("hrandfield srandmember zrandmember", "A negative count is refused if its repetitions would make the reply longer than about 256 MiB."),
     ("hlen", "Never counts an expired field."),
     ("smove", "Refused at the memory limit, like `SADD`."),
     ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
@@ -65,6 +67,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("zscore", "In all replies a score has the fewest digits that read back as the same number; Valkey's last digits sometimes differ. `-0` is stored as `0`."),
     ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),
     ("sort sort_ro", "A `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. Patterns read at most 256 MiB, and the core serves nobody else meanwhile. `ALPHA` compares bytes, in any locale."),
+    ("geosearch geosearchstore", "`BYPOLYGON` finds all points of a polygon that spans much of the earth; Valkey misses some."),
     ("pfcount", "Never changes the string: it computes the count each time."),
     ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),
     ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node does not record a plain `GET` or `SET` as slow."),
