@@ -85,6 +85,12 @@ pub enum Error {
     /// The request was refused. Nothing was changed. The text is that of a RESP error reply.
     #[error("{0}")]
     Reply(String),
+    /// The key holds another type. Nothing was changed; use another key, or delete this one.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The two collections of a call are in different shards. Nothing was changed.
+    #[error("the keys are in several shards; give them a common hash tag, as in {{jobs}}:new and {{jobs}}:done")]
+    CrossShard,
     /// The value in a typed map does not match the type. Nothing was changed.
     #[error("the value of {key:?} does not match its type: {problem}")]
     Json {
@@ -151,6 +157,8 @@ impl Error {
     pub(crate) fn from_reply(bytes: &[u8]) -> Error {
         if bytes.starts_with(b"OOM ") {
             Error::OutOfMemory
+        } else if bytes.starts_with(b"WRONGTYPE Operation ") {
+            Error::WrongType
         } else if bytes == PANIC_REPLY.as_bytes() {
             Error::Panicked
         } else {

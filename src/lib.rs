@@ -108,7 +108,7 @@ mod fault;
 
 pub use bytes::Bytes;
 pub use cluster::Level;
-pub use commands::changes::batch::{Change, ChangeBatch, FeedState};
+pub use commands::changes::batch::{Change, ChangeBatch, CollectionEdits, FeedState};
 pub use config::{Config, Io, ReplicationMode, ScanScope};
 pub use data::feed::cursor::ChangeCursor;
 pub use data::values::Values;
@@ -117,6 +117,7 @@ pub use handle::blocking::Blocking;
 pub use handle::builder::Builder;
 pub use handle::call::{CommandCall, CommandReply};
 pub use handle::changes::ChangeFeed;
+pub use handle::collections;
 pub use handle::load::LoadOptions;
 pub use handle::map::TypedMap;
 pub use handle::on_core::CoreHandle;
@@ -124,6 +125,7 @@ pub use handle::scan::{Scan, ScanKeys};
 pub use handle::{GridKv, SetOptions, SetOutcome};
 pub use metrics::NodeMetrics as Stats;
 
+pub use gridkv_engine::collection::{CollectionEdit, CollectionKind, Element};
 pub use gridkv_engine::evict::EvictionPolicy;
 pub use gridkv_engine::hash::slot_of;
 pub use gridkv_engine::store::RemovalCause;

@@ -2,16 +2,19 @@
 //!
 //! Only the last change of each key is written, and none that a later one wipes out. So first the wiped slots are
 //! emptied, and then all other writes can travel at once, in any order.
+//! The edits of a collection since it was last replaced travel as one command, so none passes one that was refused.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{SLOTS, slot_of};
+use gridkv_engine::hlc::Hlc;
+use gridkv_engine::store::MirroredChange;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::request::Request;
 
 use super::blocking::{Blocking, block_on};
-use super::{check_key, check_value, hop};
+use super::{check_key, check_value, hop, spec_of};
 use crate::cluster::Level;
 use crate::commands::changes::batch::expiry_ms;
 use crate::commands::emptying;
@@ -29,6 +32,8 @@ struct NetChanges<'a> {
     /// By slot, whether it is emptied; empty if none is.
     wiped: Vec<bool>,
     writes: Vec<KeyWrite<'a>>,
+    /// By database and key, the last change first.
+    edits: BTreeMap<(u8, &'a [u8]), Vec<MirroredChange<'a>>>,
 }
 
 impl<'a> NetChanges<'a> {
@@ -39,6 +44,20 @@ impl<'a> NetChanges<'a> {
                 Change::Set { database, key, value, expires_at } => {
                     (*database, key, Some((value, expiry_ms(*expires_at))))
                 }
+                Change::Edit { database, key, replaces, version, edits, expires_at } => {
+                    let name = (*database, &key[..]);
+                    if !net.is_wiped(key) && !seen.contains(&name) {
+                        net.edits.entry(name).or_default().push(MirroredChange {
+                            kind: edits.kind(),
+                            replaces: *replaces,
+                            version: Hlc(*version),
+                            expires_at: expiry_ms(*expires_at),
+                            edits: &edits.bytes,
+                        });
+                        seen.extend(replaces.then_some(name));
+                    }
+                    continue;
+                }
                 Change::Remove { database, key, .. } => (*database, key, None),
                 Change::Clear { slots } | Change::Reset { slots } => {
                     net.wiped.resize(SLOTS.into(), false);
@@ -47,6 +66,7 @@ impl<'a> NetChanges<'a> {
                 }
             };
             if !net.is_wiped(write.1) && seen.insert((write.0, write.1)) {
+                net.edits.remove(&(write.0, write.1));
                 net.writes.push(write);
             }
         }
@@ -71,11 +91,11 @@ impl GridKv {
     pub async fn apply(&self, changes: &[Change]) -> Result<(), Error> {
         let net = NetChanges::of(changes);
         // Changes that cannot be written are refused before any key is deleted.
-        let writes = self.requests_for(&net.writes)?;
+        let writes = self.requests_for(&net)?;
         if net.wiped.contains(&true) {
             self.wipe(&net).await?;
         }
-        self.write_all(writes, net.writes.len()).await
+        self.write_all(writes, net.writes.len() + net.edits.len()).await
     }
 
     async fn wipe(&self, net: &NetChanges<'_>) -> Result<(), Error> {
@@ -88,18 +108,28 @@ impl GridKv {
     }
 
     /// A batch for each core.
-    fn requests_for(&self, writes: &[KeyWrite<'_>]) -> Result<Vec<Batch>, Error> {
+    fn requests_for(&self, NetChanges { writes, edits, .. }: &NetChanges<'_>) -> Result<Vec<Batch>, Error> {
         let (owners, cores) = (&self.topology().owners, self.cores());
         let mut batches: Vec<Batch> = (0..cores).map(|_| hop::batch_for(writes.len() / cores)).collect();
-        for (index, &(database, key, entry)) in (0..).zip(writes) {
+        let edited = edits.iter().map(|(&(database, key), edits)| ((database, key, None), &edits[..]));
+        let all = writes.iter().map(|write| (*write, &[][..])).chain(edited);
+        for (index, ((database, key, entry), edits)) in (0..).zip(all) {
             let no_database = || Error::Reply(format!("ERR there is no database {database}: the last one is 15"));
             let key: &[u8] = &Database::new(database.into()).ok_or_else(no_database)?.inner(key);
             check_key(key)?;
             entry.iter().try_for_each(|(value, _)| check_value(value))?;
             let hash = owners.keyspace().locate(key);
             let head = FrameHead { conn: LOCAL, hash: hash.0, index, ..FrameHead::default() };
-            let request =
-                entry.map_or(Request::Delete(key), |(value, expires_at)| Request::Set(key, value, expires_at));
+            let edits: Vec<Vec<u8>> = edits.iter().rev().map(|change| change.to_bytes()).collect();
+            let words: Vec<&[u8]>;
+            let request = match entry {
+                Some((value, expires_at)) => Request::Set(key, value, expires_at),
+                None if edits.is_empty() => Request::Delete(key),
+                None => {
+                    words = [&b"APPLYEDITS"[..], key].into_iter().chain(edits.iter().map(Vec::as_slice)).collect();
+                    Request::Command(spec_of(&words), &words, None)
+                }
+            };
             request.write(head, &mut batches[owners.owner_of(hash).index()]);
         }
         Ok(batches)

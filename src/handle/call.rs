@@ -149,7 +149,11 @@ impl GridKv {
     /// # Errors
     /// When awaited: as [`GridKv::set`], and [`Error::Reply`] with the error text that a Redis client would get.
     pub fn command(&self, name: impl AsRef<[u8]>) -> CommandCall<'_> {
-        CommandCall { db: self, words: vec![name.as_ref().to_vec()], level: Level::default() }
+        self.command_of(vec![name.as_ref().to_vec()])
+    }
+
+    pub(super) fn command_of(&self, words: Vec<Vec<u8>>) -> CommandCall<'_> {
+        CommandCall { db: self, words, level: Level::default() }
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) mod builder;
 mod cache;
 pub(crate) mod call;
 pub(crate) mod changes;
+pub mod collections;
 #[cfg(all(test, feature = "fault-injection"))]
 mod doors;
 mod hop;

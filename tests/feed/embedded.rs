@@ -10,17 +10,21 @@ use crate::support::until;
 
 type Entries = BTreeMap<(u8, Bytes), (Bytes, Option<SystemTime>)>;
 
-fn builder(cores: &str) -> Builder {
+pub(crate) fn builder(cores: &str) -> Builder {
     let any = "127.0.0.1:0".parse().unwrap();
     GridKv::builder().cores(cores).unwrap().listen(any)
 }
 
 fn cluster(shards: u32) -> Vec<GridKv> {
+    cluster_with(shards, 64 << 10)
+}
+
+pub(crate) fn cluster_with(shards: u32, backlog: usize) -> Vec<GridKv> {
     // On a busy machine, a debug build needs more than the default second to replicate megabytes.
     let mut config = Config { listen: "127.0.0.1:0".parse().ok(), http: None, ..Config::default() };
     config.cluster.get_or_insert_default().timeout = Duration::from_secs(20);
     let member =
-        || Builder::from_config(config.clone()).cores("1").unwrap().shards(shards).unwrap().backlog_size(64 << 10);
+        || Builder::from_config(config.clone()).cores("1").unwrap().shards(shards).unwrap().backlog_size(backlog);
     let member = || member().peer_listen("127.0.0.1:0".parse().unwrap()).shutdown_timeout(Duration::ZERO);
     let mut nodes = vec![member().start().unwrap()];
     let seed = nodes[0].peer_addr().unwrap().to_string();

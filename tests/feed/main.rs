@@ -1,5 +1,6 @@
 //! The change feed: `CHANGES` on real nodes, and the calls of the crate.
 
+mod collections;
 mod embedded;
 mod mirror;
 mod pace;
@@ -132,6 +133,7 @@ fn values_on_disk_are_copied_and_changed_like_others() {
     let cluster = Cluster::of_three_with(&flags);
     for node in [&alone, &cluster.nodes[0]] {
         let (mut client, mut mirror) = (node.connect(), Mirror::default());
+        collections::edit(&mut client, &mut 1, 500);
         // Three times as much as fits into memory.
         for key in keys(3000) {
             assert_eq!(client.call(&["SET", &key, &key.repeat(250)]), Reply::ok());
@@ -140,6 +142,7 @@ fn values_on_disk_are_copied_and_changed_like_others() {
         keys(100).for_each(|key| drop(client.call(&["EXPIRE", &key, "10000"])));
         mirror.catch_up(&mut client);
         mirror.assert_equal(&mut client, keys(3000));
+        collections::assert_mirrored(&mirror, &mut client);
     }
     drop(alone);
     std::fs::remove_dir_all(dir).unwrap();
@@ -207,6 +210,7 @@ fn a_cursor_outlasts_kills_and_moves() {
     let mut nodes = vec![first, member(Some(&seed), "2").0, member(Some(&seed), "1").0];
     let (mut writer, mut random) = (nodes[1].connect(), 1);
     write(&mut writer, &mut random, (2000, 2000));
+    collections::fill(&mut writer, 200);
     nodes.iter().for_each(|node| until("three copies", || is_settled(node, 3).then_some(())));
     // One reader follows all the time, through one node after the other. The other one sleeps through it all.
     let (mut eager, mut sleepy) = (Mirror::default(), Mirror::default());
@@ -217,6 +221,7 @@ fn a_cursor_outlasts_kills_and_moves() {
         scope.spawn(|| {
             for _ in (0..20_000).take_while(|_| !stops.load(Ordering::Relaxed)) {
                 write(&mut writer, &mut random, (2, 2000));
+                collections::edit(&mut writer, &mut random, 1);
             }
         });
         let mut follow = |nodes: &[Node]| {
@@ -237,6 +242,7 @@ fn a_cursor_outlasts_kills_and_moves() {
     for (mirror, node) in [(&mut eager, &nodes[1]), (&mut sleepy, &nodes[2])] {
         mirror.catch_up(&mut node.connect());
         mirror.assert_equal(&mut node.connect(), keys(2000));
+        collections::assert_mirrored(mirror, &mut node.connect());
         assert_eq!(mirror.resets[1..], [], "the backlog has moved with each shard");
     }
 }

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use gridkv::slot_of;
 
+use crate::collections::MirroredCollection;
 use crate::support::resp::{Client, Reply, ask, text};
 use crate::support::until;
 
@@ -15,6 +16,7 @@ pub(crate) type Entries = BTreeMap<(i64, Vec<u8>), (Vec<u8>, i64)>;
 pub(crate) struct Mirror {
     pub(crate) cursor: Option<String>,
     pub(crate) entries: Entries,
+    pub(crate) collections: BTreeMap<Vec<u8>, MirroredCollection>,
     pub(crate) resets: Vec<RangeInclusive<u16>>,
 }
 
@@ -32,12 +34,20 @@ impl Mirror {
                     let entry = (value.bytes().to_vec(), expiry.integer());
                     self.entries.insert((database.integer(), key.bytes().to_vec()), entry);
                 }
+                (kind @ ("new" | "edit"), [_, key, change @ ..]) => {
+                    if kind == "new" {
+                        self.collections.insert(key.bytes().to_vec(), MirroredCollection::default());
+                    }
+                    self.collections.get_mut(key.bytes()).into_iter().for_each(|copy| copy.apply(change));
+                }
                 ("remove", [database, key, _]) => {
+                    self.collections.remove(key.bytes());
                     drop(self.entries.remove(&(database.integer(), key.bytes().to_vec())))
                 }
                 (kind @ ("clear" | "reset"), [first, last]) => {
                     let slots = first.integer() as u16..=last.integer() as u16;
                     self.entries.retain(|(_, key), _| !slots.contains(&slot_of(key)));
+                    self.collections.retain(|key, _| !slots.contains(&slot_of(key)));
                     self.resets.extend((kind == "reset").then_some(slots));
                 }
                 _ => panic!("{change:?}"),

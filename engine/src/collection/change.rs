@@ -23,7 +23,7 @@ use crate::record::Meta;
 
 pub(super) use crate::journal::CHANGE_HEAD;
 
-pub(super) fn head(kind: CollectionKind, base: Version) -> [u8; CHANGE_HEAD] {
+pub(crate) fn head(kind: CollectionKind, base: Version) -> [u8; CHANGE_HEAD] {
     let mut head = [kind as u8; CHANGE_HEAD];
     head[1..9].copy_from_slice(&base.hlc.0.to_le_bytes());
     head[9..].copy_from_slice(&base.node.to_le_bytes());
@@ -68,6 +68,11 @@ impl<'a> CollectionEdit<'a> {
             to.extend_from_slice(name);
             to.extend_from_slice(value);
         });
+    }
+
+    /// The edits of these bytes, up to a malformed one.
+    pub fn all(kind: CollectionKind, mut bytes: &'a [u8]) -> impl Iterator<Item = CollectionEdit<'a>> {
+        std::iter::from_fn(move || CollectionEdit::take(kind, &mut bytes))
     }
 
     /// Takes the first edit of these bytes; `None` if it is malformed, or no edit of this kind.

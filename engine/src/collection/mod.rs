@@ -38,6 +38,7 @@ use leaf::Leaf;
 use tree::{Tree, TreeOrder, TreePlace};
 
 pub use crate::kind::CollectionKind;
+pub(crate) use change::head as change_head;
 pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
 pub use element::Element;

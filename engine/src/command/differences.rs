@@ -54,6 +54,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|scan-cluster", "GridKV's own: until `RESET`, this connection's [scans](CONSISTENCY.md#scans) cover the whole cluster, whatever the setting and the port."),
     ("dumppart restorepart", "GridKV's own: [`export` and `import`](MOVING.md) move values of any size with them."),
     ("delprefix", "GridKV's own: `DELPREFIX prefix` deletes the keys of the database that begin so, in the whole cluster, and answers their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),
+    ("applyedits", "GridKV's own: the library writes the [change feed](FEED.md) to a mirror with it."),
     ("changes", "GridKV's own: the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
     ("acl", "See [USERS](USERS.md)."),

@@ -36,6 +36,7 @@ pub mod introspect;
 mod keys;
 mod list;
 mod long;
+mod mirror;
 mod movable;
 pub mod number;
 mod parts;

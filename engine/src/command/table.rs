@@ -247,6 +247,7 @@ const ROWS: &[Spec] = &commands! {
     "move" 3 "write fast" (1 2 1) "keyspace" Shard, Some(keys::shift); "generic" "1.0.0" "O(N) with the length of the value" "Moves a key to another database."
     "dump" 2 "readonly" (1 1 1) "keyspace" Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
     "restore" -4 "write denyoom" (1 1 1) "keyspace dangerous" Key, Some(dump::restore); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
+    "applyedits" -3 "write" (1 1 1) "keyspace dangerous" Key, Some(super::mirror::applyedits); "generic" "7.2.0" "O(log N) for each edit" "Writes changes of a collection to a mirror, for the Rust library."
     "randomkey" 1 "readonly" (0 0 0) "keyspace" Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     "keys" 2 "readonly" (0 0 0) "keyspace dangerous" Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     "scan" -2 "readonly" (0 0 0) "keyspace" Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."

@@ -84,7 +84,9 @@ use recording::Recordings;
 
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
-pub use collections::{ChangeRehearsal, CollectionWriter, Growth, PendingCollections};
+pub use collections::{
+    ChangeRehearsal, CollectionWriter, Growth, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
+};
 pub use databases::KeyCount;
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;

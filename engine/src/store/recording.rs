@@ -167,6 +167,8 @@ fn empty(bytes: &mut Vec<u8>) {
 /// The recordings of a store.
 #[derive(Debug, Default)]
 pub(super) struct Recordings {
+    /// The collections that readers of the feed are copying; the one that was read last is last.
+    pub(super) copied: Vec<super::collections::CopiedCollection>,
     /// By shard; empty until a shard gets a role.
     shards: Vec<Recording>,
     /// How many shards have a role, and one more if there is a backlog.

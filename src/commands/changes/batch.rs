@@ -4,13 +4,15 @@ use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use gridkv_engine::collection::{CollectionChange, CollectionEdit, CollectionKind};
 use gridkv_engine::database::Database;
+use gridkv_engine::hlc::Version;
 use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::RemovalCause;
 
 use crate::data::feed::cursor::ChangeCursor;
 
-/// One step of the [change feed](crate::GridKv::changes). Each gives the state afterwards, so it may be repeated.
+/// One step of the [change feed](crate::GridKv::changes). It may come more than once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
@@ -23,6 +25,23 @@ pub enum Change {
         /// Its whole value.
         value: Bytes,
         /// When it expires, if it does.
+        expires_at: Option<SystemTime>,
+    },
+    /// A collection has changed, or a piece of it is copied. Unless it `replaces`, skip it if your copy is missing, is
+    /// of another kind, or has this version or a higher one.
+    #[non_exhaustive]
+    Edit {
+        /// Its database.
+        database: u8,
+        /// The key.
+        key: Bytes,
+        /// Whether the edits begin at an empty collection, whatever the key has had.
+        replaces: bool,
+        /// The version of the collection afterwards.
+        version: u64,
+        /// What has changed; nothing, if only the expiry has.
+        edits: CollectionEdits,
+        /// When the key expires, if it does.
         expires_at: Option<SystemTime>,
     },
     /// A key is gone.
@@ -44,6 +63,25 @@ pub enum Change {
         /// Slots of Redis Cluster: see [`slot_of`](crate::slot_of).
         slots: RangeInclusive<u16>,
     },
+}
+
+/// The edits of a [`Change::Edit`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CollectionEdits {
+    kind: CollectionKind,
+    pub(crate) bytes: Bytes,
+}
+
+impl CollectionEdits {
+    /// The type of their collection.
+    pub fn kind(&self) -> CollectionKind {
+        self.kind
+    }
+
+    /// The edits, in order. A cut may reach beyond the end.
+    pub fn iter(&self) -> impl Iterator<Item = CollectionEdit<'_>> {
+        CollectionEdit::all(self.kind, &self.bytes)
+    }
 }
 
 /// What a reader has after a batch.
@@ -77,22 +115,26 @@ pub(super) fn read_changes(answer: &Bytes, changes: &[u8], slots: &RangeInclusiv
         let (database, key) = Database::of(inner);
         (database.index() as u8, answer.slice_ref(key))
     };
+    let expiry = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)).filter(|_| ms > 0);
     loop {
         let cause = RemovalCause::of(changes.rest());
         read.push(match changes.next().transpose().ok()? {
             None => return Some(read),
             Some(JournalChange::Put { key, value, meta }) => {
                 let (database, key) = named(key);
-                let expires_at = UNIX_EPOCH.checked_add(Duration::from_millis(meta.expires_at))?;
-                let expires_at = Some(expires_at).filter(|_| meta.expires_at > 0);
-                Change::Set { database, key, value: answer.slice_ref(value), expires_at }
+                Change::Set { database, key, value: answer.slice_ref(value), expires_at: expiry(meta.expires_at) }
             }
             Some(JournalChange::Remove { key }) => {
                 let (database, key) = named(key);
                 Change::Remove { database, key, cause }
             }
             Some(JournalChange::Clear { .. }) => Change::Clear { slots: slots.clone() },
-            Some(_) => return None,
+            Some(other) => {
+                let CollectionChange { key, kind, base, meta, edits, .. } = CollectionChange::of(&other)?;
+                let ((database, key), edits) = (named(key), CollectionEdits { kind, bytes: answer.slice_ref(edits) });
+                let (replaces, version) = (base == Version::ZERO, meta.version.hlc.0);
+                Change::Edit { database, key, replaces, version, edits, expires_at: expiry(meta.expires_at) }
+            }
         });
     }
 }

@@ -5,10 +5,12 @@
 //!
 //!   ["set", database, key, value, unix ms of the expiry or 0]      ["clear", first slot, last slot]
 //!   ["remove", database, key, "deleted" | "expired" | "evicted"]   ["reset", first slot, last slot]
+//!   ["new" | "edit", database, key, type, version, unix ms of the expiry or 0, [edit, …]]
 //! ```
 
 use std::time::Duration;
 
+use gridkv_engine::collection::{CollectionEdit, CollectionKind};
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RemovalCause;
@@ -68,6 +70,26 @@ fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {
     Ok(read)
 }
 
+fn write_edit(kind: CollectionKind, edit: CollectionEdit<'_>, out: &mut dyn Reply) {
+    let mut write = |words: &[&[u8]], numbers: &[u64]| {
+        out.array(words.len() + numbers.len());
+        words.iter().for_each(|word| out.bulk(word));
+        numbers.iter().for_each(|number| out.integer(*number as i64));
+    };
+    match edit {
+        CollectionEdit::Put(it) => match kind {
+            CollectionKind::Hash => write(&[b"put", it.name, it.value], &[it.deadline()]),
+            CollectionKind::SortedSet => write(&[b"put", it.name, format!("{:?}", it.score()).as_bytes()], &[]),
+            CollectionKind::Stream => write(&[b"put", it.name, it.value], &[]),
+            _ => write(&[b"put", it.name], &[]),
+        },
+        CollectionEdit::Remove(name) => write(&[b"remove", name], &[]),
+        CollectionEdit::Insert(rank, item) => write(&[b"insert", item.name], &[rank as u64]),
+        CollectionEdit::Cut(rank, count) => write(&[b"cut"], &[rank as u64, count as u64]),
+        _ => unreachable!("the engine has four edits"),
+    }
+}
+
 fn write(change: &Change, out: &mut dyn Reply) {
     let mut begin = |len, kind: &str, number: u16| {
         out.array(len);
@@ -80,6 +102,16 @@ fn write(change: &Change, out: &mut dyn Reply) {
             out.bulk(key);
             out.bulk(value);
             out.integer(expiry_ms(*expires_at) as i64);
+        }
+        Change::Edit { database, key, replaces, version, edits, expires_at } => {
+            begin(7, if *replaces { "new" } else { "edit" }, (*database).into());
+            out.bulk(key);
+            out.bulk(edits.kind().name().as_bytes());
+            // As text: some clients round such numbers.
+            out.bulk(format!("{version:020}").as_bytes());
+            out.integer(expiry_ms(*expires_at) as i64);
+            out.array(edits.iter().count());
+            edits.iter().for_each(|edit| write_edit(edits.kind(), edit, out));
         }
         Change::Remove { database, key, cause } => {
             begin(4, "remove", (*database).into());

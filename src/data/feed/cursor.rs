@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   text    base64url of:  1 │ source:u64 │ a mark for each shard │ check:u32
-//!   mark    flags │ [term] │ index │ [offset] │ [hash:u64]         numbers without a size are LEB128
+//!   mark    flags │ [term] │ index │ [offset] │ [hash:u64] │ [version elements scan]
+//!           numbers without a size are LEB128
 //! ```
 //!
 //! A mark names no node and no core, so it holds at every replica. A term is left out if the mark before has it.
@@ -14,6 +15,7 @@ use std::str::FromStr;
 use data_encoding::BASE64URL_NOPAD;
 use gridkv_cluster::ids::LogPosition;
 use gridkv_engine::hash::{KeyHash, ShardCount};
+use gridkv_engine::store::PiecePlace;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
@@ -23,8 +25,9 @@ const BEGUN: u8 = 1;
 const NEW_TERM: u8 = 2;
 const INSIDE: u8 = 4;
 const COPYING: u8 = 8;
+const IN_PIECES: u8 = 16;
 /// Most bytes of a mark.
-const LONGEST_MARK: usize = 34;
+const LONGEST_MARK: usize = 64;
 const NO_CURSOR: &str = "ERR invalid cursor: pass 0 for a copy of all data, $ for the changes from now on, or the whole \
                          cursor of an earlier reply";
 
@@ -37,6 +40,8 @@ pub(crate) struct ShardMark {
     pub(crate) offset: u32,
     /// During a copy: it lacks the keys from this hash on.
     pub(crate) copy: Option<KeyHash>,
+    /// Of that hash it lacks only the rest of a large collection, as it was at this record.
+    pub(crate) pieces: Option<PiecePlace>,
 }
 
 /// Where a reader begins or goes on.
@@ -128,26 +133,38 @@ fn decode(text: &[u8]) -> Option<FeedPlace> {
 
 /// Appends a mark. `term` is that of the one before, and becomes this one's.
 pub(super) fn write_mark(mark: Option<ShardMark>, term: &mut u64, to: &mut Vec<u8>) {
-    let Some(ShardMark { at, offset, copy }) = mark else { return to.push(0) };
+    let Some(ShardMark { at, offset, copy, pieces }) = mark else { return to.push(0) };
     let is_new = std::mem::replace(term, at.term) != at.term;
     let flag = |is_set, flag| if is_set { flag } else { 0 };
-    to.push(BEGUN | flag(is_new, NEW_TERM) | flag(offset > 0, INSIDE) | flag(copy.is_some(), COPYING));
+    to.push(
+        BEGUN
+            | flag(is_new, NEW_TERM)
+            | flag(offset > 0, INSIDE)
+            | flag(copy.is_some(), COPYING)
+            | flag(pieces.is_some(), IN_PIECES),
+    );
     let numbers = [is_new.then_some(at.term), Some(at.index), (offset > 0).then_some(offset.into())];
-    for mut number in numbers.into_iter().flatten() {
-        while number >= 0x80 {
-            to.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        to.push(number as u8);
-    }
+    numbers.into_iter().flatten().for_each(|number| write_number(number, to));
     to.extend(copy.iter().flat_map(|hash| hash.0.to_le_bytes()));
+    pieces
+        .iter()
+        .flat_map(|place| [place.version, place.elements, place.scan])
+        .for_each(|number| write_number(number, to));
+}
+
+fn write_number(mut number: u64, to: &mut Vec<u8>) {
+    while number >= 0x80 {
+        to.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    to.push(number as u8);
 }
 
 /// Takes a mark from the front; `None` if it is malformed.
 #[expect(clippy::option_option, reason = "a shard may have no mark")]
 pub(super) fn read_mark(bytes: &mut &[u8], term: &mut u64) -> Option<Option<ShardMark>> {
     let flags = *bytes.split_off_first()?;
-    if flags & BEGUN == 0 || flags >= 2 * COPYING {
+    if flags & BEGUN == 0 || flags >= 2 * IN_PIECES {
         return (flags == 0).then_some(None);
     }
     if flags & NEW_TERM != 0 {
@@ -156,7 +173,13 @@ pub(super) fn read_mark(bytes: &mut &[u8], term: &mut u64) -> Option<Option<Shar
     let at = LogPosition { term: *term, index: read_number(bytes)? };
     let offset = if flags & INSIDE != 0 { read_number(bytes)?.try_into().ok()? } else { 0 };
     let copy = if flags & COPYING != 0 { Some(KeyHash(u64::from_le_bytes(take(bytes)?))) } else { None };
-    Some(Some(ShardMark { at, offset, copy }))
+    let pieces = match flags & IN_PIECES {
+        0 => None,
+        _ => {
+            Some(PiecePlace { version: read_number(bytes)?, elements: read_number(bytes)?, scan: read_number(bytes)? })
+        }
+    };
+    Some(Some(ShardMark { at, offset, copy, pieces }))
 }
 
 fn read_number(bytes: &mut &[u8]) -> Option<u64> {
@@ -175,7 +198,7 @@ mod tests {
     use super::*;
 
     fn mark(term: u64, index: u64, offset: u32, copy: Option<u64>) -> Option<ShardMark> {
-        Some(ShardMark { at: LogPosition { term, index }, offset, copy: copy.map(KeyHash) })
+        Some(ShardMark { at: LogPosition { term, index }, offset, copy: copy.map(KeyHash), pieces: None })
     }
 
     fn sample() -> ChangeCursor {

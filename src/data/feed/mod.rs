@@ -30,6 +30,8 @@ use wire::FeedQuestion;
 const FORSAKEN_MS: Millis = 60 * 60 * 1000;
 /// The time between two releases of cold values that were read for readers who did not come back.
 const RELEASE_MS: Millis = 10_000;
+/// A frozen collection is freed when nobody has read a piece of it for so long.
+const PIECES_MS: Millis = 30_000;
 /// The terms of solo cores have this bit, and no epoch of a map has.
 const SOLO_TERM: u64 = 1 << 63;
 
@@ -92,6 +94,7 @@ pub(crate) struct FeedReaders {
 /// Frees what is kept for readers that are gone. Call it now and then.
 pub(crate) fn tidy(CoreState { store, feed, .. }: &mut CoreState, now: Millis) {
     store.end_backlog(now.saturating_sub(FORSAKEN_MS));
+    store.end_pieces(now.saturating_sub(PIECES_MS));
     if store.is_tiered() && now.abs_diff(feed.released_at) >= RELEASE_MS {
         feed.released_at = now;
         store.owned().map(ShardId).flat_map(tickets).for_each(|ticket| store.release(ticket));

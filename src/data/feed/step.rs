@@ -7,17 +7,20 @@
 //!
 //! So a page shows the shard exactly at the mark's record. Changes of keys whose page is still to come are left out.
 //!
-//! A reader gets only whole entries. For a change of a part, or of the expiry alone, the entry is looked up; if it has
+//! A reader gets only whole strings. For a change of a part, or of the expiry alone, the entry is looked up; if it has
 //! changed again, the later change tells. A copy may have let the key expire meanwhile, and could not mend it.
+//!
+//! Changes of collections pass as they are. While a large one is copied in pieces, the mark stays at its record.
 //!
 //! It must run as a linearizable read: on a primary it shows the tail.
 
 use gridkv_cluster::log::ShardRecords;
 use gridkv_cluster::outbox::Failure;
 use gridkv_engine::Millis;
+use gridkv_engine::collection::CollectionChange;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::journal::{Changes, JournalChange};
-use gridkv_engine::store::{CopyEnd, CopyRoom, PageObstacle, Store, key_of};
+use gridkv_engine::store::{CopyEnd, CopyRoom, PageObstacle, PieceOutcome, Store, key_of};
 
 use super::cursor::ShardMark;
 use super::wire::{FeedAnswer, FeedAsk, ShardProgress};
@@ -56,12 +59,18 @@ impl FeedStep {
         records: &dyn ShardRecords,
         ask: FeedAsk,
     ) -> Result<Vec<u8>, String> {
-        let now = ShardMark { at: records.last(), offset: 0, copy: None };
+        let now = ShardMark { at: records.last(), ..ShardMark::default() };
         let mut mark = match ask {
             FeedAsk::Changes(Some(mark)) => mark,
             FeedAsk::Changes(None) => ShardMark { copy: Some(KeyHash::MIN), ..now },
             FeedAsk::Now => now,
         };
+        if records.term_at(mark.at.index) != Some(mark.at.term) {
+            return self.finish(mark, Ok(ShardProgress::Lost));
+        }
+        if let Some(progress) = self.piece(store, &mut mark) {
+            return self.finish(mark, Ok(progress));
+        }
         let progress = match self.follow(store, records, &mut mark) {
             Ok(ShardProgress::Through) => self.page(store, &mut mark),
             progress => progress,
@@ -89,9 +98,6 @@ impl FeedStep {
         records: &dyn ShardRecords,
         mark: &mut ShardMark,
     ) -> Result<ShardProgress, PageObstacle> {
-        if records.term_at(mark.at.index) != Some(mark.at.term) {
-            return Ok(ShardProgress::Lost);
-        }
         while mark.offset > 0 || mark.at.index < records.last().index {
             let index = mark.at.index + u64::from(mark.offset == 0);
             let (Some(term), Some(record)) = (records.term_at(index), records.changes(index)) else {
@@ -130,18 +136,22 @@ impl FeedStep {
         bytes: &[u8],
         copy: Option<KeyHash>,
     ) -> Result<Option<ShardProgress>, PageObstacle> {
-        let is_whole = matches!(change, JournalChange::Put { .. } | JournalChange::Remove { .. });
+        let is_removal = matches!(change, JournalChange::Remove { .. });
+        let is_whole =
+            is_removal || matches!(change, JournalChange::Put { .. }) || CollectionChange::of(&change).is_some();
         // Only a forged offset leads to a key of another shard.
         match key_of(&change).filter(|_| copy.is_some() || !is_whole).map(|key| store.locate(key)) {
             Some(hash) if store.keyspace().shard(hash) != self.shard => return Ok(Some(ShardProgress::Lost)),
+            // The reader may have the first pieces of this key.
+            Some(hash) if is_removal && copy == Some(hash) => {}
             Some(hash) if copy.is_some_and(|copy| hash >= copy) => return Ok(None),
             _ => {}
         }
         Ok(match change {
-            JournalChange::Meta { key, meta } | JournalChange::Patch { key, meta, .. } => {
+            JournalChange::Meta { key, meta } | JournalChange::Patch { key, meta, .. } if !is_whole => {
                 let before = self.changes.len();
                 let room = CopyRoom { bytes: self.left(), entries: 1, ticket: tickets(self.shard)[0] };
-                let end = store.copy_entry((key, meta.version), room, &mut self.changes)?;
+                let end = store.copy_entry((key, meta), room, &mut self.changes)?;
                 self.has_taken[0] |= self.changes.len() > before;
                 end.next.map(|_| ShardProgress::More(end.needs))
             }
@@ -159,9 +169,26 @@ impl FeedStep {
         let Some(from) = mark.copy else { return Ok(ShardProgress::Through) };
         let from = from.clamp(store.keyspace().first_hash(self.shard), store.keyspace().last_hash(self.shard));
         let room = CopyRoom { bytes: self.left(), entries: self.looks.max(1), ticket: tickets(self.shard)[1] };
-        let CopyEnd { next, needs } = store.copy_entries(self.shard, (from, self.now), room, &mut self.changes)?;
-        (mark.copy, self.has_taken[1]) = (next, true);
-        Ok(next.map_or(ShardProgress::Through, |_| ShardProgress::More(needs)))
+        let CopyEnd { next, needs, pieces } =
+            store.copy_entries(self.shard, (from, self.now), room, &mut self.changes)?;
+        (mark.copy, mark.pieces, self.has_taken[1]) = (next, pieces, true);
+        Ok(self.piece(store, mark).unwrap_or(next.map_or(ShardProgress::Through, |_| ShardProgress::More(needs))))
+    }
+
+    /// Adds the next piece of a large collection, and moves the mark. `None` if none is under way, or if it must begin
+    /// again.
+    fn piece(&mut self, store: &mut Store, mark: &mut ShardMark) -> Option<ShardProgress> {
+        let (keyspace, shard) = (store.keyspace(), self.shard);
+        let is_here = |hash: &KeyHash| keyspace.shard(*hash) == shard;
+        let (place, hash) = (mark.pieces.take()?, mark.copy.filter(is_here)?);
+        let mut needs = 0;
+        match store.copy_piece((hash, place), (self.left(), self.now), &mut self.changes) {
+            PieceOutcome::More(next) => mark.pieces = Some(next),
+            PieceOutcome::Needs(bytes) => (mark.pieces, needs) = (Some(place), bytes),
+            PieceOutcome::Last => mark.copy = hash.next().filter(is_here),
+            PieceOutcome::Gone => return None,
+        }
+        Some(ShardProgress::More(needs))
     }
 }
 

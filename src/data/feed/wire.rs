@@ -5,7 +5,8 @@
 //!   answer     changes │ mark │ needs:u32 │ state:u8 │ length of the mark:u8
 //! ```
 //!
-//! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`.
+//! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`, and changes
+//! of collections.
 
 use super::cursor::{ShardMark, read_mark, take, write_mark};
 
@@ -109,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_bytes_between_nodes_stay_as_they_are() {
-        let mark = ShardMark { at: LogPosition { term: 2, index: 130 }, offset: 5, copy: None };
+        let mark = ShardMark { at: LogPosition { term: 2, index: 130 }, offset: 5, copy: None, pieces: None };
         let question = FeedQuestion { ask: FeedAsk::Changes(Some(mark)), room: 256 };
         let bytes = question.to_bytes();
         assert_eq!(bytes, [0, 0, 1, 0, 0, 7, 2, 130, 1, 5]);

@@ -5,11 +5,13 @@
 //! collection without elements is removed.
 //!
 //! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
-//! (`pending.rs`); computing drafts in slices (`prepared.rs`).
+//! (`pending.rs`); computing drafts in slices (`prepared.rs`); the change feed (`pieces.rs`, `mirrored.rs`).
 
 mod apply;
 mod expiry;
+mod mirrored;
 mod pending;
+mod pieces;
 mod prepared;
 mod rehearsal;
 #[cfg(test)]
@@ -29,7 +31,10 @@ use crate::journal::JournalChange;
 use crate::record::Meta;
 
 pub(super) use expiry::FieldDeadlines;
+pub use mirrored::MirroredChange;
 pub use pending::PendingCollections;
+pub(super) use pieces::CopiedCollection;
+pub use pieces::{PieceOutcome, PiecePlace};
 pub(super) use prepared::PreparedWrites;
 pub use rehearsal::ChangeRehearsal;
 pub(super) use rehearsal::RehearsedChange;

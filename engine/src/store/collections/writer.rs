@@ -29,6 +29,8 @@ pub struct CollectionWriter<'a> {
     /// Of the live collection that the key had.
     old: Option<Meta>,
     expires_at: Millis,
+    /// The version afterwards, if it is not the clock's next.
+    pub(super) version: Option<Version>,
     /// `None` only while it is dropped.
     lent: Option<LentDraft>,
 }
@@ -69,7 +71,8 @@ impl Store {
         let Meta { version, expires_at, .. } = old.unwrap_or_default();
         let mut lent = self.lend_draft((hash, key), kind, old.is_some());
         lent.draft.begin(kind, version, self.needs_edits(shard), old.is_some() && self.is_open(shard));
-        let writer = CollectionWriter { store: self, key: (hash, key), now, old, expires_at, lent: Some(lent) };
+        let writer =
+            CollectionWriter { store: self, key: (hash, key), now, old, expires_at, version: None, lent: Some(lent) };
         if writer.view().len() + growth.elements > MAX_ELEMENTS { Err(refusal(TOO_MANY)) } else { Ok(writer) }
     }
 
@@ -111,7 +114,8 @@ impl CollectionWriter<'_> {
     fn store_edits(&mut self, draft: &mut CollectionDraft, spare: Option<Collection>) {
         let (store, (hash, key)) = (&mut *self.store, self.key);
         let shard = store.shard_of(hash);
-        let mut meta = Meta { version: store.clock.tick(self.now), expires_at: self.expires_at, tombstone: false };
+        let version = self.version.unwrap_or_else(|| store.clock.tick(self.now));
+        let mut meta = Meta { version, expires_at: self.expires_at, tombstone: false };
         if !draft.view().is_empty() {
             if self.old.is_none() && store.is_recorded(shard) {
                 store.save_entry(shard, hash, key);
