@@ -288,9 +288,10 @@ fn every_command_on_keys_has_a_call() {
         let words: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
         command::resolve(&words).unwrap().id
     };
-    // MOVE is missing because applications have only one database.
+    // MOVE is missing because applications have only one database. Collections are refused by the leaderless
+    // doors; `tests/handles.rs` and `tests/valkey/` have theirs.
     let missing: Vec<_> = command::all()
-        .filter(|spec| spec.first_key != 0 && spec.run.is_some() && spec.name != "move")
+        .filter(|spec| spec.first_key != 0 && spec.run.is_some() && spec.name != "move" && !spec.shows_elements())
         .filter(|spec| !CALLS.iter().any(|call| named(call) == spec.id))
         .map(|spec| spec.name)
         .collect();

@@ -8,6 +8,7 @@ use crate::record::{Entry, Meta, Record};
 /// A backend as the store holds it. The usual ones are called directly, so that the compiler can inline reads and
 /// writes.
 #[repr(u8)]
+#[expect(clippy::large_enum_variant, reason = "a core has one, and a box would cost each request a load")]
 pub(crate) enum BackendDispatch {
     InMemory(InMemory),
     Other(Box<dyn Backend>),

@@ -27,7 +27,7 @@ fn element(kind: CollectionKind, (name, value, number): &ModelElement) -> Elemen
 
 fn any_element(dice: &mut EditDice) -> ModelElement {
     let number = dice.below(3000);
-    let len = if number % 200 == 0 { 20_000 } else { [0, 12, 40, 254, 300][number % 5] };
+    let len = if number.is_multiple_of(200) { 20_000 } else { [0, 12, 40, 254, 300][number % 5] };
     (format!("{number:len$}").into_bytes(), vec![b'v'; dice.below(40)], dice.below(60) as i64 - 30)
 }
 

@@ -22,7 +22,7 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "streams have the commands of Valkey 9, not those that Redis 8 has added", names: &[
         "xackdel", "xdelex", "xcfgset", "xidmprecord", "xnack",
     ] },
-    Absence { why: "GridKV holds byte strings only, no arrays", names: &[
+    Absence { why: "there are no arrays; use a list or a hash", names: &[
         "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen",
         "armget", "armset", "arnext", "arop", "arring", "arscan", "arseek", "arset",
     ] },

@@ -201,17 +201,23 @@ fn collections_of_real_servers_agree_and_are_written_again() {
         let all = collections(bytes).unwrap();
         assert_eq!(all.len(), 6, "{name}");
         for (key, value) in all {
-            let [old, new] = [&oldest[&key], &value].map(|value| value.collection().unwrap());
-            match new.kind() {
-                // These have times.
-                CollectionKind::Hash | CollectionKind::Stream => assert_eq!(old.kind(), new.kind(), "{name}"),
-                _ => assert_eq!(old, new, "{name}"),
+            let new = value.collection().unwrap();
+            // That file has other collections, and hashes and streams have times.
+            if name != "Redis 8.8" && !matches!(new.kind(), CollectionKind::Hash | CollectionKind::Stream) {
+                assert_eq!(oldest[&key].collection(), Some(new), "{name}");
             }
             for dialect in [RdbDialect::Redis74, RdbDialect::Valkey9] {
-                let mut bytes = Vec::new();
-                let mut writer = RdbWriter::new(&mut bytes, dialect);
-                writer.write(Database::FIRST, &key, &value, 0).and_then(|()| writer.finish()).unwrap();
-                assert_eq!(collections(&bytes).unwrap()[&key].collection(), Some(new), "{name}");
+                let written = |value: &WholeValue| {
+                    let mut bytes = Vec::new();
+                    let mut writer = RdbWriter::new(&mut bytes, dialect);
+                    writer.write(Database::FIRST, &key, value, 0).and_then(|()| writer.finish()).unwrap();
+                    bytes
+                };
+                let again = &collections(&written(&value)).unwrap()[&key];
+                assert_eq!(written(again), written(&value), "{name}");
+                // The consumers of a stream may get other numbers.
+                let again = again.collection().unwrap();
+                assert!(again == new || new.kind() == CollectionKind::Stream && again.len() == new.len(), "{name}");
             }
         }
     }
