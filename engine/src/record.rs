@@ -644,6 +644,21 @@ pub(crate) fn equal_bytes(word: u64, byte: u8) -> u32 {
     word.to_be_bytes().into_iter().fold(0, |bits, other| bits << 1 | u32::from(other == byte))
 }
 
+/// The sum of the sixteen bytes.
+#[inline(always)]
+pub(crate) fn byte_sum(bytes: u128) -> usize {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every CPU of this architecture has SSE2, and all bits are valid in each of these types of 16 bytes.
+    unsafe {
+        use std::arch::x86_64::{__m128i, _mm_sad_epu8};
+        let [bytes, zero] = std::mem::transmute::<[u128; 2], [__m128i; 2]>([bytes, 0]);
+        let [low, high] = std::mem::transmute::<__m128i, [u64; 2]>(_mm_sad_epu8(bytes, zero));
+        (low + high) as usize
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    bytes.to_le_bytes().into_iter().map(u16::from).sum::<u16>().into()
+}
+
 /// Asks the CPU to load a cache line. Does nothing on CPUs without such an instruction.
 #[inline]
 pub(crate) fn prefetch<T>(at: *const T) {

@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
+use crate::record::{byte_sum, prefetch};
 
 const TAGGED: u8 = 1;
 /// A length has four bytes.
@@ -40,21 +41,18 @@ fn widths(flags: u8) -> (usize, usize) {
     (if flags & WIDE == 0 { 1 } else { 4 }, usize::from(flags & TAGGED))
 }
 
-/// The sum of lengths of one byte each.
+/// The sum of the last `count` bytes.
 #[inline]
-fn sum(mut lens: &[u8]) -> usize {
-    const EVEN: u64 = 0x00ff_00ff_00ff_00ff;
+fn sum(mut bytes: &[u8], mut count: usize) -> usize {
     let mut total = 0;
-    while let [a, b, c, d, e, f, g, h, ref rest @ ..] = *lens {
-        let word = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
-        // Four sums of two bytes, which the product adds up in its highest lane.
-        total += (((word & EVEN) + (word >> 8 & EVEN)).wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize;
-        lens = rest;
+    while let Some((rest, last)) = bytes.split_last_chunk() {
+        let last = u128::from_le_bytes(*last);
+        if count < 16 {
+            return total + byte_sum(last >> 8 >> (120 - 8 * count));
+        }
+        (total, bytes, count) = (total + byte_sum(last), rest, count - 16);
     }
-    while let [len, rest @ ..] = lens {
-        (total, lens) = (total + *len as usize, rest);
-    }
-    total
+    bytes[bytes.len() - count..].iter().fold(total, |total, len| total + usize::from(*len))
 }
 
 /// The bytes of a leaf, wherever they are.
@@ -115,7 +113,7 @@ impl<'a> LeafView<'a> {
     #[inline]
     pub(super) fn bytes_of(&self, range: Range<usize>) -> usize {
         match self.flags & WIDE {
-            0 => sum(&self.bytes[self.directory + range.start..self.directory + range.end]),
+            0 => sum(&self.bytes[..self.directory + range.end], range.len()),
             _ => range.map(|at| self.body_len(at)).sum(),
         }
     }
@@ -176,6 +174,9 @@ impl<'a> LeafView<'a> {
 
     /// The same among sorted elements.
     pub(super) fn search(&self, element: Element<'_>) -> Result<usize, usize> {
+        if self.kind == CollectionKind::Stream && self.count > 0 && self.at(self.count - 1).name < element.name {
+            return Err(self.count);
+        }
         let mut is_there = false;
         let at = self.partition_point(|other| {
             let order = other.order(&element, self.kind);
@@ -292,6 +293,14 @@ impl Leaf {
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
         self.0.len() + ARC_HEAD
+    }
+
+    /// Begins to load its counters and so many of its last bytes, so that their cache misses overlap.
+    #[inline]
+    pub(super) fn prefetch(&self, last: usize) {
+        let Range { start, end } = self.0.as_ptr_range();
+        prefetch(start.wrapping_sub(ARC_HEAD));
+        (0..last.min(self.0.len()).div_ceil(64)).for_each(|line| prefetch(end.wrapping_sub(1 + 64 * line)));
     }
 
     /// Removes a range; or puts an element into its place, and then it has one element at most.

@@ -23,6 +23,8 @@ const LEAF_ELEMENTS: usize = 256;
 /// A leaf of so few elements may have so many bytes: with each in its own, the branches would cost too much.
 const FEW_ELEMENTS: usize = 8;
 const BYTES_OF_FEW: usize = (16 << 10) - ARC_HEAD;
+/// The usual directory of a leaf with tags.
+const DIRECTORY_BYTES: usize = 256;
 /// A cursor is a hash, and clients may keep it in a double.
 const HASH_BITS: u32 = 53;
 
@@ -131,16 +133,27 @@ impl TreeRules {
         }
     }
 
-    /// Lists and streams change at their ends, where large leaves cost little.
+    /// A stream grows at its end, where a large leaf costs little. A list has no bytes to spare for smaller ones.
     #[inline]
     fn leaf_bytes(self) -> usize {
-        (if self.kind.is_hashed() { 2048 } else { 4096 }) - ARC_HEAD
+        match self.kind {
+            CollectionKind::Stream => 4096 - ARC_HEAD,
+            CollectionKind::List => 2560 - ARC_HEAD,
+            _ => 2048 - ARC_HEAD,
+        }
     }
 
     #[inline]
     fn is_overfull(self, elements: usize, bytes: usize) -> bool {
         let most = if elements <= FEW_ELEMENTS { BYTES_OF_FEW } else { self.leaf_bytes() };
         elements > LEAF_ELEMENTS || elements > 1 && bytes > most
+    }
+
+    /// A change by score searches all over its leaf, and moves half of it.
+    #[inline]
+    fn prefetch(self, leaf: &Leaf) {
+        let is_by_score = self.order == TreeOrder::Sorted && self.kind == CollectionKind::SortedSet;
+        leaf.prefetch(if is_by_score { self.leaf_bytes() } else { DIRECTORY_BYTES });
     }
 
     fn branch(self, key: u64, node: TreeNode) -> Branch {
@@ -189,6 +202,7 @@ impl TreeRules {
         let branches = match &mut branch.node {
             TreeNode::Inner(branches) => Arc::make_mut(branches),
             TreeNode::Leaf(leaf) => {
+                self.prefetch(leaf);
                 let at = change(leaf, place.rank());
                 let edges = (edges.0 && at == 0, edges.1 && at + 1 == leaf.view().len());
                 return self.fit_leaf(branch, edges);
@@ -358,7 +372,10 @@ impl Tree {
         loop {
             match &branch.node {
                 TreeNode::Inner(branches) => branch = &branches[place.choose(branches, branch.len)],
-                TreeNode::Leaf(leaf) => return (leaf.view(), place.rank()),
+                TreeNode::Leaf(leaf) => {
+                    leaf.prefetch(DIRECTORY_BYTES);
+                    return (leaf.view(), place.rank());
+                }
             }
         }
     }

@@ -202,9 +202,7 @@ fn page() -> String {
         notes.iter().map(|(names, text)| row(&typed(names.split(' ')), text)).collect()
     };
     let supported = GROUPS.map(|(group, title)| row(title, &listed(super::all().filter(|spec| spec.group == group))));
-    let absent = ABSENT.iter().map(|absence| {
-        row(absence.why, &typed(absence.names.iter().copied()))
-    });
+    let absent = ABSENT.iter().map(|absence| row(absence.why, &typed(absence.names.iter().copied())));
     PAGE.replace("{supported}", &supported.concat())
         .replace("{differences}", &notes(DIFFERENCES))
         .replace("{cluster}", &notes(IN_A_CLUSTER))

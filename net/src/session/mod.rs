@@ -33,6 +33,7 @@ mod claims;
 mod commands;
 mod databases;
 mod exec;
+mod lookahead;
 mod memory;
 mod reads;
 mod replies;
@@ -696,7 +697,7 @@ impl Session {
     fn advance(&mut self, input: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> usize {
         let mut spans = std::mem::take(&mut self.spans);
         let mut ahead = std::mem::take(&mut self.ahead);
-        let mut at = 0;
+        let (mut at, mut fetched_to) = (0, 0);
         (self.stalled, self.awaited) = (false, 0);
         // Commands of other clients are checked one by one while the node follows a primary.
         let is_open = back.access() == ClientAccess::Full || self.client.is_primary;
@@ -751,6 +752,9 @@ impl Session {
             }
             let step = match parsed {
                 Ok(ParsedInput::Command { consumed }) => {
+                    if at >= fetched_to && at + consumed < input.len() && self.plain {
+                        fetched_to = at + lookahead::prefetch_keys(&input[at..], self.client.database, back);
+                    }
                     let step = self.dispatch(&spans, &input[at..], back, out);
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
                     step
