@@ -48,14 +48,17 @@ fn combines_in_slices(node: &Node, tag: &str) {
     let (mut writer, mut other, count) = (node.connect(), node.connect(), 30_000);
     fill(&mut writer, "SADD", &format!("{tag}set"), (count, 8));
     for line in ["ZUNIONSTORE #all 2 #set #set", "ZINTERCARD 2 #all #set"] {
-        send(&mut writer, &[&line.replace('#', tag), &format!("ZCARD {tag}all")]);
-        let mut served = 0;
-        while !has_reply(&writer) {
-            assert_eq!(ask(&mut other, &format!("EXISTS {tag}other")).integer(), 0);
-            served += 1;
-        }
-        assert_eq!([writer.receive().integer(), writer.receive().integer()], [count as i64; 2]);
-        assert!(served > 3, "{line}: {served}");
+        // A replica that lags passes a read to the primary, which answers it in one piece.
+        until(line, || {
+            send(&mut writer, &[&line.replace('#', tag), &format!("ZCARD {tag}all")]);
+            let mut served = 0;
+            while !has_reply(&writer) {
+                assert_eq!(ask(&mut other, &format!("EXISTS {tag}other")).integer(), 0);
+                served += 1;
+            }
+            assert_eq!([writer.receive().integer(), writer.receive().integer()], [count as i64; 2]);
+            (served > 10).then_some(())
+        });
     }
     send(&mut writer, &[&format!("ZUNIONSTORE {tag}all 1 {tag}set"), &format!("SET {tag}all later"), "DBSIZE"]);
     assert!((0..3).all(|_| !writer.receive().is_error()));

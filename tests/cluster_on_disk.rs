@@ -334,9 +334,12 @@ fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
             let both = |&key| [format!("APPEND k{key} x"), format!("SET k{key} {}", value(key, round))];
             let lines = batch.iter().flat_map(both).chain(batch.iter().map(|key| format!("STRLEN k{key}")));
             let commands: Vec<_> = lines.map(|line| line.split(' ').map(Vec::from).collect()).collect();
-            let replies = client.pipeline(&commands);
+            // A SET that is refused leaves what its APPEND has made.
+            let replies = until("a batch is written", || {
+                Some(client.pipeline(&commands)).filter(|all| !all.iter().any(Reply::is_error))
+            });
             let mut lengths = replies[2 * batch.len()..].iter().map(Reply::integer);
-            assert!(replies.iter().any(Reply::is_error) || lengths.all(|len| len == 1000), "SET overtook APPEND");
+            assert!(lengths.all(|len| len == 1000), "SET overtook APPEND");
         }
     };
     let writers = [0, 1, 2, 3, 4, 5].map(|no| {

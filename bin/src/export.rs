@@ -75,7 +75,7 @@ pub(crate) fn run(export: &Export) -> Result<String, Refusal> {
             .with_hint("name a file such as dump.rdb"));
     }
     let mut node = ExportedNode { access: &export.from, stream: export.from.connect()?, seed: random_seed() };
-    node.ask(&[b"CLIENT", b"SCAN-CLUSTER"])?;
+    node.ask(&[b"SCANCLUSTER"])?;
     let draft = path.with_extension(format!("{:x}.unfinished", random_seed()));
     let unwritable = |error| export.unwritable(error);
     let file = File::options().write(true).create_new(true).mode(0o600).open(&draft).map_err(unwritable)?;

@@ -75,7 +75,7 @@ pub(crate) struct Caller {
     pub(crate) database: Database,
     /// Whether it came to the port of one core, and asks each core for its keys.
     pub(crate) is_at_core: bool,
-    /// Whether it has sent `CLIENT SCAN-CLUSTER`.
+    /// Whether it has sent `SCANCLUSTER`.
     pub(crate) scans_cluster: bool,
     /// `None` for the embedding application, which may do everything.
     pub(crate) user: Option<Arc<SessionUser>>,

@@ -242,7 +242,8 @@ mod tests {
         lines.extend(others.map(|line| line.split(' ').collect()));
         let mut large = 0;
         for spec in (0..).map_while(|id| command::by_id(command::CommandId(id))) {
-            let Some(run) = spec.run else { continue };
+            // `terms` bounds the replies about collections.
+            let Some(run) = spec.run.filter(|_| !spec.shows_elements() || spec.name == "dump") else { continue };
             for line in &lines {
                 let args: Vec<&[u8]> = spec.name.split('|').chain(line.iter().copied()).map(str::as_bytes).collect();
                 if !spec.accepts(args.len()) || spec.first_key != 0 && spec.keys(&args).next().is_none() {

@@ -131,7 +131,7 @@ fn a_cluster_is_exported_through_one_node() {
     assert_ends(&export(&file, &first, "redis-7.0"), true, "warning: fields of 1 hashes");
     assert_ends(&export(&file, &first, "valkey-9"), true, "6 strings and 30 collections");
     assert_ends(&import(&file, &copy), true, "6 strings and 30 collections");
-    ask(client, "CLIENT SCAN-CLUSTER");
+    ask(client, "SCANCLUSTER");
     assert_equal(client, &mut copy.connect());
 
     ask(&mut copy.connect(), "LTRIM l1337 0 0");

@@ -51,7 +51,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
-    ("client|scan-cluster", "GridKV's own: until `RESET`, this connection's [scans](CONSISTENCY.md#scans) cover the whole cluster, whatever the setting and the port."),
+    ("scancluster", "GridKV's own: until `RESET`, this connection's [scans](CONSISTENCY.md#scans) cover the whole cluster, whatever the setting and the port."),
     ("dumppart restorepart", "GridKV's own: [`export` and `import`](MOVING.md) move values of any size with them."),
     ("delprefix", "GridKV's own: `DELPREFIX prefix` deletes the keys of the database that begin so, in the whole cluster, and answers their number. The prefix is no pattern, and must not be empty. [Not atomic](CONSISTENCY.md#scans)."),
     ("applyedits", "GridKV's own: the library writes the [change feed](FEED.md) to a mirror with it."),

@@ -126,7 +126,6 @@ const ROWS: &[Spec] = &commands! {
     "client|list" -2 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Lists connections."
     "client|info" 2 "noscript loading stale" (0 0 0) "connection" Node, None; "connection" "6.2.0" "O(1)" "Describes this connection."
     "client|kill" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "2.4.0" "O(N) with N connections" "Closes connections."
-    "client|scan-cluster" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
     "client|help" 2 "loading stale" (0 0 0) "connection" Session, None; "connection" "5.0.0" "O(1)" "Prints this help."
     "acl" -2 "" (0 0 0) "" Node, None; "server" "6.0.0" "Depends on the subcommand." "Container of the commands about users and their rights."
     "acl|cat" -2 "noscript loading stale" (0 0 0) "" Node, None; "server" "6.0.0" "O(N) with N commands" "Categories of commands, or the commands of one."
@@ -247,7 +246,6 @@ const ROWS: &[Spec] = &commands! {
     "move" 3 "write fast" (1 2 1) "keyspace" Shard, Some(keys::shift); "generic" "1.0.0" "O(N) with the length of the value" "Moves a key to another database."
     "dump" 2 "readonly" (1 1 1) "keyspace" Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
     "restore" -4 "write denyoom" (1 1 1) "keyspace dangerous" Key, Some(dump::restore); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
-    "applyedits" -3 "write" (1 1 1) "keyspace dangerous" Key, Some(super::mirror::applyedits); "generic" "7.2.0" "O(log N) for each edit" "Writes changes of a collection to a mirror, for the Rust library."
     "randomkey" 1 "readonly" (0 0 0) "keyspace" Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     "keys" 2 "readonly" (0 0 0) "keyspace dangerous" Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     "scan" -2 "readonly" (0 0 0) "keyspace" Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."
@@ -425,11 +423,24 @@ const ROWS: &[Spec] = &commands! {
     "xinfo|groups" 3 "readonly" (2 2 1) "" Key, Some(stream::info_groups); "stream" "5.0.0" "O(log N) for each group" "The groups of a stream."
     "xinfo|consumers" 4 "readonly" (2 2 1) "" Key, Some(stream::info_consumers); "stream" "5.0.0" "O(log N) for each consumer" "The consumers of a group."
     "xinfo|help" 2 "loading stale" (0 0 0) "" Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
+
+    // Mirrors and exports.
+    "applyedits" -3 "write" (1 1 1) "keyspace dangerous" Key, Some(super::mirror::applyedits); "generic" "7.2.0" "O(log N) for each edit" "Writes changes of a collection to a mirror, for the Rust library."
+    "scancluster" 1 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
 };
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Nodes send each other the index of a row, also to those of a327891.
+    #[test]
+    fn released_rows_keep_their_places() {
+        let names: Vec<_> = SPECS[..165].iter().map(|spec| spec.name).collect();
+        let sum = names.join(" ").bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+        assert_eq!(sum, 2330678395, "a new row belongs at the end of the table");
+        assert_eq!(SPECS[usize::from(FIRST_OF_TYPES)].name, "hset");
+    }
 
     #[test]
     fn the_table_is_sound() {

@@ -102,7 +102,7 @@ impl Store {
         }
         let limit = member.limit(own, even, wanted as i64, evicts || tables.is_tiered());
         // Leaderless replicas rely on equal limits.
-        let pooled = (!self.config.keep_tombstones).then_some(limit.max(1) as u64);
+        let pooled = (!self.config.keep_tombstones && !self.is_leaderless).then_some(limit.max(1) as u64);
         if std::mem::replace(&mut self.bounds.pooled, pooled) != pooled {
             self.derive_limits();
         }

@@ -143,7 +143,7 @@ impl Session {
             "client|setinfo" => self.set_info(args, loudness, back, out),
             "client|reply" => self.set_reply_mode(args[2], loudness, back, out),
             "client|consistency" => self.set_level(args, loudness, back, out),
-            "client|scan-cluster" => {
+            "scancluster" => {
                 self.client.scans_cluster = true;
                 self.ok(loudness, out);
             }

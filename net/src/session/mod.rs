@@ -325,7 +325,7 @@ pub struct Client {
     /// Whether it came to the port of this core alone. Such a client asks each core for its keys, so it gets only those
     /// of this one.
     pub is_at_core: bool,
-    /// CLIENT SCAN-CLUSTER: its scans cover all keys, whatever the setting and the port.
+    /// SCANCLUSTER: its scans cover all keys, whatever the setting and the port.
     pub scans_cluster: bool,
 }
 
