@@ -42,7 +42,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
     ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
-    ("xread xreadgroup", "All keys must be in one shard. With `BLOCK` they answer if there are entries, and are refused where Redis would wait."),
+    ("xread xreadgroup", "With `BLOCK` they answer if there are entries, and are refused where Redis would wait."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size."),
     ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
@@ -80,7 +80,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
 const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
     zrangestore zmpop zunion zunionstore zinter zinterstore zintercard zdiff zdiffstore \
     geosearchstore georadius georadiusbymember pfcount pfmerge sort \
-    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard";
+    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard xread xreadgroup";
 
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]

@@ -36,7 +36,8 @@ const INDIFFERENT: &str = "set k v, set k v NX, set k v XX KEEPTTL, setnx k v, s
     expiretime k, pexpiretime k, persist k, touch k, object refcount k, object idletime k, object freq k";
 
 /// Tested below, or in their own files.
-const PARTICULAR: &str = "mget, lcs, object encoding, memory usage, dump, restore, sort, sort_ro";
+const PARTICULAR: &str = "mget, lcs, object encoding, memory usage, dump, restore, sort, sort_ro, \
+    applyedits, dumppart, restorepart";
 
 /// A console whose keys `k` and `own` have these types and an expiry, and `k` so many elements.
 fn with_keys(types: [&str; 2], elements: usize) -> Console {
