@@ -209,8 +209,10 @@ fn rights_are_those_of_redis() {
     let (here, there) = (names(&mut ours), names(&mut theirs));
     let commands: Vec<(&String, i64)> = here
         .iter()
-        .filter(|(name, arity)| there.get(*name) == Some(arity))
-        .map(|(name, arity)| (name, *arity))
+        // PFDEBUG may rewrite its key, so here it needs the right to write.
+        .filter(|(name, arity)| there.get(*name) == Some(arity) && *name != "pfdebug")
+        // Redis 7.0 checks no key of a PFMERGE without a source.
+        .map(|(name, arity)| (name, if name == "pfmerge" { 3 } else { *arity }))
         .collect();
     assert!(commands.len() > 100, "{}", commands.len());
     let categories = ours.call(&["ACL", "CAT"]);
