@@ -201,7 +201,7 @@ impl ExportedNode<'_> {
         Err(client::refused(text).with_hint(match text.split(' ').next() {
             Some("NOAUTH") => GIVE_PASSWORD,
             Some("NOPERM") => "the user needs ~* +@read +@connection",
-            _ if text.starts_with("ERR unknown") => "all nodes must run this version of GridKV, or a later one",
+            _ if text.starts_with("ERR unknown") => "all nodes must be GridKV, of this version or a later one",
             _ => "nothing was written; `gridkv-node admin status` says what to do, then export again",
         }))
     }

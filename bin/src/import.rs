@@ -419,6 +419,9 @@ fn send(
 
 /// What to do when a node refuses a write.
 fn hint(text: &str) -> &'static str {
+    if text.starts_with("ERR unknown command") {
+        return "collections need a node of this version of GridKV; Redis and Valkey load the file at their start";
+    }
     match text.split(' ').next().unwrap_or_default() {
         "NOAUTH" | "WRONGPASS" | "NOPERM" => GIVE_PASSWORD,
         "OOM" => "raise maxmemory (CONFIG SET maxmemory 8gb) and import again",

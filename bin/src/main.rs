@@ -140,7 +140,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     match ends.recv().expect("the thread that watches signals holds a sender for ever") {
         End::Signal(signal) => tracing::info!(signal = name_of(signal), "stopping"),
         End::Started(_) => unreachable!("it has started"),
-        End::Stopped => tracing::info!("stopping: a client sent SHUTDOWN, or the node failed"),
+        End::Stopped => tracing::info!("stopping: a client sent SHUTDOWN, unless an error stands above"),
     }
     block_on(db.close()).map_err(|error| match error {
         Error::Panicked => Refusal::new("a core panicked; the log says where"),

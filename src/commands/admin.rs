@@ -179,7 +179,12 @@ fn add_own_steps(core: &CoreRc, view: &NodeView, status: &mut Value) {
         status["to_do"] = with_damaged_files(status["to_do"].as_str(), view, folder).into();
     }
     let has_link = core.state.borrow().following.link().is_some_and(|link| link.state() != LinkState::Ended);
-    if let Some(step) = of_following(view, has_link) {
+    if has_link && view.map.following.is_none() && view.map.present().count() == 1 {
+        // It admits no other node meanwhile.
+        let other = status["to_do"].as_str().map(|step| format!("; then {step}")).unwrap_or_default();
+        let step = "this node is a read-only copy of another server: `REPLICAOF NO ONE` ends that";
+        status["to_do"] = format!("{step}{other}").into();
+    } else if let Some(step) = of_following(view, has_link) {
         status["to_do"] =
             status["to_do"].as_str().map_or(step.clone(), |first| format!("{first}; besides, {step}")).into();
     }

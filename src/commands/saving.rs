@@ -25,7 +25,8 @@ use crate::cores::gather::{each_core, on_core};
 use crate::data::keep::{CoreLog, SCHEDULED};
 use crate::metrics::{MetricKind, MetricsPage};
 
-const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is neither 'file' nor 'tiered'";
+const NOT_KEPT: &str = "ERR this node keeps nothing on disk: its backend is neither 'file' nor 'tiered'; \
+                        `gridkv-node export` writes its data to a file";
 const FULL: &str = "ERR the disk is nearly full, and a snapshot needs space: free some and repeat the command";
 const BAD_NAME: &str = "ERR a backup is named by letters, digits and any of -_.: with no dot in front";
 const GIVEN_UP: &str = "the node is stopping";

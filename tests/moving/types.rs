@@ -165,3 +165,12 @@ fn a_failed_export_leaves_the_earlier_file() {
     assert_ends(&export(&folder.0, &node, "redis-7.0"), false, "not a regular file");
     assert_eq!((fs::read(file).unwrap(), fs::read_dir(&folder.0).unwrap().count()), (b"old".to_vec(), 1));
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn an_import_of_collections_into_redis_fails() {
+    let (server, file) = (RedisServer::start(&[]), golden("redis-7.0.rdb"));
+    let into = server.connect().socket().peer_addr().unwrap().to_string();
+    let ended = node_command(&["import", file.to_str().unwrap(), "--into", &into]).output().unwrap();
+    assert_ends(&ended, false, "load the file at their start");
+}

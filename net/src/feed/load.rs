@@ -33,7 +33,7 @@ pub fn random_seed() -> u64 {
 
 /// Whether a node that answers with this error holds no collections.
 pub fn has_strings_only(error: &str) -> bool {
-    error.contains(" stores strings only") || error.starts_with("ERR unknown command 'RESTOREPART'")
+    error.contains(" stores strings only")
 }
 
 /// The command that writes a part of a collection to a node that takes words of up to `max_value` bytes.

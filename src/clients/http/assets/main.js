@@ -15,7 +15,7 @@ const DETAILS_EVERY = 2;
 const STATES = {
   ok: ["ok", "Every shard has all its copies."],
   joining: ["moving", "This node is not a member yet."],
-  "too few nodes": ["primary", "All works, but there are fewer nodes than each shard should have copies."],
+  "too few nodes": ["primary", "No node is down, but there are fewer nodes than each shard should have copies."],
   full: ["degraded", "There is no room for new data."],
   degraded: ["degraded", "All shards serve, but some have too few complete copies."],
   blocked: ["blocked", "Some shards have too few copies for a quorum, and refuse requests."],
