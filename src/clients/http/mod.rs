@@ -157,7 +157,7 @@ pub(crate) fn respond(request: &HttpRequest, content: Content<'_>, out: &mut Vec
         Page::SafeToRestart if content.yes => ("200 OK", TEXT, "safe to restart: one node at a time\n"),
         Page::SafeToRestart => ("503 Service Unavailable", TEXT, content.text),
         Page::NotFound => {
-            ("404 Not Found", TEXT, "no such page; there are /metrics, /healthz, /readyz and /safe-to-restart\n")
+            ("404 Not Found", TEXT, "no such page; there are /, /metrics, /healthz, /readyz and /safe-to-restart\n")
         }
         Page::MethodNotAllowed => ("405 Method Not Allowed", TEXT, "only GET and HEAD are answered\n"),
         Page::TlsOnly => {
