@@ -93,6 +93,8 @@ struct SharedByClients {
     used: AtomicU64,
     /// For each node, how often it was set aside or taken back: odd while it is paused.
     aside: Vec<AtomicU64>,
+    /// For each client, how many operations it has begun.
+    begun: Vec<AtomicU64>,
     insist: AtomicBool,
     stop: AtomicBool,
     start: Instant,
@@ -120,8 +122,18 @@ impl ChaosClients {
         let used = AtomicU64::new(used as u64);
         let [insist, stop] = [false; 2].map(AtomicBool::new);
         let aside = addresses.iter().map(|_| AtomicU64::new(0)).collect();
-        let shared =
-            Arc::new(SharedByClients { mode, addresses, used, aside, insist, stop, start: Instant::now(), seen });
+        let begun = (0..args.clients).map(|_| AtomicU64::new(0)).collect();
+        let shared = Arc::new(SharedByClients {
+            mode,
+            addresses,
+            used,
+            aside,
+            begun,
+            insist,
+            stop,
+            start: Instant::now(),
+            seen,
+        });
         let spawn = |number: usize| {
             let mut client = ChaosClient::new(number, args, shared.clone());
             std::thread::spawn(move || {
@@ -142,6 +154,15 @@ impl ChaosClients {
     pub(super) fn set_aside(&self, node: usize) {
         let before = self.shared.aside[node].fetch_add(1, Ordering::Relaxed);
         assert!(!is_aside(before), "a node is set aside once");
+    }
+
+    /// Waits until the clients that avoid paused nodes have ended their present operations, or until `deadline`.
+    pub(super) fn wait_until_turned_away(&self, deadline: Instant) {
+        let counts = || self.shared.begun.iter().step_by(2).map(|begun| begun.load(Ordering::Relaxed));
+        let before: Vec<u64> = counts().collect();
+        while counts().zip(&before).any(|(now, before)| now == *before) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Lets all clients use a node again.
@@ -273,6 +294,7 @@ impl ChaosClient {
                 }
             }
             let Some(node) = self.any_node() else { continue };
+            self.shared.begun[self.number].fetch_add(1, Ordering::Relaxed);
             let (op, start) = (self.refused.map_or_else(|| self.draw(), |(op, _)| op), Instant::now());
             let ending = match op {
                 ClientOperation::Key(key, op) => self.operate(node, key, op),
@@ -627,6 +649,7 @@ mod tests {
     /// Two clients of two nodes, without their threads.
     fn unstarted(addresses: Vec<SocketAddr>) -> (ClientArgs, ChaosClients) {
         let shared = SharedByClients {
+            begun: vec![AtomicU64::new(0), AtomicU64::new(0)],
             mode: ClusterMode::Leaderless,
             addresses,
             used: AtomicU64::new(2),

@@ -22,8 +22,8 @@ use crate::servers::link::ServerAnswer;
 use crate::servers::network::SplitNetwork;
 use crate::servers::nodes::NodeProcesses;
 
-/// Time between setting a node aside and stopping it, so that clients that avoid it have received its last reply.
-const TURN_AWAY: Duration = Duration::from_millis(100);
+/// The longest wait, before a node is stopped, for its last replies to the clients that avoid it.
+const TURN_AWAY: Duration = Duration::from_secs(2);
 
 /// Something that happens to some nodes of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
@@ -167,7 +167,7 @@ impl ChaosFault {
             }
             ChaosFault::Blink | ChaosFault::Pause => {
                 hit.iter().for_each(|&node| scene.clients.set_aside(node));
-                std::thread::sleep(TURN_AWAY);
+                scene.clients.wait_until_turned_away(Instant::now() + TURN_AWAY);
                 hit.iter().try_for_each(|&node| scene.nodes.stop(node))
             }
             ChaosFault::Partition => scene.network.expect("a schedule with a partition has a network").split(hit),
