@@ -26,7 +26,9 @@
 //! held, in order, until then. Held replies count against the same limits, so a sibling is not served if too many
 //! of them wait. Requests never wait for the log.
 //!
-//! Long batches count as memory for clients ([`crate::budget`]), from their hand-over until they are read.
+//! Long batches count as memory for clients ([`crate::budget`]) until they are read. A request counts before its
+//! connection gives its input back, or others would be granted the same bytes. While that memory is crowded, a sibling
+//! that falls behind gets no further requests.
 //!
 //! Not here: what the frames mean, what the positions are, and sleeping (see [`crate::signal`]).
 
@@ -213,6 +215,8 @@ struct SiblingLanes {
     signal: Arc<Signal>,
     /// It has got a batch, and may still sleep.
     is_unwoken: bool,
+    /// At the last hand-over the memory for clients was crowded, and it had not taken its earlier requests.
+    is_backed_up: bool,
 }
 
 impl SiblingLanes {
@@ -223,6 +227,7 @@ impl SiblingLanes {
     #[inline]
     fn has_room(&self) -> bool {
         self.in_flight < MAX_IN_FLIGHT
+            && !self.is_backed_up
             && !self.requests.is_full()
             && (self.in_flight < FEW_IN_FLIGHT || self.in_flight as usize * self.reply_bytes <= MAX_EXPECTED_BYTES)
     }
@@ -295,6 +300,7 @@ impl Mesh {
                     reply_bytes: FIRST_REPLY_BYTES,
                     signal: signal.clone(),
                     is_unwoken: false,
+                    is_backed_up: false,
                 }));
             }
             let (budget, returning) = (budget.clone(), Returning::default());
@@ -350,7 +356,10 @@ impl Mesh {
     /// [`LaneFull`] if the lane is at its limits; nothing was sent.
     #[inline]
     pub fn request(&mut self, to: CoreId, head: FrameHead, request: Request<'_>) -> Result<(), LaneFull> {
-        request.write(head, self.open(to)?);
+        if !self.has_room(to) {
+            return Err(LaneFull);
+        }
+        self.request_beyond(to, head, request);
         Ok(())
     }
 
@@ -375,10 +384,12 @@ impl Mesh {
 
     /// As `request`, for further small requests of a group after the first one had room. The caller limits
     /// their number.
+    #[inline]
     pub fn request_beyond(&mut self, to: CoreId, head: FrameHead, request: Request<'_>) {
-        let peer = self.peer(to);
+        let peer = self.peers[to.index()].as_mut().expect("a core sends nothing to itself through the mesh");
         peer.in_flight += 1;
         request.write(head, &mut peer.requests.open);
+        peer.requests.open.count_in(&self.budget);
     }
 
     #[inline]
@@ -464,6 +475,8 @@ impl Mesh {
         for peer in self.peers.iter_mut().flatten() {
             peer.requests.open.count_in(&self.budget);
             peer.replies.lane.open.count_in(&self.budget);
+            peer.is_backed_up =
+                peer.in_flight > 0 && self.budget.is_crowded() && peer.requests.ring.slots() < LANE_BATCHES;
             let sent = flush(peer, &mut self.pool);
             batches += sent;
             if sent > 0 && wake == WakeWhen::NextCall && !peer.is_unwoken {
@@ -782,5 +795,27 @@ mod tests {
             assert_eq!(here.hand_over(0, 0, WakeWhen::NextCall).1, wakes);
             assert!(!here.has_work(0));
         }
+    }
+
+    #[test]
+    fn a_long_request_counts_before_it_is_handed_over() {
+        let mut cores = mesh(2);
+        let value = vec![0; 1 << 20];
+        cores[0].request(CoreId(1), FrameHead::default(), Request::Set(b"k", &value, 0)).unwrap();
+        assert!(cores[0].budget().used() > value.len());
+    }
+
+    #[test]
+    fn a_sibling_that_falls_behind_cannot_fill_the_memory_for_clients() {
+        let (mut cores, limit, value) = (mesh(2), 4 << 20, [0; 4000]);
+        cores[0].budget().set_limit(limit, 0);
+        let set = |core: &mut Mesh| core.request(CoreId(1), FrameHead::default(), Request::Set(b"k", &value, 0));
+        while (0..50).all(|_| set(&mut cores[0]).is_ok()) {
+            cores[0].flush();
+        }
+        assert!(cores[0].budget().used() < limit / 8 * 7);
+        serve(&mut cores[1]);
+        cores[0].flush();
+        assert!(cores[0].has_room(CoreId(1)));
     }
 }
