@@ -204,8 +204,10 @@ impl Switching {
             return Err(failure);
         }
         let (mut awaited, mut earliest, mut latest) = (None, now.wall, (now.wall, map.switch.by));
+        let mut quietest = (now.mono, map.switch.by);
         for no in map.present().map(|member| member.no) {
             let (report, at) = self.reports.get(&no).copied().unwrap_or((SwitchReport::Working, self.stage_at));
+            quietest = quietest.min((at, no));
             match report {
                 _ if !alive.contains(&no) || at + SILENT_MS <= now.mono => return Err(SwitchFailure::Silent(no)),
                 SwitchReport::WrongClock => return Err(SwitchFailure::WrongClock(no)),
@@ -219,7 +221,8 @@ impl Switching {
         }
         let is_overdue = self.paused_at.is_some_and(|at| at + PAUSE_MS <= now.mono);
         match (awaited, stage) {
-            (Some((at, no)), _) if is_overdue && at + FRESH_MS <= now.mono => Err(SwitchFailure::Silent(no)),
+            // It may be ready itself, and owe the others its digests.
+            (Some(_), _) if is_overdue && quietest.0 + FRESH_MS <= now.mono => Err(SwitchFailure::Silent(quietest.1)),
             (Some((_, no)), SwitchStage::Pause) if is_overdue => Err(SwitchFailure::StillServing(no)),
             (Some((_, no)), SwitchStage::Seal) if is_overdue => Err(SwitchFailure::Unequal(no)),
             (Some(_), _) => Ok(None),
@@ -255,6 +258,18 @@ mod tests {
         switching.reports = [(NodeNo(1), (READY, mono)), (NodeNo(2), (READY, mono)), (NodeNo(3), third)].into();
         let alive = [1, 2, 3].map(NodeNo).into();
         switching.next_step(Now { mono, wall: WALL }, map, map.switch.stage.unwrap(), &alive)
+    }
+
+    #[test]
+    fn a_member_that_is_ready_and_falls_silent_is_named_instead_of_those_that_wait_for_it() {
+        let (map, mut switching) = (&stages()[3], Switching::default());
+        assert_eq!(map.switch.stage, Some(SwitchStage::Seal));
+        switching.on_map(Now { mono: 0, wall: WALL }, map, NodeNo(1));
+        let waiting = (SwitchReport::Working, PAUSE_MS);
+        switching.reports = [(NodeNo(1), waiting), (NodeNo(2), waiting), (NodeNo(3), (READY, 10))].into();
+        let alive = [1, 2, 3].map(NodeNo).into();
+        let step = switching.next_step(Now { mono: PAUSE_MS, wall: WALL }, map, SwitchStage::Seal, &alive);
+        assert_eq!(step, Err(SwitchFailure::Silent(NodeNo(3))));
     }
 
     #[test]
