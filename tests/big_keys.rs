@@ -126,3 +126,89 @@ fn clients_that_do_not_read_cannot_keep_views_for_ever() {
     until("half of them are closed", || (text(&ask(&mut other, "CLIENT LIST")).lines().count() <= 4).then_some(()));
     assert!(node.output().contains("reads a large collection slowly"));
 }
+
+/// The most memory that the process has ever had, in MiB.
+fn peak(node: &Node) -> usize {
+    node.peak_memory() >> 20
+}
+
+/// Its sets `{a}0` to `{a}3` fill most of its memory.
+fn crowded_node() -> (Node, Client) {
+    let node = Node::start(&["--cores", "1", "--maxmemory", "64mb", "--maxmemory-clients", "16mb"]);
+    let mut client = node.connect();
+    (0..4).for_each(|nth| fill(&mut client, "SADD", &format!("{{a}}{nth}"), (60_000, 200 + nth)));
+    (node, client)
+}
+
+#[test]
+fn a_result_without_room_is_refused_before_it_takes_the_memory() {
+    let (node, mut client) = crowded_node();
+    let (all, before) = ("{a}0 {a}1 {a}2 {a}3", peak(&node));
+    for line in ["SUNIONSTORE {a}to #", "SUNION #", "ZUNIONSTORE {a}to 4 #", "ZUNION 4 #"] {
+        let line = line.replace('#', all);
+        assert!(text(&ask(&mut client, &line)).starts_with("OOM the result needs"), "{line}");
+        send(&mut client, &["MULTI", &line, "EXEC"]);
+        let [.., done] = [(); 3].map(|()| client.receive());
+        // A transaction that would store too much does not begin.
+        let refusal = if line.contains("STORE") && done.is_error() { &done } else { &done.elements()[0] };
+        assert!(refusal.is_error() && text(refusal).contains("OOM "), "{line}: {refusal:?}");
+    }
+    assert!(peak(&node) - before < 30, "from {before} to {} MiB", peak(&node));
+    assert_eq!(ask(&mut client, "DBSIZE").integer(), 4);
+    assert_eq!(ask(&mut client, "SUNION {a}0 {a}0").elements().len(), 60_000);
+}
+
+#[test]
+fn a_transaction_does_not_pile_up_the_results_that_it_replaces() {
+    let node = Node::start(&["--cores", "1", "--maxmemory", "64mb"]);
+    let mut client = node.connect();
+    fill(&mut client, "SADD", "{a}set", (10_000, 500));
+    let before = peak(&node);
+    send(&mut client, &[&["MULTI"][..], &["SUNIONSTORE {a}to {a}set"; 30], &["EXEC"]].concat());
+    let [.., done] = [(); 32].map(|()| client.receive());
+    assert!(done.elements().iter().all(|reply| reply.integer() == 10_000));
+    assert!(peak(&node) - before < 50, "from {before} to {} MiB", peak(&node));
+}
+
+#[test]
+fn a_collection_that_fills_the_memory_shrinks_without_a_copy() {
+    for (add, remove, removed) in [
+        ("SADD", "SPOP key 20000", 20_000),
+        ("ZADD", "ZREMRANGEBYRANK key 0 19999", 20_000),
+        ("RPUSH", "LREM key 0 often", 56_000),
+    ] {
+        let node = Node::start(&["--cores", "1", "--maxmemory", "64mb"]);
+        let mut client = node.connect();
+        let (count, len) = if add == "ZADD" { (56_000, 450) } else { (56_000, 900) };
+        for first in (0..count).step_by(500) {
+            let words = (first..first + 500).flat_map(|number| match add {
+                "SADD" => vec![item(number, len)],
+                "ZADD" => vec![b"0".to_vec(), item(number, len)],
+                _ => vec![b"often".to_vec(), item(number, len)],
+            });
+            client.call(&[add.into(), b"key".to_vec()].into_iter().chain(words).collect::<Vec<Vec<u8>>>()).integer();
+        }
+        let (before, reply) = (peak(&node), ask(&mut client, remove));
+        assert_eq!(if add == "SADD" { reply.elements().len() as i64 } else { reply.integer() }, removed);
+        // The reply of SPOP has 18 MB.
+        assert!(add == "SADD" || peak(&node) - before < 10, "{remove}: from {before} to {} MiB", peak(&node));
+    }
+}
+
+#[test]
+fn the_long_commands_of_a_transaction_are_refused_after_a_bounded_amount_of_work() {
+    let node = node();
+    let mut client = node.connect();
+    client.call(&["SADD", "{a}set", "member"]);
+    client.call(&["HSET", "{a}hash", "f", &"v".repeat(1 << 20)]);
+    fill(&mut client, "RPUSH", "{a}list", (200_000, 1));
+    fill(&mut client, "RPUSH", "{a}short", (500, 1));
+    let fields = format!("HMGET {{a}}hash{}", " f".repeat(20));
+    for long in ["SRANDMEMBER {a}set -5000000", "LPOS {a}list none", "LREM {a}list 0 none", &fields] {
+        send(&mut client, &[&["MULTI"][..], &[long; 120], &["LREM {a}short 0 0", "SCARD {a}set", "EXEC"]].concat());
+        let [.., done] = [(); 124].map(|()| client.receive());
+        let [.., last, short_write, short_read] = done.elements() else { panic!("{done:?}") };
+        assert!(last.is_error() && text(last).contains("send it without MULTI"), "{long}: {last:?}");
+        assert!(!short_write.is_error() && short_read.integer() == 1);
+    }
+}

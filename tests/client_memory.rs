@@ -20,16 +20,9 @@ fn limited(cores: usize, more: &[&str]) -> Node {
     Node::start(&[&["--cores", &cores, "--maxmemory", "64mb", "--maxmemory-clients", "16mb"], more].concat())
 }
 
-/// The most memory that the process has ever had.
-fn peak(node: &Node) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("the node runs");
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
-    kib.map(|kib: usize| kib << 10).expect("VmHWM in /proc/<pid>/status")
-}
-
 #[track_caller]
 fn assert_bounded(node: &Node, before: usize) {
-    let grown = peak(node).saturating_sub(before);
+    let grown = node.peak_memory().saturating_sub(before);
     println!("grew by {} MiB", grown / MIB);
     assert!(grown <= MOST_GROWTH, "the node grew by {} MiB", grown / MIB);
 }
@@ -111,7 +104,7 @@ fn a_reply_that_is_too_large_is_refused_and_a_long_pipeline_is_served() {
         let node = limited(cores, &[]);
         let mut client = node.connect();
         fill(&mut client, 8, MIB);
-        let before = peak(&node);
+        let before = node.peak_memory();
         ask_for_too_much(&mut client);
         run_a_long_pipeline(&mut client);
         // Outside of a control group the allocator keeps large blocks for a while that another core has freed.
@@ -128,7 +121,7 @@ fn the_limit_holds_in_a_cluster() {
     }
     let mut client = cluster.nodes[0].connect();
     fill(&mut client, 8, MIB);
-    let before: Vec<usize> = cluster.nodes.iter().map(peak).collect();
+    let before: Vec<usize> = cluster.nodes.iter().map(Node::peak_memory).collect();
     ask_for_too_much(&mut client);
     run_a_long_pipeline(&mut client);
     for (node, before) in cluster.nodes.iter().zip(before) {
@@ -146,7 +139,7 @@ fn the_limit_holds_for_values_on_disk() {
         Node::start(&[&["--backend", "tiered", "--dir", path, "--shards", "32", "--cores", "2"], &memory[..]].concat());
     let mut client = node.connect();
     fill(&mut client, 200, MIB);
-    let before = peak(&node);
+    let before = node.peak_memory();
     let names: Vec<String> = (0..200).map(|n| format!("big{n}")).collect();
     assert_refused(&client.call(&words(&format!("MGET {}", names.join(" ")))));
     client.send_raw(&names.iter().flat_map(|name| encode(&["GET", name])).collect::<Vec<u8>>());
@@ -172,7 +165,7 @@ fn clients_that_stall_are_closed_and_others_are_served() {
         let mut node = limited(2, &[]);
         let mut good = node.connect();
         fill(&mut good, 1, 4 * MIB);
-        let before = peak(&node);
+        let before = node.peak_memory();
         let hogs: Vec<Client> = (0..60).map(|_| node.connect()).collect();
         std::thread::scope(|scope| {
             // The node may close a connection before all is written.
@@ -206,7 +199,7 @@ fn clients_that_stall_are_closed_and_others_are_served() {
 fn a_request_that_is_too_large_is_skipped_and_its_connection_goes_on() {
     let node = limited(2, &[]);
     let mut client = node.connect();
-    let before = peak(&node);
+    let before = node.peak_memory();
     let long_value = encode(&[b"SET".to_vec(), b"k".to_vec(), value(0, 15 * MIB), b"NX".to_vec()]);
     let pairs = |count: usize, len: usize| {
         let pair = encode(&[b"k".to_vec(), value(0, len)]).split_off(4);
@@ -267,7 +260,7 @@ fn keys_are_listed_in_parts_or_not_at_all() {
 fn clients_that_read_take_turns() {
     let node = limited(2, &[]);
     fill(&mut node.connect(), 8, 2 * MIB);
-    let before = peak(&node);
+    let before = node.peak_memory();
     std::thread::scope(|scope| {
         for n in 0..24 {
             let mut client = node.connect();
@@ -372,7 +365,7 @@ fn short_replies_add_up_in_a_transaction() {
 fn users_and_their_compiled_patterns_are_bounded() {
     let node = limited(1, &[]);
     let mut client = node.connect();
-    let before = peak(&node);
+    let before = node.peak_memory();
     let mut set = |name: usize, patterns: usize, pattern: &str| {
         let rules: String = (0..patterns).map(|n| format!(" ~{n}{pattern}")).collect();
         client.call(&words(&format!("ACL SETUSER u{name}{rules}")))
@@ -384,7 +377,7 @@ fn users_and_their_compiled_patterns_are_bounded() {
         assert_eq!(replies[0], Reply::ok());
         (0..30).for_each(|name| _ = node.connect().call(&words(&format!("ACL DELUSER u{name}"))));
     }
-    let grown = peak(&node) - before;
+    let grown = node.peak_memory() - before;
     assert!(grown < 2 * LIMIT, "the node grew by {} MiB", grown / MIB);
 }
 
@@ -407,7 +400,7 @@ fn idle_clients_keep_no_buffers() {
     let node = limited(2, &[]);
     let mut clients: Vec<Client> = (0..1000).map(|_| node.connect()).collect();
     fill(&mut clients[0], 1, 200_000);
-    let before = peak(&node);
+    let before = node.peak_memory();
     for client in &mut clients {
         (0..2).for_each(|_| assert_eq!(client.call(&["GET", "big0"]).bytes().len(), 200_000));
     }

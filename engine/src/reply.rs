@@ -8,6 +8,11 @@
 
 use std::sync::{Mutex, PoisonError};
 
+/// The error for a command that may not [spend](Reply::spend) more.
+#[doc(hidden)]
+pub const TOO_MANY_STEPS: &str = "ERR this command, with those before it in its transaction, would work on more than 8 \
+     million elements while other clients wait; it has changed nothing: send it without MULTI, or ask for less";
+
 /// Writes the next part of a reply, a hundred elements or so. Returns whether there is more.
 pub(crate) type ReplyParts = Box<dyn FnMut(&mut dyn Reply) -> bool + Send>;
 
@@ -102,6 +107,12 @@ pub trait Reply {
     #[doc(hidden)]
     fn pressure(&self) -> ReplyPressure {
         ReplyPressure::None
+    }
+
+    /// Counts steps of work that holds the core, each of a hundred elements or so. Returns whether more is allowed.
+    #[doc(hidden)]
+    fn spend(&mut self, _steps: usize) -> bool {
+        true
     }
 
     /// Takes the rest of the reply to write it later, or gives it back.

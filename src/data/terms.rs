@@ -4,17 +4,23 @@
 //! data that was stored, so it goes on. Where the client's connection can take it, the rest of a long reply is not
 //! written at all, but left as a [`LongReply`].
 //!
+//! Otherwise the work holds the core. The replies to a client's transaction, or a single one, get [`MOST_STEPS`] of it.
+//!
 //! Not here: replies about strings ([`crate::data::room`]), and sending the rest (`clients/connections/long.rs`).
 
 use std::sync::Arc;
 
-use gridkv_engine::reply::{LongReply, Reply, ReplyPressure};
+use gridkv_engine::reply::{LongReply, Reply, ReplyPressure, TOO_MANY_STEPS};
 use gridkv_net::budget::{ClientBudget, MemoryNeed, Reservation, Urgency};
 
 /// So many bytes are written in one piece, and without a grant: a core writes one reply at a time.
 pub(crate) const PIECE: usize = 64 << 10;
 /// Bytes of a part besides its value, about.
 const FRAMING: usize = 12;
+/// Steps of 128 elements: a second or two.
+const MOST_STEPS: usize = 1 << 16;
+/// So many bytes of a reply that is refused count as a step.
+const WASTED_PER_STEP: usize = 16 << 10;
 
 /// See the file's head. By default a reply is written whole, however long.
 #[derive(Default)]
@@ -23,6 +29,7 @@ pub(crate) struct ReplyTerms<'a> {
     takes_rest: bool,
     /// Of all replies under these terms.
     written: usize,
+    steps: usize,
     granted: Reservation,
     pub(crate) rest: Option<LongReply>,
 }
@@ -45,17 +52,27 @@ impl<'a> ReplyTerms<'a> {
         write: impl FnOnce(&mut dyn Reply) -> T,
     ) -> Result<T, String> {
         let before = self.written;
-        let mut reply = ReplyOnTerms { out, terms: self, may_fail, refusal: None };
+        let mut reply = ReplyOnTerms { out, terms: self, start: before, may_fail, refusal: None };
         let result = write(&mut reply);
         let Some(refusal) = reply.refusal else { return Ok(result) };
+        self.steps += (self.written - before) / WASTED_PER_STEP;
         (self.written, self.rest) = (before, None);
+        if let Some(budget) = self.budget.filter(|_| self.granted.bytes() > before) {
+            budget.count(&mut self.granted, before);
+        }
         Err(refusal)
+    }
+
+    fn is_spent(&self) -> bool {
+        self.budget.is_some() && self.steps > MOST_STEPS
     }
 }
 
 struct ReplyOnTerms<'a, 'b> {
     out: &'a mut dyn Reply,
     terms: &'a mut ReplyTerms<'b>,
+    /// What earlier replies have written.
+    start: usize,
     may_fail: bool,
     refusal: Option<String>,
 }
@@ -71,6 +88,10 @@ impl ReplyOnTerms<'_, '_> {
 
     #[cold]
     fn make_room(&mut self, bytes: usize) -> bool {
+        // A short reply may cross the end of its grant, too.
+        if self.terms.written - self.start > PIECE {
+            self.spend(0);
+        }
         let ReplyTerms { budget: Some(budget), written, granted, .. } = self.terms else { return true };
         let missing = *written - granted.bytes();
         let need = if bytes > *written / 2 { MemoryNeed::of_value(missing) } else { MemoryNeed::of(missing) };
@@ -132,6 +153,13 @@ impl Reply for ReplyOnTerms<'_, '_> {
             None if self.terms.written > PIECE => ReplyPressure::Enough,
             None => ReplyPressure::None,
         }
+    }
+    fn spend(&mut self, steps: usize) -> bool {
+        self.terms.steps += steps;
+        if self.may_fail && self.terms.is_spent() {
+            self.refusal.get_or_insert_with(|| TOO_MANY_STEPS.to_owned());
+        }
+        !self.terms.is_spent()
     }
     fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
         if self.terms.takes_rest { self.terms.rest.replace(rest) } else { Some(rest) }

@@ -4,7 +4,8 @@
 //! not count: the memory for clients limits them. The lengths of values are followed from command to command, as
 //! bounds, because a command may fail or have a condition.
 //!
-//! Not here: pipelines, which are interrupted instead ([`crate::data::pace`]).
+//! Not here: pipelines, which are interrupted instead ([`crate::data::pace`]), and work on the elements of collections,
+//! which is counted while it is done ([`crate::data::terms`]).
 
 use std::collections::HashMap;
 
@@ -84,7 +85,9 @@ struct Forecast<'s, 'k> {
 impl<'k> Forecast<'_, 'k> {
     fn length(&mut self, key: &'k [u8]) -> &mut LengthBounds {
         self.lengths.entry(key).or_insert_with(|| {
-            let len = room::length(self.store, self.now, self.store.locate(key), key);
+            let hash = self.store.locate(key);
+            // A log gets all of a collection that is renamed or copied.
+            let len = room::length(self.store, self.now, hash, key).max(self.store.logged_bytes(hash, key));
             LengthBounds { least: len, most: len }
         })
     }

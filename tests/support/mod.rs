@@ -224,6 +224,13 @@ impl Node {
         self.child.id()
     }
 
+    /// The most memory that the process has ever had.
+    pub fn peak_memory(&self) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the node runs");
+        let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
+        kib.map(|kib: usize| kib << 10).expect("VmHWM in /proc/<pid>/status")
+    }
+
     /// A new RESP connection.
     pub fn connect(&self) -> resp::Client {
         resp::Client::connect(self.resp)

@@ -112,6 +112,12 @@ impl CollectionDraft {
         self.collection.view()
     }
 
+    /// Its memory, and that of the copy which a log makes of its edits.
+    #[inline]
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.view().memory_bytes() + 2 * self.change.len()
+    }
+
     /// Ends the editing.
     pub fn into_collection(self) -> Collection {
         self.collection

@@ -27,12 +27,15 @@ pub(super) fn dump(ctx: &mut CommandContext<'_>) {
         if let Some(kind) = ctx.store.kind_of(hash, key, ctx.now)
             && let Some(frozen) = ctx.store.collection(key, kind, ctx.now)?.map(|view| view.freeze())
         {
+            let mut room = ctx.store.result_room();
             return long::compute(ctx, frozen.view().len(), async move {
+                room.hold(frozen.view().memory_bytes())?;
                 let payload = dump_collection(frozen.view()).await;
-                Ok::<ReplyParts, _>(Box::new(move |out| {
+                let reply: ReplyParts = Box::new(move |out| {
                     out.bulk(&payload);
                     false
-                }))
+                });
+                Ok(long::keeping(room, reply))
             });
         }
         match ctx.store.get(hash, key, ctx.now) {

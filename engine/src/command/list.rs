@@ -7,13 +7,13 @@ use std::ops::Range;
 
 use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, WorkMeter};
+use super::long::{self, ResultRoom, STEP, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::List;
 use crate::collection::{CollectionDraft, CollectionView};
 use crate::database::Database;
 use crate::reply::Reply;
-use crate::store::Growth;
+use crate::store::{Growth, StoreError};
 use ListEnd::{Left, Right};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +48,33 @@ impl ListEnd {
         list.at(self.ranks(list, 1).start).map(|item| item.name)
     }
 
-    /// All items with their ranks, from this end on.
-    fn walk(self, list: CollectionView<'_>) -> impl Iterator<Item = (usize, &[u8])> {
-        let mut items = list.iter().enumerate();
-        std::iter::from_fn(move || {
-            let (rank, item) = if self == Left { items.next() } else { items.next_back() }?;
-            Some((rank, item.name))
+    /// The items with their ranks, from this end on, without the first `skipped`.
+    fn walk(self, list: CollectionView<'_>, skipped: usize) -> impl Iterator<Item = (usize, &[u8])> {
+        let mut ranks = if self == Left { skipped..list.len() } else { 0..list.len() - skipped };
+        let mut items = list.range(ranks.clone());
+        std::iter::from_fn(move || match self {
+            Left => Some((ranks.next()?, items.next()?.name)),
+            Right => Some((ranks.next_back()?, items.next_back()?.name)),
         })
+    }
+
+    /// Removes the first `most` items that equal `wanted`. Returns their number.
+    async fn remove(self, list: &mut CollectionDraft, wanted: &[u8], most: usize) -> Result<usize, StoreError> {
+        let (mut removed, mut kept, mut meter) = (0, 0, WorkMeter::default());
+        loop {
+            let (len, matches) = (list.view().len(), 0..STEP.min(most - removed));
+            let ranks = search(self.walk(list.view(), kept), wanted, matches, &mut ResultRoom::default()).await?;
+            for (nth, &rank) in ranks.iter().enumerate() {
+                let rank = if self == Left { rank - nth } else { rank };
+                list.cut(rank..rank + 1);
+                kept = if self == Left { rank } else { len - 1 - rank - nth };
+                meter.tick().await;
+            }
+            removed += ranks.len();
+            if ranks.len() < STEP || removed == most {
+                return Ok(removed);
+            }
+        }
     }
 
     #[inline]
@@ -266,7 +286,7 @@ pub(super) fn linsert(ctx: &mut CommandContext<'_>) {
         };
         let (pivot, new) = (ctx.args[3].to_vec(), ctx.args[4].to_vec());
         long::compute_and_store(ctx, list.view().len(), key, async move {
-            let found = search(Left.walk(list.view()), &pivot, 0..1).await;
+            let found = search(Left.walk(list.view(), 0), &pivot, 0..1, &mut ResultRoom::default()).await?;
             let len = found.first().map_or(-1, |rank| {
                 list.insert(rank + usize::from(side == Right), &new);
                 list.view().len() as i64
@@ -281,11 +301,13 @@ async fn search<'a>(
     items: impl Iterator<Item = (usize, &'a [u8])>,
     wanted: &[u8],
     matches: Range<usize>,
-) -> Vec<usize> {
+    room: &mut ResultRoom,
+) -> Result<Vec<usize>, StoreError> {
     let (mut ranks, mut seen, mut meter) = (Vec::new(), 0, WorkMeter::default());
     for (rank, item) in items {
         if item == wanted {
             ranks.extend((seen >= matches.start).then_some(rank));
+            room.hold(size_of_val(&ranks[..]))?;
             seen += 1;
             if seen == matches.end {
                 break;
@@ -293,7 +315,7 @@ async fn search<'a>(
         }
         meter.tick().await;
     }
-    ranks
+    Ok(ranks)
 }
 
 /// `LREM key count item`
@@ -301,18 +323,18 @@ pub(super) fn lrem(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, count, wanted) = (ctx.args[1], signed_count(ctx.args[2])?, ctx.args[3].to_vec());
         let (end, most) = (ListEnd::of_sign(count), or_all(count.unsigned_abs() as usize));
+        let Some(room) = ctx.store.room_for_edits(key, most) else {
+            let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+            ctx.out.integer(long::without_pause(end.remove(&mut list, &wanted, most))? as i64);
+            return Ok(());
+        };
         let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
             ctx.out.integer(0);
             return Ok(());
         };
         long::compute_and_store(ctx, list.view().len(), key, async move {
-            let (ranks, mut meter) = (search(end.walk(list.view()), &wanted, 0..most).await, WorkMeter::default());
-            for (removed, &rank) in ranks.iter().enumerate() {
-                let rank = if end == Left { rank - removed } else { rank };
-                list.cut(rank..rank + 1);
-                meter.tick().await;
-            }
-            Ok((list, long::integer(ranks.len() as i64)))
+            let removed = end.remove(&mut list, &wanted, most).await?;
+            Ok((list, long::keeping(room, long::integer(removed as i64))))
         })
     });
 }
@@ -343,12 +365,13 @@ pub(super) fn lpos(ctx: &mut CommandContext<'_>) {
             return Ok(());
         };
         let (end, skipped, wanted) = (ListEnd::of_sign(first), first.unsigned_abs() as usize - 1, ctx.args[2].to_vec());
-        let matches = skipped..skipped.saturating_add(count.unwrap_or(1));
+        let (matches, mut room) = (skipped..skipped.saturating_add(count.unwrap_or(1)), ctx.store.result_room());
         long::compute(ctx, list.view().len().min(most_read), async move {
-            let ranks = search(end.walk(list.view()).take(most_read), &wanted, matches).await;
-            Ok(elements::parts_of(ranks.len(), header, move |step, out| {
+            let ranks = search(end.walk(list.view(), 0).take(most_read), &wanted, matches, &mut room).await?;
+            let parts = elements::parts_of(ranks.len(), header, move |step, out| {
                 ranks[step].iter().for_each(|rank| out.integer(*rank as i64));
-            }))
+            });
+            Ok(long::keeping(room, parts))
         })
     });
 }

@@ -1,14 +1,15 @@
 //! Commands whose work grows with a collection. They work on frozen views, in a form that can pause.
 //!
 //! A read leaves the rest of its work to its client's connection, as a [`LongReply`]. A write is computed before it
-//! runs (`store/collections/prepared.rs`). Where neither is possible, as in a transaction, the work is done at once.
+//! runs (`store/collections/prepared.rs`). Where neither is possible, as in a transaction, the work is done at once,
+//! as far as the receiver of the reply [allows](Reply::spend).
 //!
 //! The functions here are the last thing that a command calls: it writes nothing after them.
 
 use std::hash::Hash;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 use xxhash_rust::xxh3::Xxh3;
@@ -20,7 +21,8 @@ use super::{CommandContext, Flags, Spec, resolve};
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionView, Element};
 pub(super) use crate::reply::ReplyParts;
-use crate::reply::{Discard, LongReply, Reply, ReplyPressure};
+use crate::reply::{Discard, LongReply, Reply, ReplyPressure, TOO_MANY_STEPS};
+pub(super) use crate::store::ResultRoom;
 use crate::store::Store;
 pub(super) use crate::work::{STEP, WorkMeter, without_pause};
 
@@ -30,12 +32,21 @@ pub(super) const SHORT_WORK: usize = 1024;
 const STEP_BYTES: usize = 64 << 10;
 /// What an element of a result takes, about.
 const ELEMENT_BYTES: usize = 64;
+pub(super) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(TOO_MANY_STEPS);
 
 /// A reply that is one number.
 pub(super) fn integer(number: i64) -> ReplyParts {
     Box::new(move |out| {
         out.integer(number);
         false
+    })
+}
+
+/// The same reply, which keeps the room of its result until it is written.
+pub(super) fn keeping(room: ResultRoom, mut parts: ReplyParts) -> ReplyParts {
+    Box::new(move |out| {
+        let _kept = &room;
+        parts(out)
     })
 }
 
@@ -79,7 +90,9 @@ fn write_elements(
 
 fn leave_rest(out: &mut dyn Reply, rest: LongReply) {
     if let Some(mut rest) = out.take_rest(rest) {
-        while out.pressure() != ReplyPressure::Refused && rest.write_next(out) {}
+        while out.pressure() != ReplyPressure::Refused && rest.write_next(out) {
+            out.spend(1);
+        }
     }
 }
 
@@ -103,7 +116,9 @@ pub(super) fn compute(
         return result.map(|parts| reply_parts(ctx.out, elements, parts));
     }
     let parts = move |out: &mut dyn Reply| {
-        computed = computed.take().or_else(|| advance(work.as_mut(), 1));
+        if computed.is_none() {
+            computed = if out.spend(0) { advance(work.as_mut(), 1) } else { Some(Err(TOO_MUCH_WORK)) };
+        }
         match &mut computed {
             None => true,
             Some(Ok(parts)) => parts(out),
@@ -144,11 +159,29 @@ pub(super) fn compute_and_store_until(
     }
     let spec = ctx.store.is_preparing().then(|| resolve(ctx.args).ok()).flatten();
     let name = spec.map(|spec| spec.name_of_write(ctx.args, ctx.store, ctx.now));
-    let result = name.and_then(|name| ctx.store.take_prepared(name)).unwrap_or_else(|| without_pause(work));
+    let result = match name.and_then(|name| ctx.store.take_prepared(name)) {
+        Some(result) => result,
+        None => at_once(ctx, work)?,
+    };
     let (draft, parts) = result.map_err(CommandFailure::Message)?;
     ctx.store.install(key, draft, expires_at, ctx.now)?;
     reply_parts(ctx.out, elements, parts);
     Ok(())
+}
+
+/// Runs a computation without a pause. A short one is never refused.
+pub(super) fn at_once<T>(ctx: &mut CommandContext<'_>, work: impl Future<Output = T>) -> Result<T, CommandFailure> {
+    let mut work = pin!(work);
+    if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {
+        return Ok(result);
+    }
+    ctx.store.free_dropped_trees();
+    while ctx.out.spend(1) {
+        if let Some(result) = advance(work.as_mut(), 1) {
+            return Ok(result);
+        }
+    }
+    Err(TOO_MUCH_WORK)
 }
 
 /// The result, if the computation ends within so many steps.

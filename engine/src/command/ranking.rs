@@ -27,6 +27,11 @@ impl<K: Ord> ElementRanking<K> {
         ElementRanking { heap: BinaryHeap::with_capacity(wanted), added: 0, wanted, is_descending }
     }
 
+    /// Its memory, with that of the ranks which [`ElementRanking::finish`] makes.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.heap.len() * (size_of::<(DirectedKey<K>, u32, u32)>() + size_of::<usize>())
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.heap.len() == self.wanted
     }

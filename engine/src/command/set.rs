@@ -2,12 +2,12 @@
 
 use super::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, SHORT_WORK, WorkMeter};
+use super::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::Set;
 use crate::collection::{Collection, CollectionDraft, CollectionView, Element, PutOutcome};
 use crate::hot::splitmix;
-use crate::store::Growth;
+use crate::store::{Growth, StoreError};
 
 /// `SADD key member...`
 pub(super) fn sadd(ctx: &mut CommandContext<'_>) {
@@ -106,8 +106,9 @@ pub(super) fn spop(ctx: &mut CommandContext<'_>) {
         let (key, most, mut seed) = (ctx.args[1], count.unwrap_or(1), ctx.store.draw());
         if most > SHORT_WORK
             && let Some(set) = ctx.store.draft_of(key, Set, ctx.now)?
+            && let Some(room) = ctx.store.room_for_edits(key, if most < set.view().len() { most } else { 0 })
         {
-            return pop_many(ctx, set, most, seed);
+            return pop_many(ctx, (set, room), most, seed);
         }
         let mut set = ctx.store.write_collection(key, Set, Growth::NONE, ctx.now)?;
         match count {
@@ -128,7 +129,7 @@ pub(super) fn spop(ctx: &mut CommandContext<'_>) {
 
 fn pop_many(
     ctx: &mut CommandContext<'_>,
-    mut set: CollectionDraft,
+    (mut set, room): (CollectionDraft, ResultRoom),
     count: usize,
     seed: u64,
 ) -> Result<(), CommandFailure> {
@@ -155,7 +156,7 @@ fn pop_many(
                 step.for_each(|nth| out.bulk(popped(&before, seed, nth)));
             },
         );
-        Ok((set, reply))
+        Ok((set, long::keeping(room, reply)))
     })
 }
 
@@ -217,12 +218,15 @@ impl SetOperands {
         }
     }
 
-    async fn fill(&self, result: &mut CollectionDraft) {
+    async fn fill(&self, result: &mut CollectionDraft, room: &mut ResultRoom) -> Result<(), StoreError> {
+        let mut held = Ok(());
         let put = |member: Element<'_>| {
             result.put(member);
-            true
+            held = room.hold(result.held_bytes());
+            held.is_ok()
         };
         self.show(put).await;
+        held
     }
 }
 
@@ -245,9 +249,10 @@ fn combine(ctx: &mut CommandContext<'_>, operation: SetOperation) {
     or_error(ctx, |ctx| {
         let operands = SetOperands::read(ctx, operation, &ctx.args[1..])?;
         let mut result = CollectionDraft::new(Collection::new(Set, ctx.store.keyspace().seed));
+        let mut room = ctx.store.result_room();
         long::compute(ctx, operands.work(), async move {
-            operands.fill(&mut result).await;
-            Ok(elements::whole(result.into_collection(), |out, len| out.set(len), write_name))
+            operands.fill(&mut result, &mut room).await?;
+            Ok(long::keeping(room, elements::whole(result.into_collection(), |out, len| out.set(len), write_name)))
         })
     });
 }
@@ -270,9 +275,9 @@ pub(super) fn sdiffstore(ctx: &mut CommandContext<'_>) {
 fn combine_and_store(ctx: &mut CommandContext<'_>, operation: SetOperation) {
     or_error(ctx, |ctx| {
         let (target, operands) = (ctx.args[1], SetOperands::read(ctx, operation, &ctx.args[2..])?);
-        let mut result = ctx.store.new_draft(target, Set);
+        let (mut result, mut room) = (ctx.store.new_draft(target, Set), ctx.store.result_room());
         long::compute_and_store(ctx, operands.work(), target, async move {
-            operands.fill(&mut result).await;
+            operands.fill(&mut result, &mut room).await?;
             let len = result.view().len();
             Ok((result, long::integer(len as i64)))
         })

@@ -9,7 +9,7 @@ use std::ops::Range;
 use super::CommandContext;
 use super::elements::{bulk_or_null, integer, parts_of};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, WorkMeter};
+use super::long::{self, ResultRoom, SHORT_WORK, STEP, TOO_MUCH_WORK, WorkMeter};
 use super::number::parse_double;
 use super::ranking::ElementRanking;
 use super::sorted_set::is;
@@ -62,6 +62,7 @@ fn locate_in(home: ShardId, store: &Store, key: &[u8]) -> Result<KeyHash, Comman
 struct FetchedValues {
     bytes: Vec<u8>,
     places: Vec<Option<Range<usize>>>,
+    room: ResultRoom,
 }
 
 impl FetchedValues {
@@ -72,7 +73,8 @@ impl FetchedValues {
         elements: impl Iterator<Item = Element<'e>>,
         patterns: &[SortPattern<'_>],
     ) -> Result<FetchedValues, CommandFailure> {
-        let (mut all, mut spent, database) = (FetchedValues::default(), 0, Database::of(ctx.args[1]).0);
+        let mut all = FetchedValues { room: ctx.store.result_room(), ..FetchedValues::default() };
+        let (mut spent, database) = (0, Database::of(ctx.args[1]).0);
         for (element, pattern) in elements.flat_map(|element| patterns.iter().map(move |pattern| (element, pattern))) {
             let value = match *pattern {
                 SortPattern::Itself => Some(element.name),
@@ -89,6 +91,10 @@ impl FetchedValues {
             }
             all.places.push(value.map(|value| all.bytes.len()..all.bytes.len() + value.len()));
             all.bytes.extend_from_slice(value.unwrap_or_default());
+            all.room.hold(all.bytes.len() + size_of_val(&all.places[..]))?;
+            if all.places.len() > SHORT_WORK && all.places.len().is_multiple_of(STEP) && !ctx.out.spend(1) {
+                return Err(TOO_MUCH_WORK);
+            }
         }
         Ok(all)
     }
@@ -130,9 +136,10 @@ struct SortOrder {
 }
 
 impl SortOrder {
-    async fn ranks(self, source: &Collection) -> Result<Vec<usize>, CommandFailure> {
+    async fn ranks(self, source: &Collection, room: &mut ResultRoom) -> Result<Vec<usize>, CommandFailure> {
         let (source, mut meter) = (source.view(), WorkMeter::default());
         if self.keeps_order {
+            room.hold(self.limit.len() * size_of::<usize>())?;
             let mut ranks = Vec::with_capacity(self.limit.len());
             for nth in self.limit {
                 ranks.push(if self.is_descending && source.kind() != Set { source.len() - 1 - nth } else { nth });
@@ -145,6 +152,7 @@ impl SortOrder {
             let weight = self.weights.as_ref().map_or(Some(element.name), |weights| weights.get(rank));
             let key = if self.compares_bytes { (0, weight) } else { (numeric(weight)?, Some(element.name)) };
             ranking.add(key, rank);
+            room.hold(ranking.held_bytes())?;
             meter.tick().await;
         }
         Ok(ranking.finish(self.limit.start).await)
@@ -160,21 +168,21 @@ fn numeric(weight: Option<&[u8]>) -> Result<i64, CommandFailure> {
 
 #[derive(Debug)]
 enum SortResult {
-    Elements(Collection, Vec<usize>),
+    Elements { source: Collection, ranks: Vec<usize>, _room: ResultRoom },
     Values(FetchedValues),
 }
 
 impl SortResult {
     fn len(&self) -> usize {
         match self {
-            SortResult::Elements(_, ranks) => ranks.len(),
+            SortResult::Elements { ranks, .. } => ranks.len(),
             SortResult::Values(values) => values.places.len(),
         }
     }
 
     fn get(&self, nth: usize) -> Option<&[u8]> {
         match self {
-            SortResult::Elements(source, ranks) => source.view().at(ranks[nth]).map(|element| element.name),
+            SortResult::Elements { source, ranks, .. } => source.view().at(ranks[nth]).map(|element| element.name),
             SortResult::Values(values) => values.get(nth),
         }
     }
@@ -223,14 +231,16 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
     } else if let Some(by) = by.filter(|_| !order.keeps_order) {
         order.weights = Some(FetchedValues::new(ctx, home, source.view().iter(), &[by])?);
     }
+    let mut room = ctx.store.result_room();
     if gets.is_empty() {
         let work = if order.keeps_order { order.limit.len() } else { len };
         return deliver(ctx, work, target, async move {
-            let ranks = order.ranks(&source).await?;
-            Ok(SortResult::Elements(source, ranks))
+            let ranks = order.ranks(&source, &mut room).await?;
+            Ok(SortResult::Elements { source, ranks, _room: room })
         });
     }
-    let sorted = long::without_pause(order.ranks(&source))?.into_iter().filter_map(|rank| source.view().at(rank));
+    let ranks = long::at_once(ctx, order.ranks(&source, &mut room))??;
+    let sorted = ranks.into_iter().filter_map(|rank| source.view().at(rank));
     let result = SortResult::Values(FetchedValues::new(ctx, home, sorted, &gets)?);
     deliver(ctx, result.len(), target, async move { Ok(result) })
 }
@@ -253,10 +263,12 @@ fn deliver(
         });
     };
     let (mut draft, mut meter) = (ctx.store.new_draft(target, List), WorkMeter::default());
+    let mut room = ctx.store.result_room();
     long::compute_and_store(ctx, work, target, async move {
         let result = result.await?;
         for nth in 0..result.len() {
             draft.put(Element::plain(result.get(nth).unwrap_or_default()));
+            room.hold(draft.held_bytes())?;
             meter.tick().await;
         }
         Ok((draft, long::integer(result.len() as i64)))

@@ -75,6 +75,7 @@ use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use books::{Graves, Shard, grave_bytes};
 use collections::PreparedWrites;
+pub(crate) use collections::ResultRoom;
 use databases::OtherDatabases;
 use eviction::Eviction;
 use expiry::{is_live, lives};

@@ -8,11 +8,14 @@
 //! | evicts | at least its *fair share*: its trees, and its part of what all trees leave. More only while plenty is free |
 //!
 //! A core can evict only its own keys. The fair share lets it take memory back from one that has borrowed it.
+//!
+//! The pool also counts the results of commands, which `collections/results.rs` limits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use super::Store;
+use super::collections::ResultLimit;
 use crate::backend::BackendDispatch;
 use crate::evict::EvictionPolicy;
 
@@ -28,6 +31,20 @@ const RESERVE: i64 = 16;
 pub struct MemoryPool {
     all: AtomicI64,
     trees: AtomicI64,
+    results: AtomicI64,
+}
+
+impl MemoryPool {
+    /// Adds to the bytes of results, unless they and the data would take more than `most`.
+    pub(super) fn grant_to_result(&self, bytes: usize, most: i64) -> bool {
+        let room = most - self.all.load(Relaxed);
+        let add = |sum: i64| sum.checked_add_unsigned(bytes as u64).filter(|sum| *sum <= room);
+        self.results.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    pub(super) fn return_from_result(&self, bytes: usize) {
+        self.results.fetch_sub(bytes as i64, Relaxed);
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,6 +60,7 @@ pub(super) struct PoolMember {
     pool: Arc<MemoryPool>,
     cores: i64,
     told: PoolUse,
+    pub(super) results: Arc<ResultLimit>,
 }
 
 impl PoolMember {
@@ -74,9 +92,15 @@ impl Drop for PoolMember {
 impl Store {
     /// Makes [`Store::max_memory`] this store's part of a limit that so many stores share.
     pub fn join_pool(&mut self, pool: &Arc<MemoryPool>, cores: usize) {
-        let member = || PoolMember { pool: pool.clone(), cores: cores as i64, told: PoolUse::default() };
-        self.pool = (cores > 1 && self.config.max_memory > 0).then(|| self.pool.take().unwrap_or_else(member));
+        let (cores, told) = (cores as i64, self.pool.as_mut().map(|member| std::mem::take(&mut member.told)));
+        let results = Arc::new(ResultLimit::new(pool.clone(), self.even_share() * cores));
+        let member = PoolMember { pool: pool.clone(), cores, told: told.unwrap_or_default(), results };
+        self.pool = (self.config.max_memory > 0).then_some(member);
         self.draw_on_pool(0);
+    }
+
+    fn even_share(&self) -> i64 {
+        self.config.max_memory.min(1 << 48) as i64
     }
 
     /// Tells the pool this store's use, and takes over what the others have told. Call it in each turn.
@@ -91,8 +115,8 @@ impl Store {
     /// The same before a write of so many bytes.
     pub(super) fn draw_on_pool(&mut self, wanted: usize) {
         let (all, evicts) = (self.memory_bytes() as i64, self.config.eviction != EvictionPolicy::NoEviction);
+        let even = self.even_share();
         let (Some(member), BackendDispatch::InMemory(tables)) = (&mut self.pool, &self.backend) else { return };
-        let even = self.config.max_memory.min(1 << 48) as i64;
         let own = PoolUse { all, trees: tables.large.bytes as i64 };
         // Only this core can free the tables that it has cleared, and the others must not wait for that.
         let shown = PoolUse { all: if tables.is_dropping() { all.min(even + own.trees) } else { all }, ..own };
@@ -102,7 +126,8 @@ impl Store {
         }
         let limit = member.limit(own, even, wanted as i64, evicts || tables.is_tiered());
         // Leaderless replicas rely on equal limits.
-        let pooled = (!self.config.keep_tombstones && !self.is_leaderless).then_some(limit.max(1) as u64);
+        let is_pooled = member.cores > 1 && !self.config.keep_tombstones && !self.is_leaderless;
+        let pooled = is_pooled.then_some(limit.max(1) as u64);
         if std::mem::replace(&mut self.bounds.pooled, pooled) != pooled {
             self.derive_limits();
         }

@@ -8,7 +8,7 @@ use crate::collection::CollectionKind::SortedSet;
 use crate::collection::{Collection, CollectionView, Element};
 use crate::command::elements::{integer, parts_of};
 use crate::command::failure::{CommandFailure, or_error};
-use crate::command::long::{self, WorkMeter};
+use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::{parse_double, parse_i64};
 use crate::command::ranking::ElementRanking;
 use crate::command::sorted_set::is;
@@ -165,8 +165,13 @@ impl GeoQuery {
     }
 
     /// The ranks of the result, in its order, among those of some cells.
-    async fn find(&self, set: CollectionView<'_>, cells: Vec<Range<usize>>) -> Vec<usize> {
-        let Some(area) = &self.area else { return Vec::new() };
+    async fn find(
+        &self,
+        set: CollectionView<'_>,
+        cells: Vec<Range<usize>>,
+        room: &mut ResultRoom,
+    ) -> Result<Vec<usize>, CommandFailure> {
+        let Some(area) = &self.area else { return Ok(Vec::new()) };
         let is_sorted = self.is_descending.is_some() || self.count.is_some() && !self.takes_any;
         let wanted = self.count.unwrap_or(usize::MAX).min(cells.iter().map(Range::len).sum());
         let (mut found, mut meter) =
@@ -179,13 +184,14 @@ impl GeoQuery {
                 if let Some(distance) = area.distance_inside(self.centre, GeoPoint::of_score(member.score())) {
                     // The bits of numbers that are not negative ascend with them.
                     found.add(if is_sorted { distance.to_bits() } else { 0 }, rank);
+                    room.hold(found.held_bytes())?;
                 }
                 for _ in 0..area.cost() {
                     meter.tick().await;
                 }
             }
         }
-        found.finish(0).await
+        Ok(found.finish(0).await)
     }
 
     fn write(&self, member: Element<'_>, out: &mut dyn Reply) {
@@ -213,24 +219,27 @@ fn run(ctx: &mut CommandContext<'_>, form: GeoForm, may_store: bool) -> Result<(
     let cover = query.area.iter().flat_map(|area| area.cover(query.centre));
     let cells: Vec<_> = cover.map(|scores| rank(scores.start)..rank(scores.end)).collect();
     let work = cells.iter().map(Range::len).sum::<usize>() * query.area.as_ref().map_or(1, GeoArea::cost);
+    let mut room = ctx.store.result_room();
     let Some(target) = query.target.map(|at| ctx.args[at]) else {
         return long::compute(ctx, work, async move {
-            let ranks = query.find(set.view(), cells).await;
-            Ok(parts_of(
+            let ranks = query.find(set.view(), cells, &mut room).await?;
+            let parts = parts_of(
                 ranks.len(),
                 |out, len| out.array(len),
                 move |part, out| {
                     ranks[part].iter().filter_map(|rank| set.view().at(*rank)).for_each(|it| query.write(it, out));
                 },
-            ))
+            );
+            Ok(long::keeping(room, parts))
         });
     };
     let (mut draft, mut meter) = (ctx.store.new_draft(target, SortedSet), WorkMeter::default());
     long::compute_and_store(ctx, work, target, async move {
-        let ranks = query.find(set.view(), cells).await;
+        let ranks = query.find(set.view(), cells, &mut room).await?;
         for &rank in &ranks {
             let found = set.view().at(rank).expect("the view is frozen");
             draft.put(if query.stores_distance { Element::scored(found.name, query.distance(found)) } else { found });
+            room.hold(size_of_val(&ranks[..]) + draft.held_bytes())?;
             meter.tick().await;
         }
         Ok((draft, long::integer(ranks.len() as i64)))

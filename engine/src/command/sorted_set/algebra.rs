@@ -10,9 +10,10 @@ use crate::collection::CollectionKind::{Set, SortedSet};
 use crate::collection::{Collection, CollectionDraft, Element};
 use crate::command::elements::{count_from, parts_of};
 use crate::command::failure::{CommandFailure, or_error};
-use crate::command::long::{self, WorkMeter};
+use crate::command::long::{self, ResultRoom, WorkMeter};
 use crate::command::number::parse_double;
 use crate::command::{CommandContext, movable};
+use crate::store::StoreError;
 use ScoredOperator::{Difference, Intersection, Union};
 use ScoredResult::{Counted, Listed, Stored};
 
@@ -114,7 +115,7 @@ impl ScoredOperation {
     }
 
     /// Shows `keep` each member of an intersection or a difference. Returns their number.
-    async fn filter(&self, mut keep: impl FnMut(&[u8], f64)) -> usize {
+    async fn filter(&self, mut keep: impl FnMut(&[u8], f64) -> Result<(), StoreError>) -> Result<usize, StoreError> {
         let (first, mut meter, mut kept) = (&self.operands[0], WorkMeter::default(), 0);
         'members: for member in first.members.view().iter() {
             meter.tick().await;
@@ -127,31 +128,39 @@ impl ScoredOperation {
                     _ => continue 'members,
                 }
             }
-            keep(member.name, score);
+            keep(member.name, score)?;
             kept += 1;
             if kept == self.limit {
                 break;
             }
         }
-        kept
+        Ok(kept)
     }
 
     /// Fills an empty draft with the result.
-    async fn fill(&self, mut draft: CollectionDraft, element: fn(&[u8], f64) -> Element<'_>) -> CollectionDraft {
+    async fn fill(
+        &self,
+        (mut draft, room): (CollectionDraft, &mut ResultRoom),
+        element: fn(&[u8], f64) -> Element<'_>,
+    ) -> Result<CollectionDraft, StoreError> {
+        let mut put = |draft: &mut CollectionDraft, name: &[u8], score| {
+            draft.put(element(name, score));
+            room.hold(draft.held_bytes())
+        };
         if self.operator != Union {
-            self.filter(|name, score| _ = draft.put(element(name, score))).await;
-            return draft;
+            self.filter(|name, score| put(&mut draft, name, score)).await?;
+            return Ok(draft);
         }
         let mut meter = WorkMeter::default();
         for operand in &self.operands {
             for member in operand.members.view().iter() {
                 let own = number_or_zero(operand.score(member));
                 let score = draft.view().get(member.name).map_or(own, |known| (self.aggregate)(known.score(), own));
-                draft.put(element(member.name, score));
+                put(&mut draft, member.name, score)?;
                 meter.tick().await;
             }
         }
-        draft
+        Ok(draft)
     }
 }
 
@@ -177,13 +186,15 @@ fn run(
     let args = ctx.args;
     let keys = movable::counted(name, args, if result == Stored { 3 } else { 2 }, 1)?;
     let operation = ScoredOperation::parse(operator, operands(ctx, &args[keys.clone()])?, result, &args[keys.end..])?;
-    let work = operation.work();
+    let (work, mut room) = (operation.work(), ctx.store.result_room());
     match result {
-        Counted => long::compute(ctx, work, async move { Ok(long::integer(operation.filter(|_, _| {}).await as i64)) }),
+        Counted => {
+            long::compute(ctx, work, async move { Ok(long::integer(operation.filter(|_, _| Ok(())).await? as i64)) })
+        }
         Stored => {
             let draft = ctx.store.new_draft(args[1], SortedSet);
             long::compute_and_store(ctx, work, args[1], async move {
-                let draft = operation.fill(draft, member).await;
+                let draft = operation.fill((draft, &mut room), member).await?;
                 let reply = long::integer(draft.view().len() as i64);
                 Ok((draft, reply))
             })
@@ -192,14 +203,16 @@ fn run(
             let draft = CollectionDraft::new(Collection::new(SortedSet, ctx.store.keyspace().seed));
             let listing = MemberListing::new(operation.with_scores, ctx.out);
             long::compute(ctx, work, async move {
-                let set = operation.fill(draft, |name, score| Element::scored(name, score)).await.into_collection();
-                Ok(parts_of(
+                let set = operation.fill((draft, &mut room), |name, score| Element::scored(name, score)).await?;
+                let set = set.into_collection();
+                let parts = parts_of(
                     set.view().len(),
                     move |out, len| listing.header(out, len),
                     move |ranks, out| {
                         set.view().range(ranks).for_each(|member| listing.write(member, out));
                     },
-                ))
+                );
+                Ok(long::keeping(room, parts))
             })
         }
     }

@@ -164,10 +164,12 @@ fn store(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
     let source = ctx.store.collection(ctx.args[2], SortedSet, ctx.now)?;
     let (ranks, source) = source.map_or((0..0, None), |set| (query.ranks(set), Some(set.freeze())));
     let (mut draft, mut meter, len) = (ctx.store.new_draft(target, SortedSet), WorkMeter::default(), ranks.len());
+    let mut room = ctx.store.result_room();
     long::compute_and_store(ctx, len, target, async move {
         if let Some(source) = &source {
             for member in source.view().range(ranks) {
                 draft.put(member);
+                room.hold(draft.held_bytes())?;
                 meter.tick().await;
             }
         }
@@ -203,9 +205,15 @@ fn cut_many(
     mut ranks: Range<usize>,
     reply: ReplyParts,
 ) -> Result<(), CommandFailure> {
+    let is_all = ranks.len() == ctx.store.large_len(ctx.store.locate(key), key);
+    let Some(room) = ctx.store.room_for_edits(key, if is_all { 0 } else { ranks.len() }) else {
+        ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?.cut(ranks.clone());
+        long::reply_parts(ctx.out, ranks.len(), reply);
+        return Ok(());
+    };
     let mut draft = ctx.store.draft_of(key, SortedSet, ctx.now)?.expect("the key has these ranks");
     long::compute_and_store(ctx, ranks.len(), key, async move {
-        let mut meter = WorkMeter::default();
+        let (mut meter, _room) = (WorkMeter::default(), room);
         while ranks.len() > STEP && ranks.len() < draft.view().len() {
             ranks.end -= STEP;
             draft.cut(ranks.end..ranks.end + STEP);

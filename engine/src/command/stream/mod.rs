@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use super::elements::integer;
 use super::failure::CommandFailure::{self, Message, Text};
-use super::long::{self, ReplyParts, SHORT_WORK};
+use super::long::{self, ReplyParts, SHORT_WORK, STEP};
 use super::{CommandContext, one_line};
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::database::Database;
@@ -140,13 +140,13 @@ trait GroupEdit: Send + Sized + 'static {
         growth: Growth,
         entries: usize,
     ) -> Result<(), CommandFailure> {
-        if entries <= SHORT_WORK {
+        let Some(room) = (entries > SHORT_WORK).then(|| ctx.store.room_for_edits(key, entries / STEP)).flatten() else {
             return self.apply_now(ctx, key, growth).map(|parts| long::reply_parts(ctx.out, entries, parts));
-        }
+        };
         let mut draft = ctx.store.draft_of(key, Stream, ctx.now)?.ok_or(NO_KEY)?;
         long::compute_and_store(ctx, entries, key, async move {
             let parts = self.apply(&mut draft).await;
-            Ok((draft, parts))
+            Ok((draft, long::keeping(room, parts)))
         })
     }
 }

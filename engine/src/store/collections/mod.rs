@@ -5,7 +5,8 @@
 //! collection without elements is removed.
 //!
 //! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
-//! (`pending.rs`); computing drafts in slices (`prepared.rs`); the change feed (`pieces.rs`, `mirrored.rs`).
+//! (`pending.rs`); computing drafts in slices (`prepared.rs`), and their memory (`results.rs`); the change feed
+//! (`pieces.rs`, `mirrored.rs`).
 
 mod apply;
 mod expiry;
@@ -14,6 +15,7 @@ mod pending;
 mod pieces;
 mod prepared;
 mod rehearsal;
+mod results;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -38,6 +40,8 @@ pub use pieces::{PieceOutcome, PiecePlace};
 pub(super) use prepared::PreparedWrites;
 pub use rehearsal::ChangeRehearsal;
 pub(super) use rehearsal::RehearsedChange;
+pub(super) use results::ResultLimit;
+pub(crate) use results::ResultRoom;
 pub use writer::CollectionWriter;
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -48,6 +52,8 @@ const LEADERLESS: &str = "ERR a leaderless cluster stores strings only, because 
 const TOO_MANY: &str = "ERR a collection has at most 4294967295 elements; nothing was done: spread them over more keys";
 const TOO_MUCH: &str = "ERR one command logs at most 1 GiB of a collection; nothing was done: write it in parts";
 const CHANGED: &str = "TRYAGAIN the key was changed while this command ran; nothing was done";
+const NO_ROOM_FOR_RESULT: &str = "OOM the result needs more than is free of 'maxmemory', and an eighth of it; \
+                                  nothing was done: ask for less at once, or raise maxmemory";
 /// Most bytes of one change.
 const MAX_CHANGE: usize = 1 << 30;
 
@@ -71,8 +77,8 @@ fn refusal(reply: &str) -> StoreError {
 
 /// What a client is told about a [`StoreError::Backend`].
 pub(super) fn reply_to(error: &BackendError) -> String {
-    let is_refusal = [WRONG_TYPE, STRINGS_ONLY, LEADERLESS, TOO_MANY, TOO_MUCH, CHANGED].contains(&&error.0[..]);
-    if is_refusal { error.0.clone() } else { format!("ERR {error}") }
+    let refusals = [WRONG_TYPE, STRINGS_ONLY, LEADERLESS, TOO_MANY, TOO_MUCH, CHANGED, NO_ROOM_FOR_RESULT];
+    if refusals.contains(&&error.0[..]) { error.0.clone() } else { format!("ERR {error}") }
 }
 
 /// The most that a write adds to a collection.
@@ -166,6 +172,14 @@ impl Store {
             return 0;
         }
         self.raw_collection(hash, key).filter(|(view, _)| !view.is_packed()).map_or(0, |(view, _)| view.len())
+    }
+
+    /// What a log or the feed would get of a key if it were written whole. 0 unless it is a tree.
+    pub fn logged_bytes(&mut self, hash: KeyHash, key: &[u8]) -> usize {
+        if self.large_len(hash, key) == 0 || !self.needs_edits(self.shard_of(hash)) {
+            return 0;
+        }
+        self.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes())
     }
 
     /// Whether any collection is a tree.

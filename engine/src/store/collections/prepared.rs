@@ -18,7 +18,7 @@ use crate::hash::{KeyHash, ShardId};
 use crate::reply::ReplyParts;
 use crate::store::Store;
 
-/// Most writes of a core that are prepared at once. Their results are in no limit until they are installed.
+/// Most writes of a core that are prepared at once.
 const MOST_PREPARED: usize = 2;
 /// How long a result waits for its request, which may have been given up.
 const KEPT_MS: Millis = 200;
@@ -104,9 +104,13 @@ impl Store {
         self.prepared.writes.remove(at).result
     }
 
+    pub(super) fn is_prepared_for(&self, hash: KeyHash) -> bool {
+        self.prepared.writes.iter().any(|write| write.keys.contains(&hash))
+    }
+
     /// Whether a write of this key would spoil a prepared one. If so, [`Store::take_unblocked`] will name its shard.
     pub fn waits_for_prepared(&mut self, hash: KeyHash) -> bool {
-        let waits = self.prepared.writes.iter().any(|write| write.keys.contains(&hash));
+        let waits = self.is_prepared_for(hash);
         if waits {
             self.note_waiting(self.shard_of(hash));
         }

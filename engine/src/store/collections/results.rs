@@ -1,0 +1,120 @@
+//! The memory of results while they are computed and sent: of `SUNION`, `ZUNIONSTORE`, `SORT` and the like.
+//!
+//! All results of a node together may take what the data leaves of the memory limit, and an eighth of that limit more.
+//! A computation that passes this is refused, and has changed nothing. Nothing is evicted or refused for a result.
+//!
+//! Not here: whether a finished result may be stored (`limit.rs`).
+
+use std::sync::Arc;
+
+use super::{NO_ROOM_FOR_RESULT, refusal};
+use crate::backend::BackendDispatch;
+use crate::store::{MemoryPool, Store, StoreError};
+
+/// How far results may pass the memory limit, as its divisor.
+const BEYOND_LIMIT: i64 = 8;
+/// A result is counted in such steps, so a short one writes no shared memory.
+const STEP_BYTES: usize = 128 << 10;
+/// The most that an edit copies of a frozen collection.
+const COPIED_BY_EDIT: usize = 8 << 10;
+
+/// What data and results may take together. Each store has its own, so that cloning it disturbs no other core.
+#[derive(Debug)]
+pub(in crate::store) struct ResultLimit {
+    pool: Arc<MemoryPool>,
+    most: i64,
+}
+
+impl ResultLimit {
+    /// For a node whose data may take so many bytes.
+    pub(in crate::store) fn new(pool: Arc<MemoryPool>, data: i64) -> ResultLimit {
+        ResultLimit { pool, most: data + data / BEYOND_LIMIT }
+    }
+}
+
+/// The memory of one result. It is given back when dropped, on any thread.
+#[derive(Debug, Default)]
+pub(crate) struct ResultRoom {
+    limit: Option<Arc<ResultLimit>>,
+    bytes: usize,
+}
+
+impl ResultRoom {
+    /// Call it whenever the result has grown, with all of its bytes.
+    ///
+    /// # Errors
+    /// The computation must end.
+    #[inline]
+    pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), StoreError> {
+        if bytes < self.bytes + STEP_BYTES { Ok(()) } else { self.grow_to(bytes) }
+    }
+
+    #[cold]
+    fn grow_to(&mut self, bytes: usize) -> Result<(), StoreError> {
+        if self.limit.as_ref().is_some_and(|limit| !limit.pool.grant_to_result(bytes - self.bytes, limit.most)) {
+            return Err(refusal(NO_ROOM_FOR_RESULT));
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+impl Drop for ResultRoom {
+    fn drop(&mut self) {
+        if let Some(limit) = self.limit.as_ref().filter(|_| self.bytes > 0) {
+            limit.pool.return_from_result(self.bytes);
+        }
+    }
+}
+
+impl Store {
+    /// The room for a result that begins empty.
+    pub(crate) fn result_room(&mut self) -> ResultRoom {
+        self.draw_on_pool(0);
+        ResultRoom { limit: self.pool.as_ref().map(|member| member.results.clone()), bytes: 0 }
+    }
+
+    /// The room for so many edits of a [draft](Store::draft_of), which copies what it changes. Without one, edit the
+    /// collection in place: a removal is never refused for its memory.
+    pub(crate) fn room_for_edits(&mut self, key: &[u8], edits: usize) -> Option<ResultRoom> {
+        let (hash, mut room) = (self.locate(key), self.result_room());
+        // The first has its room already. The second needs the copy for an undo.
+        if self.is_prepared_for(hash) || self.is_open(self.shard_of(hash)) || self.is_cold(hash, key) {
+            return Some(room);
+        }
+        let whole = self.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes());
+        room.hold(whole.min(edits.saturating_mul(COPIED_BY_EDIT))).ok().map(|()| room)
+    }
+
+    /// Frees the trees that count as free already. For work that builds one after the other without a pause.
+    pub(crate) fn free_dropped_trees(&mut self) {
+        if let BackendDispatch::InMemory(tables) = &mut self.backend {
+            tables.large.dropped.free(usize::MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::StoreConfig;
+    use crate::store::testing::store;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn the_results_of_all_cores_share_what_is_free_and_an_eighth_more() {
+        let pool = Arc::default();
+        let [mut one, mut other] = [(); 2].map(|()| {
+            let mut store = store(StoreConfig { max_memory: 8 * MIB as u64, ..StoreConfig::default() });
+            store.join_pool(&pool, 2);
+            store
+        });
+        one.set(one.locate(b"k"), b"k", &vec![0; 6 * MIB], 0, 1).unwrap();
+        let (mut first, mut second) = (one.result_room(), other.result_room());
+        assert!(first.hold(13 * MIB).is_err() && first.hold(8 * MIB).is_ok());
+        assert!(second.hold(5 * MIB).is_err() && second.hold(3 * MIB).is_ok());
+        drop(first);
+        assert!(second.hold(11 * MIB).is_ok());
+    }
+}
