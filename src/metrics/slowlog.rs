@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, Route};
@@ -29,6 +29,8 @@ const DATABASES: [&str; Database::COUNT] =
 pub(crate) struct Slow {
     pub(crate) id: u64,
     pub(crate) at: Millis,
+    /// Orders the entries of different cores, whose ids and milliseconds cannot.
+    recorded: Instant,
     pub(crate) took: Duration,
     pub(crate) args: Vec<Vec<u8>>,
     pub(crate) client_addr: String,
@@ -80,6 +82,7 @@ impl Slowlog {
         self.entries.push_back(Slow {
             id,
             at: now,
+            recorded: Instant::now(),
             took,
             args: shown,
             client_addr: client_addr.to_owned(),
@@ -107,7 +110,7 @@ impl Slowlog {
 /// The newest `most` of several cores' entries, newest first.
 pub(crate) fn merge(cores: Vec<Vec<Slow>>, most: usize) -> Vec<Slow> {
     let mut all: Vec<Slow> = cores.into_iter().flatten().collect();
-    all.sort_by_key(|entry| Reverse((entry.at, entry.id)));
+    all.sort_by_key(|entry| Reverse((entry.recorded, entry.id)));
     all.truncate(most);
     all
 }
@@ -226,6 +229,18 @@ mod tests {
         }
         let user = recorded(&[b"ACL", b"SETUSER", b"ann", b">secret"]);
         assert_eq!(user, ["ACL", "SETUSER", "(redacted)", "(redacted)"]);
+    }
+
+    #[test]
+    fn entries_of_one_millisecond_are_in_order_over_the_cores() {
+        let mut logs = [Slowlog::new(0, 2), Slowlog::new(1, 2)];
+        for (core, word) in [(1, "a"), (1, "b"), (0, "c"), (1, "d"), (0, "e")] {
+            let before = Instant::now();
+            while Instant::now() == before {}
+            logs[core].record(7, Duration::ZERO, vec![word.into()], "", "", 8);
+        }
+        let merged = merge(logs.iter().map(|log| log.newest(8)).collect(), 8);
+        assert_eq!(merged.iter().flat_map(args).collect::<String>(), "edcba");
     }
 
     #[test]
