@@ -1,7 +1,11 @@
 {{/* Kubernetes adds 11 characters to a StatefulSet's name for a label, which may have 63. */}}
 {{- define "gridkv.name" -}}
 {{- $name := contains "gridkv" .Release.Name | ternary .Release.Name (print .Release.Name "-gridkv") -}}
-{{- .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
+{{- $name = .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" $name) -}}
+{{- fail (printf "%q cannot name a Service: set fullnameOverride to a-z, 0-9 and inner '-', with a letter first" $name) -}}
+{{- end -}}
+{{- $name -}}
 {{- end }}
 
 {{- define "gridkv.secretName" -}}

@@ -1,6 +1,9 @@
 {{- $name := include "gridkv.name" . }}
 {{- $domain := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain }}
 {{- $any := ternary "[::]" "0.0.0.0" .Values.ipv6 }}
+{{- if and (eq (int .Values.nodes) 0) (not .Values.persistence.enabled) }}
+{{- fail "nodes=0 stops a cluster with volumes; without them it loses all data. To end this one: helm uninstall" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
