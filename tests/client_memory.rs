@@ -33,10 +33,14 @@ fn assert_refused(reply: &Reply) {
     assert!(text.contains("OOM") && text.contains("raise maxmemory_clients"), "{text}");
 }
 
+fn info_number(client: &mut Client, section: &str, field: &str) -> usize {
+    let info = String::from_utf8_lossy(client.call(&["INFO", section]).bytes()).into_owned();
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("a field of INFO")
+}
+
 /// Bytes that the node holds for clients.
 fn held(client: &mut Client) -> usize {
-    let info = String::from_utf8_lossy(client.call(&["INFO", "memory"]).bytes()).into_owned();
-    info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:")?.parse().ok()).expect("a field of INFO")
+    info_number(client, "memory", "mem_clients_normal")
 }
 
 fn until_all_is_back(node: &Node) {
@@ -289,6 +293,26 @@ fn clients_that_load_data_take_turns() {
             }
         });
     }
+}
+
+/// The copy of a request takes over the room of its input, so the next request needs room of its own. A transaction
+/// keeps the copy here, as the lane to a slow core does.
+#[test]
+fn a_pipeline_of_long_requests_leaves_room_for_a_latecomer() {
+    let node = limited(1, &[]);
+    let (mut loader, mut latecomer) = (node.connect(), node.connect());
+    let set = encode(&[b"SET".to_vec(), b"k".to_vec(), value(0, 9 * MIB)]);
+    let (most, end) = set.split_at(set.len() - 1);
+    assert_eq!(loader.call(&["MULTI"]), Reply::ok());
+    loader.send_raw(most);
+    until("the node has read it", || {
+        (info_number(&mut latecomer, "stats", "total_net_input_bytes") > most.len()).then_some(())
+    });
+    // One read ends the first request and announces the second.
+    loader.send_raw(&[end, &set[..100]].concat());
+    assert!(!loader.receive().is_error());
+    assert_small_requests_are_served(&mut latecomer);
+    assert!(held(&mut latecomer) <= LIMIT / 4 * 3);
 }
 
 /// Large replies fill the memory that requests may wait for, while more requests keep coming.

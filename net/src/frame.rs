@@ -365,12 +365,14 @@ impl Batch {
         missing == 0 || budget.grant(&mut self.reserved, MemoryNeed::of(missing.max(RESERVED_AT_ONCE)), Urgency::Ahead)
     }
 
-    /// Counts its frames as memory for clients, if they are many.
+    /// Counts its frames as memory for clients, if they are many. Returns whether the count has grown.
     #[inline]
-    pub fn count_in(&mut self, budget: &Arc<ClientBudget>) {
-        if self.bytes.len() > self.reserved.bytes() + RESERVED_AT_ONCE {
+    pub fn count_in(&mut self, budget: &Arc<ClientBudget>) -> bool {
+        let has_grown = self.bytes.len() > self.reserved.bytes() + RESERVED_AT_ONCE;
+        if has_grown {
             budget.count(&mut self.reserved, self.bytes.len());
         }
+        has_grown
     }
 
     /// Reads a batch that another node wrote.

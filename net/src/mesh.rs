@@ -28,7 +28,7 @@
 //!
 //! Long batches count as memory for clients ([`crate::budget`]) until they are read. A request counts before its
 //! connection gives its input back, or others would be granted the same bytes. While that memory is crowded, a sibling
-//! that falls behind gets no further requests.
+//! gets short batches of requests, and none if it falls behind.
 //!
 //! Not here: what the frames mean, what the positions are, and sleeping (see [`crate::signal`]).
 
@@ -215,7 +215,8 @@ struct SiblingLanes {
     signal: Arc<Signal>,
     /// It has got a batch, and may still sleep.
     is_unwoken: bool,
-    /// At the last hand-over the memory for clients was crowded, and it had not taken its earlier requests.
+    /// The memory for clients is crowded, and either the open batch is long, or at the last hand-over the sibling had
+    /// not taken its earlier requests.
     is_backed_up: bool,
 }
 
@@ -389,7 +390,9 @@ impl Mesh {
         let peer = self.peers[to.index()].as_mut().expect("a core sends nothing to itself through the mesh");
         peer.in_flight += 1;
         request.write(head, &mut peer.requests.open);
-        peer.requests.open.count_in(&self.budget);
+        if peer.requests.open.count_in(&self.budget) && self.budget.is_crowded() {
+            peer.is_backed_up = true;
+        }
     }
 
     #[inline]
@@ -803,6 +806,17 @@ mod tests {
         let value = vec![0; 1 << 20];
         cores[0].request(CoreId(1), FrameHead::default(), Request::Set(b"k", &value, 0)).unwrap();
         assert!(cores[0].budget().used() > value.len());
+    }
+
+    /// Many clients have input at hand, and all of them run before the next hand-over.
+    #[test]
+    fn the_requests_of_one_turn_cannot_fill_the_memory_for_clients() {
+        let (mut cores, limit, value) = (mesh(2), 4 << 20, [0; 4000]);
+        cores[0].budget().set_limit(limit, 0);
+        while cores[0].request(CoreId(1), FrameHead::default(), Request::Set(b"k", &value, 0)).is_ok() {}
+        assert!(cores[0].budget().used() < limit / 8 * 7);
+        cores[0].flush();
+        assert!(cores[0].has_room(CoreId(1)), "the sibling is not behind");
     }
 
     #[test]

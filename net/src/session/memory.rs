@@ -190,7 +190,7 @@ impl Session {
         self.input.extend_from_slice(bytes);
     }
 
-    /// Drops the input that has run, and the memory that the rest does not need.
+    /// Notes input that has run, and drops it if none is left. [`Session::await_rest`] takes care of a rest.
     pub(super) fn consume(&mut self, consumed: usize) {
         self.input_at += consumed;
         if self.input_at == self.input.len() || self.closing {
@@ -199,15 +199,21 @@ impl Session {
             if self.input.capacity() > KEPT_INPUT {
                 self.input = Vec::new();
             }
-        } else if self.input_at > self.input.len() / 2 {
-            self.input.drain(..self.input_at);
-            self.input_at = 0;
-            let needed = (self.input.len().max(self.awaited) + INPUT_SLACK).max(KEPT_INPUT);
-            if self.input.capacity() > 2 * needed {
-                self.input.shrink_to(needed);
-            }
         }
         self.forget_spans();
+    }
+
+    /// Drops the input that has run, and the memory that the rest does not need.
+    fn compact_input(&mut self, back: &impl Backplane, out: &[u8]) {
+        self.input.drain(..std::mem::take(&mut self.input_at));
+        let needed = (self.input.len().max(self.awaited) + INPUT_SLACK).max(KEPT_INPUT);
+        if self.input.capacity() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
+            // A lane, a transaction or a reply may have taken over the grant for this buffer. The next command must
+            // ask for its own, or one grant would admit a whole pipeline.
+            self.input.shrink_to(self.input.len() + INPUT_SLACK);
+        } else if self.input.capacity() > 2 * needed {
+            self.input.shrink_to(needed);
+        }
     }
 
     /// Frees the spans of a long command that has run.
@@ -218,9 +224,12 @@ impl Session {
         }
     }
 
-    /// Makes room for the rest of an unfinished command, before it arrives.
+    /// Fits the input to what has not run. That makes room for the rest of an unfinished command, before it arrives.
     #[inline]
     pub(super) fn await_rest(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if self.input_at > self.input.len() / 2 {
+            self.compact_input(back, out);
+        }
         if self.awaited > INPUT_SLACK && !self.closing {
             self.make_room_for_rest(back, out);
         }
