@@ -57,7 +57,7 @@ enum End {
     Started(Box<Result<GridKv, Error>>),
     /// The process got this signal.
     Signal(i32),
-    /// The node stopped by itself: a client sent `SHUTDOWN`, a core panicked, or the node could not go on.
+    /// The node stopped by itself: after `SHUTDOWN` or `admin shutdown`, a panic of a core, or a failure.
     Stopped,
 }
 
@@ -140,7 +140,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     match ends.recv().expect("the thread that watches signals holds a sender for ever") {
         End::Signal(signal) => tracing::info!(signal = name_of(signal), "stopping"),
         End::Started(_) => unreachable!("it has started"),
-        End::Stopped => tracing::info!("stopping: a client sent SHUTDOWN, unless an error stands above"),
+        End::Stopped => tracing::info!("stopping, for the reason that is logged above"),
     }
     block_on(db.close()).map_err(|error| match error {
         Error::Panicked => Refusal::new("a core panicked; the log says where"),
