@@ -48,6 +48,9 @@ pub(crate) struct NodeAccess {
     pub(crate) certificate: Option<(PathBuf, PathBuf)>,
 }
 
+/// The names that the tools have for the option with the node's address.
+pub(crate) const ADDRESS_OPTIONS: [&str; 3] = ["node", "from", "into"];
+
 /// The options of [`NodeAccess`]; `node` is the name of the one with the address.
 pub(crate) fn options(node: &'static str) -> [Arg; 7] {
     let option = |name: &'static str, value: &'static str, help: &'static str| {

@@ -74,6 +74,12 @@ pub(crate) fn run(export: &Export) -> Result<String, Refusal> {
         return Err(Refusal::new(format!("{} is not a regular file", export.file.display()))
             .with_hint("name a file such as dump.rdb"));
     }
+    // A link that leads somewhere is resolved by now. This one may point into a disk that is not mounted.
+    if let Ok(target) = fs::read_link(&path) {
+        let (link, target) = (export.file.display(), target.display());
+        return Err(Refusal::new(format!("{link} is a symbolic link to {target}, which cannot be found"))
+            .with_hint("name that file itself, or remove the link"));
+    }
     let mut node = ExportedNode { access: &export.from, stream: export.from.connect()?, seed: random_seed() };
     node.ask(&[b"SCANCLUSTER"])?;
     let draft = path.with_extension(format!("{:x}.unfinished", random_seed()));

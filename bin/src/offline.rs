@@ -121,6 +121,11 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
         return Err(Refusal::new(format!("there is no directory {}", source.display())).with_hint("check the path"));
     }
     match order {
+        DirectoryOrder::Restore(file, ..) if file.is_file() => {
+            let file = file.display();
+            Err(Refusal::new(format!("{file} is a file, and a backup is a folder"))
+                .with_hint(format!("send an RDB file to a running node: `gridkv-node import {file} --into ADDRESS`")))
+        }
         DirectoryOrder::Check(dir) => match BackupParts::find(dir)? {
             Some(parts) => check_parts(&parts),
             None => check(&data_of(dir)),

@@ -26,6 +26,7 @@ use gridkv_net::text::password::{self, PasswordFile};
 use toml::Value;
 
 use crate::admin;
+use crate::client::ADDRESS_OPTIONS;
 use crate::export::{self, Export};
 use crate::health::{self, HealthCheck};
 use crate::import::{self, Import};
@@ -135,8 +136,17 @@ fn misunderstood(error: &clap::Error) -> ! {
         Some(ContextValue::String(word)) => Some(word.as_str()),
         _ => None,
     };
-    if std::env::args().nth(1).is_none_or(|first| command().find_subcommand(first).is_none()) {
-        if let Some(flag) = word(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument) {
+    let unknown_flag = word(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
+    if let Some(tool) = std::env::args().nth(1).and_then(|first| command().find_subcommand(first).cloned()) {
+        let is_address = |flag: &&str| ADDRESS_OPTIONS.contains(&flag.trim_start_matches('-'));
+        if let Some(flag) = unknown_flag.filter(is_address)
+            && let Some(own) = tool.get_arguments().filter_map(Arg::get_long).find(is_address)
+        {
+            eprintln!("error: unknown flag {flag}\nhint: `{}` takes the node's address as --{own}", tool.get_name());
+            std::process::exit(2);
+        }
+    } else {
+        if let Some(flag) = unknown_flag {
             eprintln!(
                 "error: unknown flag {flag}\nhint: {}",
                 closest(flag.trim_start_matches('-'), |setting| format!("--{}", setting.flag()))

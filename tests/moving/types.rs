@@ -156,6 +156,30 @@ fn a_list_that_is_being_written_is_exported_as_it_was_at_one_moment() {
 }
 
 #[test]
+fn an_export_never_replaces_a_symbolic_link() {
+    let (node, folder) = (Node::with_cores(1), Folder::new("link"));
+    let link = folder.0.join("latest.rdb");
+    std::os::unix::fs::symlink("dump.rdb", &link).unwrap();
+    assert_ends(&export(&link, &node, "redis-7.0"), false, "symbolic link to dump.rdb");
+    let file = folder.file("dump.rdb", &[b"old"]);
+    assert_ends(&export(&link, &node, "redis-7.0"), true, "exported");
+    assert!(link.is_symlink() && fs::read(file).unwrap().starts_with(b"REDIS"));
+}
+
+#[test]
+fn the_wrong_tool_or_option_for_an_rdb_file_names_the_right_one() {
+    let folder = Folder::new("hints");
+    folder.file("dump.rdb", &[b"REDIS"]);
+    for (arguments, hint) in [
+        (["export", "dump.rdb", "--node=./socket"], "address as --from"),
+        (["import", "dump.rdb", "--node=./socket"], "address as --into"),
+        (["restore", "dump.rdb", "new"], "gridkv-node import dump.rdb"),
+    ] {
+        assert_ends(&node_command(&arguments).current_dir(&folder.0).output().unwrap(), false, hint);
+    }
+}
+
+#[test]
 fn a_failed_export_leaves_the_earlier_file() {
     let (node, folder) = (Node::with_cores(1), Folder::new("failed"));
     let file = folder.file("dump.rdb", &[b"old"]);
