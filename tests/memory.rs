@@ -112,6 +112,18 @@ fn set(key: &str, len: usize) -> Vec<u8> {
     encode(&[b"SET", key.as_bytes(), &vec![b'v'; len]])
 }
 
+/// An open transaction holds much memory besides data, so writes are refused at half of the limit.
+#[test]
+fn info_shows_the_overhead_for_which_writes_are_refused_early() {
+    let node = full_of_values();
+    let (mut holder, mut client) = (node.connect(), node.connect());
+    assert_eq!(holder.call(&["MULTI"]), Reply::ok());
+    assert_eq!(send(&mut holder, (0..70).map(|_| set("queued", MIB as usize))), 0);
+    support::until("the overhead shows", || (number(&mut client, "maxmemory_overhead") == LIMIT / 2).then_some(()));
+    assert!(send(&mut client, (0..300).map(|n| set(&n.to_string(), 50_000))) > 0);
+    assert!(number(&mut client, "used_memory").abs_diff(LIMIT / 2) < MIB);
+}
+
 #[test]
 fn a_full_cache_takes_writes_for_ever_and_keeps_what_is_read() {
     let node = Node::start(&["--cores", "1", "--backend", "cache", "--maxmemory", "24mb"]);

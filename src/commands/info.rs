@@ -6,7 +6,8 @@
 //! empty. If the node has the thing but does not measure it, the field is missing; a test lists these few.
 //!
 //! `redis_version` is the version whose commands are supported; `gridkv_version` is this node's own. `used_memory`
-//! counts data (entries and tables), which `maxmemory` limits; the whole process is `used_memory_rss`.
+//! counts data (entries and tables), which `maxmemory` limits together with `maxmemory_overhead`; the whole process is
+//! `used_memory_rss`.
 
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
@@ -316,6 +317,7 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
     to.line("maxmemory_automatic", u8::from(host.settings.config.is_memory_automatic));
     to.line("maxmemory_policy", host.settings.config.eviction);
     to.line("maxmemory_policy_halted", host.settings.eviction_halted().unwrap_or_default());
+    to.line("maxmemory_overhead", total.memory_overhead_bytes);
     to.line("refused_writes", total.store.refused);
     to.line("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
     to.line("mem_fragmentation_bytes", rss as i64 - used as i64);

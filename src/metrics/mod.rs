@@ -165,6 +165,8 @@ pub struct CoreMetrics {
     pub output_bytes: u64,
     /// Bytes that count against `maxmemory_clients`. Core 0 reports those of the whole node.
     pub client_memory_bytes: u64,
+    /// This core's part of the bytes besides data that count against `maxmemory`.
+    pub memory_overhead_bytes: u64,
     /// Limit in bytes for this core's data; 0 means no limit.
     pub max_memory: u64,
     /// The store's metrics; filled in when a copy is made.
@@ -219,6 +221,7 @@ impl CoreMetrics {
             lane_depth: 0,
             output_bytes: 0,
             client_memory_bytes: 0,
+            memory_overhead_bytes: 0,
             max_memory: 0,
             store: StoreStats::default(),
             hot_keys: Vec::new(),
@@ -631,7 +634,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 49] = [
+static NUMBERS: [Number<CoreMetrics>; 50] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -655,6 +658,7 @@ static NUMBERS: [Number<CoreMetrics>; 49] = [
     number!(Counter "sent_bytes_total" "Bytes sent to clients.", bytes_out),
     number!(Gauge "output_bytes" "Bytes held for clients that do not read: replies, and requests behind them.", output_bytes),
     number!(Gauge "client_memory_bytes" "Bytes that count against maxmemory_clients; all are shown at core 0.", client_memory_bytes),
+    number!(Gauge "memory_overhead_bytes" "Bytes besides data that count against maxmemory.", memory_overhead_bytes),
     number!(Counter "hops_total" "Requests that other cores of this node answered.", hops),
     number!(Counter "hops_served_total" "Requests served for other cores of this node.", hops_served),
     number!(Counter "foreign_requests_total" "Requests served for threads of the application.", foreign),

@@ -171,6 +171,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
             if state.settings.config.is_memory_automatic { "the container's memory limit" } else { "maxmemory" };
         tracing::warn!(
             maxmemory = format_size(limit),
+            maxmemory_overhead = state.store.taken_bytes() * state.mesh.cores() as u64,
             full_replica = lag::of_core(core).fullest.map(tracing::field::display),
             "memory is full: writes are refused; raise {raise}, delete keys, or set maxmemory-policy where it is in force"
         );

@@ -132,6 +132,12 @@ impl Store {
         self.derive_limits();
     }
 
+    /// See [`Store::set_taken`].
+    #[doc(hidden)]
+    pub fn taken_bytes(&self) -> u64 {
+        self.bounds.taken
+    }
+
     /// Called when one of the things has changed that the limits come from.
     pub(super) fn derive_limits(&mut self) {
         let max = self.pooled_limit();
