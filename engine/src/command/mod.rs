@@ -186,7 +186,7 @@ impl Spec {
 
     /// Its subcommands.
     pub fn subcommands(&self) -> &'static [Spec] {
-        &table::SPECS[usize::from(self.subcommands.0)..usize::from(self.subcommands.1)]
+        &table::SUBCOMMANDS[usize::from(self.subcommands.0)..usize::from(self.subcommands.1)]
     }
 
     /// Finds a subcommand by name, in any case.

@@ -1,7 +1,8 @@
 //! The table of all commands.
 //!
 //! The columns: name, arity, flags, (first key, last key, step), extra ACL categories, route, function, group,
-//! first version of Redis, complexity, summary. Subcommands follow their container as `container|name`. Flags that
+//! first version of Redis, complexity, summary. Subcommands are called `container|name`. The first one follows its
+//! container; others may stand anywhere behind it, because a released row keeps its place. Flags that
 //! a whole family of commands shares are Redis's, so that clients that rely on `COMMAND` work. `movable.rs` has the
 //! places of keys that depend on the arguments.
 
@@ -67,26 +68,31 @@ const fn belongs(name: &[u8], container: &[u8]) -> bool {
     true
 }
 
-/// Gives rows their ids and containers their subcommands.
-const fn number<const N: usize>(rows: &[Spec]) -> [Spec; N] {
+/// Gives rows their ids and containers their subcommands. Returns the rows, and copies of the subcommands by container.
+const fn number<const N: usize>(rows: &[Spec]) -> [[Spec; N]; 2] {
     let mut rows = *rows.first_chunk::<N>().expect("so many rows");
-    let mut at = 0;
+    let (mut subcommands, mut found, mut at) = (rows, 0, 0);
     while at < N {
         rows[at].id = CommandId(at as u16);
-        let mut end = at + 1;
-        while end < N && belongs(rows[end].name.as_bytes(), rows[at].name.as_bytes()) {
-            end += 1;
+        let (container, first, mut next) = (rows[at].name.as_bytes(), found, at + 1);
+        while next < N && (found > first || next == at + 1) {
+            if belongs(rows[next].name.as_bytes(), container) {
+                subcommands[found] = Spec { id: CommandId(next as u16), ..rows[next] };
+                found += 1;
+            }
+            next += 1;
         }
-        rows[at].subcommands = (at as u16 + 1, end as u16);
+        rows[at].subcommands = (first as u16, found as u16);
         at += 1;
     }
-    rows
+    [rows, subcommands]
 }
 
 /// The id of the first command about collections.
 pub(super) const FIRST_OF_TYPES: u16 = 168;
 
-pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS);
+pub(super) static SPECS: [Spec; ROWS.len()] = number(ROWS)[0];
+pub(super) static SUBCOMMANDS: [Spec; ROWS.len()] = number(ROWS)[1];
 
 #[rustfmt::skip]
 const ROWS: &[Spec] = &commands! {
