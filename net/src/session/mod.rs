@@ -29,6 +29,7 @@
 //!
 //! Not here: what commands do (the engine), sockets ([`crate::ring`]), and the replies to commands of the node.
 
+mod backplane;
 mod claims;
 mod commands;
 mod databases;
@@ -37,6 +38,7 @@ mod lookahead;
 mod memory;
 mod reads;
 mod replies;
+mod route;
 pub mod sentinel;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -48,27 +50,27 @@ mod user;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use gridkv_engine::command::{self, CommandId, Flags, Merge, Route, Spec};
+use gridkv_engine::command::{self, CommandId, Flags, Spec};
 use gridkv_engine::database::{Database, MARK_LEN, is_marked};
-use gridkv_engine::hash::{KeyHash, Keyspace};
-use gridkv_engine::hlc::Version;
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
-use crate::budget::{FREE_BYTES, MemoryNeed};
-use crate::frame::{HAS_REST, OF_PRIMARY, ReplyStatus};
-use crate::mesh::CoreId;
+use crate::budget::FREE_BYTES;
+use crate::frame::{OF_PRIMARY, ReplyStatus};
 use crate::request::Request;
 use crate::resp::{
     ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, SkippedCommand,
     Writer,
 };
 
+pub use backplane::Backplane;
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
 
 use claims::{Claims, Touch};
 use replies::{Loudness, ReplyQueue};
+use route::touch_of;
 use transaction::{Watched, WatchedState};
 use user::UserChecks;
 
@@ -102,184 +104,6 @@ pub enum ClientAccess {
     Loading,
     /// Nothing, because it is a part of the primary's, and no copy is under way.
     Incomplete,
-}
-
-/// What a session needs from its core.
-pub trait Backplane {
-    /// How keys map to shards.
-    fn keyspace(&self) -> Keyspace;
-    /// The core of this session.
-    fn here(&self) -> CoreId;
-    /// Number of cores.
-    fn cores(&self) -> usize;
-    /// The core that owns a hash.
-    fn owner(&self, hash: KeyHash) -> CoreId;
-    /// Whether requests to that core are function calls: it is this core, and no other node holds copies of its
-    /// data. Otherwise requests are sent, even to this core.
-    #[inline]
-    fn runs(&self, core: CoreId) -> bool {
-        core == self.here()
-    }
-    /// Whether a request may be done before an earlier one to the same core. That is so if other nodes hold copies
-    /// of the data. SETs of one key always keep their order.
-    #[inline]
-    fn may_overtake(&self) -> bool {
-        false
-    }
-    /// Whether all writes of one key keep their order even so, as they do in a replicated log.
-    #[inline]
-    fn orders_writes(&self) -> bool {
-        false
-    }
-    /// Whether a command for all cores is passed to [`Backplane::node`] at present.
-    fn runs_as_task(&self, _client: &Client, _spec: &Spec) -> bool {
-        false
-    }
-    /// Whether a request that [`Backplane::runs`] has to wait, because a value is on disk. Then it is sent instead,
-    /// like one to another core. Requests for the same key keep their order.
-    #[inline]
-    fn waits(&mut self, _hash: KeyHash, _request: &Request<'_>) -> bool {
-        false
-    }
-    /// Leaves a slot to the core, which answers it when it has written the rest of the last reply. Called if
-    /// [`Backplane::run`] has returned [`HAS_REST`].
-    fn finish_later(&mut self, _slot: u32) {}
-    /// Whether the node is part of a cluster, as reported to clients.
-    fn in_cluster(&self) -> bool {
-        false
-    }
-    /// The limits of sessions.
-    fn limits(&self) -> &SessionLimits;
-
-    /// Prefetch hint: a key of that hash will be used soon. The hash may belong to another core.
-    fn prefetch_place(&self, hash: KeyHash);
-    /// The second half of the hint, a while later.
-    fn prefetch_entry(&self, hash: KeyHash);
-
-    /// Reads a key of this core and writes the reply to `out`.
-    fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>);
-    /// As [`Backplane::get`], if [`Backplane::reserve`] grants the memory for the reply. Otherwise writes nothing.
-    #[inline]
-    fn try_get(
-        &mut self,
-        hash: KeyHash,
-        key: &[u8],
-        protocol: Protocol,
-        out: &mut Vec<u8>,
-        _is_ahead: bool,
-    ) -> MemoryVerdict {
-        self.get(hash, key, protocol, out);
-        MemoryVerdict::Granted
-    }
-    /// As [`Backplane::get`] for each of `keys`, until `out` is above its high water, or the next one
-    /// [`Backplane::waits`] or has no room. Returns how many were read. `ended` gets the length of `out` after each.
-    fn get_many<'k, K>(
-        &mut self,
-        keys: &[K],
-        located: impl Fn(&K) -> (KeyHash, &'k [u8]),
-        protocol: Protocol,
-        out: &mut Vec<u8>,
-        ended: impl FnMut(usize),
-    ) -> usize;
-    /// Writes a key of this core and the reply to `out`.
-    fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>);
-    /// Runs a command on this core's data and writes the reply. Returns the context's `aux`.
-    fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64;
-    /// Whether a command of [`Route::Every`] may run. If it may, every core gets its part. If not, no core does
-    /// anything, and the client gets the error.
-    ///
-    /// # Errors
-    /// The error text, with its prefix.
-    fn begin_every(&mut self, _client: &Client, _spec: &'static Spec) -> Result<(), &'static str> {
-        Ok(())
-    }
-    /// Runs a [`transaction`] on this core's data and writes the reply.
-    fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>);
-    /// The version of a key of this core.
-    fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version>;
-
-    /// The memory that a request to that core will take, as far as this core knows.
-    #[inline]
-    fn need_of(&mut self, _to: CoreId, _hash: KeyHash, _request: &Request<'_>) -> MemoryNeed {
-        MemoryNeed::default()
-    }
-    /// The memory for the reply to a command of [`Route::Node`].
-    fn need_of_node(&mut self, _spec: &'static Spec, _args: &[&[u8]]) -> MemoryNeed {
-        MemoryNeed::default()
-    }
-    /// Reserves memory for a reply, until the session's call ends. `is_ahead`: the client has earlier replies to read.
-    fn reserve(&mut self, _need: MemoryNeed, _is_ahead: bool) -> MemoryVerdict {
-        MemoryVerdict::Granted
-    }
-    /// As [`Backplane::reserve`], for a request that is still to come, or to be kept. It may take all room at once,
-    /// because its client may not read before it has sent it.
-    fn reserve_input(&mut self, _need: MemoryNeed, _is_ahead: bool) -> MemoryVerdict {
-        MemoryVerdict::Granted
-    }
-    /// Whether buffers should grow by little more than they must.
-    fn is_short_of_memory(&self) -> bool {
-        false
-    }
-    /// As [`Backplane::reserve`], for input that has arrived and cannot wait.
-    ///
-    /// # Errors
-    /// The error for the client.
-    fn reserve_arrived(&mut self, _need: MemoryNeed) -> Result<(), Box<str>> {
-        Ok(())
-    }
-
-    /// Whether this command may begin now, or others get the core first. A plain GET or SET does not ask.
-    #[inline]
-    fn has_time(&mut self, _spec: &'static Spec, _args: &[&[u8]]) -> bool {
-        true
-    }
-
-    /// Sets how many replicas must answer the requests of this call; see [`Client::level`].
-    fn set_level(&mut self, _level: u32) {}
-    /// Whether a request to that core would be accepted.
-    fn has_room(&self, to: CoreId) -> bool;
-    /// Sends a request to another core that has room. Pass its reply to [`Session::answer`] with the same numbers.
-    fn send(&mut self, to: CoreId, hash: KeyHash, slot: u32, index: u32, request: Request<'_>);
-    /// Sends a GET. Those of a pipeline may share one frame, and one question for room.
-    #[inline]
-    fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
-        self.send(to, hash, slot, 0, Request::Get(key));
-    }
-    /// Starts a command of [`Route::Node`]. Pass its reply to [`Session::answer`].
-    fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
-
-    /// What clients may do, except the primary.
-    #[inline]
-    fn access(&self) -> ClientAccess {
-        ClientAccess::Full
-    }
-    /// Notes that the order of a Sentinel was refused.
-    fn refused_sentinel(&mut self, _why: &'static str) {}
-    /// The user with that name, if the password is right and the user may log in.
-    fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>>;
-    /// Whether clients must log in.
-    fn needs_password(&self) -> bool;
-    /// Changes whenever a user does. At 0, clients may do everything.
-    #[inline]
-    fn users_version(&self) -> u64 {
-        0
-    }
-    /// The present state of a user; of the user `default`, if `None`. Returns `None` if that user was deleted.
-    fn user(&self, _known: Option<&SessionUser>) -> Option<Arc<SessionUser>> {
-        None
-    }
-    /// Logs a refused command or login.
-    fn refused(&mut self, _client: &Client, _refusal: AccessRefusal<'_>) {}
-    /// Passes this error to [`Session::answer`] after a while, so that nobody can try many passwords.
-    fn refuse_later(&mut self, slot: u32, blame: Blame, text: &'static str);
-    /// Called before the session itself runs a command.
-    fn begin(&mut self, _spec: &'static Spec) {}
-    /// Counts a command that the session itself has run.
-    fn count(&mut self, spec: &'static Spec, args: &[&[u8]]);
-    /// Counts an error reply. `text` includes its prefix.
-    fn count_error(&mut self, blame: Blame, text: &[u8]);
-    /// Called when the session ends because its client violates the protocol.
-    fn cut_off(&mut self, _why: &str) {}
 }
 
 /// The command that an error is counted for.
@@ -1115,249 +939,6 @@ impl Session {
         self.route(spec, args, loudness, back, out)
     }
 
-    /// Runs a command, or sends it to where it runs.
-    fn route(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        match spec.route_of(args) {
-            Route::Session => self.own(spec, args, loudness, back, out),
-            Route::Key => {
-                let key = args[usize::try_from(spec.first_key).unwrap_or(1)];
-                let hash = back.keyspace().locate(key);
-                self.one(spec, args, hash, loudness, back, out)
-            }
-            Route::Shard => {
-                if spec.name == "msetnx" && args.len().is_multiple_of(2) {
-                    self.refuse(command::CommandRefusal::arity(spec).text(), loudness, back, out);
-                    return CommandOutcome::Done;
-                }
-                let keyspace = back.keyspace();
-                let mut hashes = spec.keys(args).map(|at| keyspace.locate(args[at]));
-                let first = hashes.next().expect("a command without its keys was refused");
-                if hashes.any(|hash| keyspace.shard(hash) != keyspace.shard(first)) {
-                    self.refuse(CROSS_SLOT, loudness, back, out);
-                    return CommandOutcome::Done;
-                }
-                self.one(spec, args, first, loudness, back, out)
-            }
-            Route::Split(merge) => self.split(spec, args, merge, loudness, back, out),
-            Route::Every(merge) if !back.runs_as_task(&self.client, spec) => {
-                self.every(spec, args, merge, loudness, back, out)
-            }
-            Route::Every(_) | Route::Node => {
-                if self.replies.open() > 0 {
-                    return CommandOutcome::Later;
-                }
-                let need = back.need_of_node(spec, args);
-                if let Some(step) = self.lacks(need, loudness, back, out) {
-                    return step;
-                }
-                let slot = self.replies.wait(self.client.protocol, loudness);
-                self.promise(need.bytes);
-                self.barrier = Some(slot);
-                back.node(slot, &self.client, spec, args);
-                CommandOutcome::Done
-            }
-        }
-    }
-
-    /// Handles a command whose keys are all in one shard.
-    fn one(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        hash: KeyHash,
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        let owner = back.owner(hash);
-        let protocol = self.client.protocol;
-        let (touch, keyspace) = (touch_of(spec, back), back.keyspace());
-        if self.are_claimed(hashes_of(spec, args, keyspace), touch) {
-            return CommandOutcome::Later;
-        }
-        let request = Request::Command(spec, args, Some(protocol));
-        let is_call = back.runs(owner) && !back.waits(hash, &request);
-        if !is_call && (!back.has_room(owner) || !self.may_send(spec)) {
-            return CommandOutcome::Later;
-        }
-        let need = back.need_of(owner, hash, &request);
-        if let Some(step) = self.lacks(need, loudness, back, out) {
-            return step;
-        }
-        if is_call {
-            if self.reply(loudness, out, |out| back.run(spec, args, protocol, out)) == HAS_REST {
-                back.finish_later(self.replies.wait(protocol, loudness));
-                self.drain();
-            }
-        } else {
-            let slot = self.replies.wait(protocol, loudness);
-            self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
-            back.send(owner, hash, slot, 0, request);
-        }
-        CommandOutcome::Done
-    }
-
-    /// Handles a command with independent keys: each core gets its own keys in one request.
-    fn split(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        merge: Merge,
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        let (first, step) = (spec.first_key as usize, spec.step.max(1) as usize);
-        if first == 1 && !(args.len() - 1).is_multiple_of(step) {
-            self.refuse(command::CommandRefusal::arity(spec).text(), loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        let keyspace = back.keyspace();
-        let owners = spec.keys(args).map(|at| back.owner(keyspace.locate(args[at])));
-        let mut others = owners.clone();
-        let owner = others.next().expect("the number of arguments was checked");
-        if others.all(|other| other == owner) {
-            return self.one(spec, args, keyspace.locate(args[first]), loudness, back, out);
-        }
-        let mut order: Vec<u16> = owners.map(|core| core.0).collect();
-        let mut involved = vec![0u32; back.cores()];
-        order.iter().for_each(|&core| involved[usize::from(core)] += 1);
-        let here = back.here();
-        let cores = || (0..involved.len()).filter(|&core| involved[core] > 0).map(|core| CoreId(core as u16));
-        let touch = touch_of(spec, back);
-        if self.are_claimed(hashes_of(spec, args, keyspace), touch)
-            || !cores().all(|core| back.runs(core) || back.has_room(core))
-        {
-            return CommandOutcome::Later;
-        }
-        let mut parts: Vec<Vec<&[u8]>> = involved.iter().map(|&n| Vec::with_capacity(1 + n as usize * step)).collect();
-        cores().for_each(|core| parts[core.index()].push(args[0]));
-        let counts: Vec<String> = if first == 1 { Vec::new() } else { involved.iter().map(u32::to_string).collect() };
-        counts.iter().zip(&mut parts).for_each(|(count, part)| part.push(count.as_bytes()));
-        let (words, options) = args[first..].split_at(order.len() * step);
-        for (&core, words) in order.iter().zip(words.chunks(step)) {
-            parts[usize::from(core)].extend_from_slice(words);
-        }
-        cores().for_each(|core| parts[core.index()].extend_from_slice(options));
-        let need = cores().fold(MemoryNeed::default(), |need, core| {
-            need.and(back.need_of(core, KeyHash::MIN, &Request::Command(spec, &parts[core.index()], None)))
-        });
-        if let Some(step) = self.lacks(need, loudness, back, out) {
-            return step;
-        }
-        if merge != Merge::Array {
-            order = Vec::new();
-        }
-        let writes = spec.flags.contains(Flags::WRITE);
-        let mut gathering = Gathering::new(merge, cores().count() as u32, back.cores(), order, writes);
-        let protocol = self.client.protocol;
-        let part = &parts[here.index()];
-        let own = involved[here.index()] > 0
-            && back.runs(here)
-            && !back.waits(keyspace.locate(part[first]), &Request::Command(spec, part, Some(protocol)));
-        if own {
-            self.run_part(&mut gathering, spec, &parts[here.index()], back);
-        }
-        let slot = self.replies.gather(gathering, protocol, loudness);
-        self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
-        for core in cores().filter(|&core| core != here || !own) {
-            let part = &parts[core.index()];
-            let hash = keyspace.locate(part[first]);
-            back.send(core, hash, slot, u32::from(core.0), Request::Command(spec, part, Some(protocol)));
-        }
-        CommandOutcome::Done
-    }
-
-    /// Handles a command that runs on all cores.
-    fn every(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        merge: Merge,
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        let here = back.here();
-        let writes = spec.flags.contains(Flags::WRITE);
-        let asked = if self.client.is_at_core && !self.client.scans_cluster && !writes { 1 } else { back.cores() };
-        let others = (0..back.cores() as u16).map(CoreId).filter(|&core| asked > 1 && core != here);
-        // No part of a write may be returned behind an earlier request, and wait for its client. No read may overtake
-        // a write that waits.
-        if self.replies.open() > 0 {
-            return CommandOutcome::Later;
-        }
-        if !others.clone().all(|core| back.has_room(core)) || !self.may_send(spec) {
-            return CommandOutcome::Later;
-        }
-        let protocol = self.client.protocol;
-        let database = self.client.database.inner(b"");
-        // Commands that write on all cores concern all databases.
-        let about = if writes || database.is_empty() { &[][..] } else { &[&*database][..] };
-        let args = &[args, about].concat();
-        let need = back.need_of(here, KeyHash::MIN, &Request::Command(spec, args, None));
-        if let Some(step) = self.lacks(need, loudness, back, out) {
-            return step;
-        }
-        if let Err(text) = back.begin_every(&self.client, spec) {
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        let mut gathering = Gathering::new(merge, asked as u32, back.cores(), Vec::new(), writes);
-        self.run_part(&mut gathering, spec, args, back);
-        if asked == 1 {
-            self.reply(loudness, out, |out| gathering.finish(protocol, out));
-            return CommandOutcome::Done;
-        }
-        let slot = self.replies.gather(gathering, protocol, loudness);
-        if back.may_overtake() {
-            self.barrier = Some(slot);
-        }
-        for core in others {
-            back.send(core, KeyHash(0), slot, u32::from(core.0), Request::Command(spec, args, Some(protocol)));
-        }
-        CommandOutcome::Done
-    }
-
-    /// Whether a command may be sent away now. Requests of other clients wait behind it, so few of those that scan may.
-    #[inline]
-    fn may_send(&mut self, spec: &Spec) -> bool {
-        if !spec.scans() {
-            return true;
-        }
-        self.scans = if self.is_waiting() { self.scans.saturating_add(1) } else { 1 };
-        self.scans <= MOST_SCANS
-    }
-
-    /// Whether a command with these keys has to wait for a pending request.
-    #[inline]
-    fn are_claimed(&self, mut keys: impl Iterator<Item = KeyHash>, touch: Touch) -> bool {
-        !self.claims.is_empty() && keys.any(|key| self.claims.forbid(key, touch))
-    }
-
-    /// Records the keys of a request that is about to be sent.
-    #[inline]
-    fn claim(&mut self, slot: u32, keys: impl IntoIterator<Item = KeyHash>, touch: Touch, back: &impl Backplane) {
-        if back.may_overtake() {
-            self.claims.hold(slot, keys, touch);
-        }
-    }
-
-    /// Runs this core's part of a command.
-    fn run_part(&mut self, gathering: &mut Gathering, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) {
-        let mut bytes = Vec::new();
-        let aux = back.run(spec, args, self.client.protocol, &mut bytes);
-        let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &bytes };
-        gathering.add(back.here().index(), &answer);
-    }
-
     /// Writes a reply that is already known.
     #[inline]
     fn reply<T>(&mut self, loudness: Loudness, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
@@ -1412,27 +993,10 @@ impl Session {
     }
 }
 
-/// The hashes of a command's keys.
-fn hashes_of(spec: &'static Spec, args: &[&[u8]], keyspace: Keyspace) -> impl Iterator<Item = KeyHash> {
-    spec.keys(args).map(move |at| keyspace.locate(args[at]))
-}
-
-/// How a command uses its keys.
-#[inline]
-fn touch_of(spec: &Spec, back: &impl Backplane) -> Touch {
-    match spec.flags.contains(Flags::WRITE) {
-        true if back.orders_writes() => Touch::OrderedWrite,
-        true => Touch::Write,
-        false => Touch::Read,
-    }
-}
-
 /// Most outstanding replies before the first has come, and the largest size of a small reply. So a client that
 /// requests large values from other cores gets only about [`SessionLimits::output_high_water`] of them at once.
 const FIRST_WINDOW: usize = 16;
 const SMALL_ANSWER: usize = 4 << 10;
-/// Most commands that scan, of one connection, on their way to other cores or nodes.
-const MOST_SCANS: u8 = 16;
 
 /// Redis's texts; clients know the first word.
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
