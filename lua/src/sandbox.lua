@@ -1,0 +1,302 @@
+-- Builds the globals of scripts and functions. A name that is not listed here does not exist for them.
+--
+-- Every table that two scripts can reach is frozen. This chunk keeps Luau's own globals, which no script can reach.
+-- Its argument holds the functions that are written in Rust: see `builtins`.
+
+local builtins = ...
+local base, handlers = builtins.base, builtins.handlers
+local uncaught = handlers.uncaught
+
+-- Adds the named fields of `source` to `own`.
+local function pick(source, names, own)
+    for name in string.gmatch(names, "%S+") do
+        own[name] = assert(source[name], name)
+    end
+    return own
+end
+
+local function merge(source, own)
+    for name, value in source do
+        own[name] = value
+    end
+    return own
+end
+
+local strict = table.freeze({ __index = base.missing_global })
+
+-- Strings and tables. Luau cannot interrupt its plain search, its sort, or one repetition in a pattern.
+
+-- These bound the product of the lengths of a text and a pattern.
+local QUICK_SEARCH, QUICK_MATCH, LONGEST_MATCH = 2 ^ 14, 2 ^ 22, 2 ^ 31
+
+local function work(text, pattern)
+    return if type(text) == "string" and type(pattern) == "string" then #text * #pattern else 0
+end
+
+local function admit(text, pattern)
+    local steps = work(text, pattern)
+    if steps > LONGEST_MATCH then
+        error("pattern too complex for a string of this length")
+    elseif steps > QUICK_MATCH then
+        base.poll_at_every_step()
+    end
+end
+
+local strings = pick(string, "byte char len lower rep reverse sub upper", {})
+
+function strings.find(text, pattern, start, is_plain)
+    if work(text, pattern) > QUICK_SEARCH then
+        if is_plain or base.is_plain(pattern) then
+            return base.find(text, pattern, start)
+        end
+        admit(text, pattern)
+    end
+    return string.find(text, pattern, start, is_plain)
+end
+
+function strings.match(text, pattern, start)
+    admit(text, pattern)
+    return string.match(text, pattern, start)
+end
+
+function strings.gmatch(text, pattern)
+    admit(text, pattern)
+    return string.gmatch(text, pattern)
+end
+strings.gfind = strings.gmatch
+
+function strings.gsub(text, pattern, replacement, most)
+    admit(text, pattern)
+    if type(replacement) == "string" and string.find(replacement, "%", 1, true) then
+        replacement = base.replacement(replacement)
+    end
+    return string.gsub(text, pattern, replacement, most)
+end
+
+-- Whether the value is a number that Luau may print otherwise than Lua 5.1.
+local function prints_differently(value)
+    return type(value) == "number" and (value % 1 ~= 0 or math.abs(value) >= 1e14)
+end
+
+function strings.format(...)
+    for at = 2, select("#", ...) do
+        if prints_differently((select(at, ...))) then
+            return string.format(base.format(...))
+        end
+    end
+    return string.format(...)
+end
+
+getmetatable("").__index = table.freeze(strings)
+table.freeze(getmetatable(""))
+
+local tables = pick(table, "getn insert maxn remove", {})
+
+function tables.concat(list, separator, first, last)
+    local printed = list
+    if type(list) == "table" then
+        last = last or rawlen(list)
+        for at = first or 1, last do
+            local item = rawget(list, at)
+            if item == nil then
+                break
+            elseif prints_differently(item) then
+                printed = if rawequal(printed, list) then table.move(list, first or 1, at, first or 1, {}) else printed
+                printed[at] = base.number_text(item)
+            elseif not rawequal(printed, list) then
+                printed[at] = item
+            end
+        end
+    end
+    return table.concat(printed, separator, first, last)
+end
+
+-- A loop in C is interrupted only if the function that it calls is written in Lua.
+local function interruptible(callback)
+    return function(left, right)
+        return callback(left, right)
+    end
+end
+
+local function is_less(left, right)
+    return left < right
+end
+
+function tables.sort(list, order)
+    table.sort(list, if order == nil then is_less else interruptible(order))
+end
+
+function tables.foreach(list, visit)
+    return table.foreach(list, interruptible(visit))
+end
+
+function tables.foreachi(list, visit)
+    return table.foreachi(list, interruptible(visit))
+end
+
+local maths = pick(base, "random randomseed", { mod = math.fmod })
+pick(math, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10", maths)
+pick(math, "max min modf pi pow rad sin sinh sqrt tan tanh", maths)
+
+-- Coroutines.
+
+local coroutines = pick(coroutine, "create running status yield", {})
+
+local function resumed(succeeded, ...)
+    if succeeded then
+        return true, ...
+    end
+    return false, handlers.as_value(...)
+end
+
+local function unwrapped(succeeded, ...)
+    if succeeded then
+        return ...
+    end
+    error((...), 0)
+end
+
+function coroutines.resume(...)
+    return resumed(coroutine.resume(...))
+end
+
+function coroutines.wrap(body)
+    local thread = coroutine.create(body)
+    return function(...)
+        return unwrapped(coroutine.resume(thread, ...))
+    end
+end
+
+-- The globals that scripts and functions share.
+
+local shared = {
+    _VERSION = "Lua 5.1",
+    string = strings,
+    table = table.freeze(tables),
+    math = table.freeze(maths),
+    coroutine = table.freeze(coroutines),
+}
+pick(_G, "assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
+pick(_G, "select tonumber type unpack", shared)
+pick(base, "collectgarbage loadstring", shared)
+pick(builtins, "bit cjson cmsgpack struct", shared)
+
+function shared.tostring(value)
+    return if prints_differently(value) then base.number_text(value) else tostring(value)
+end
+
+function shared.setmetatable(target, ...)
+    if type(target) == "table" and table.isfrozen(target) then
+        error("Attempt to modify a readonly table")
+    end
+    return setmetatable(target, ...)
+end
+
+function shared.pcall(body, ...)
+    return xpcall(body, handlers.for_pcall, ...)
+end
+
+function shared.xpcall(body, handler)
+    return xpcall(body, function(failure)
+        return handler(handlers.as_value(failure))
+    end)
+end
+
+function shared.load(read, name)
+    local pieces = {}
+    repeat
+        local piece = read() or ""
+        table.insert(pieces, piece)
+    until piece == ""
+    return base.loadstring(table.concat(pieces), name)
+end
+
+-- The table `redis`. `host` is set while a script runs, and `register` while a library loads.
+
+local host, register
+-- `calls.rs` has the same numbers.
+local CALL, PCALL, ACL_CHECK, LOG = 1, 2, 3, 4
+
+local redis = merge(builtins.redis, {})
+
+function redis.call(...)
+    return host(CALL, ...)
+end
+
+function redis.pcall(...)
+    return host(PCALL, ...)
+end
+
+function redis.acl_check_cmd(...)
+    return host(ACL_CHECK, ...)
+end
+
+function redis.log(...)
+    if host then
+        host(LOG, ...)
+    end
+end
+
+local function_redis = merge(redis, {})
+
+-- Luau's own message for a call of nil would not name the field.
+function function_redis.register_function()
+    error("attempt to call field 'register_function' (a nil value)")
+end
+
+local loading_redis = pick(redis, "log LOG_DEBUG LOG_VERBOSE LOG_NOTICE LOG_WARNING", {})
+pick(redis, "REDIS_VERSION REDIS_VERSION_NUM", loading_redis)
+
+function loading_redis.register_function(...)
+    if not register then
+        error({ err = "ERR redis.register_function can only be called on FUNCTION LOAD command" })
+    end
+    register(...)
+end
+
+-- The entries from Rust.
+
+-- `KEYS` and `ARGV` change, so they lie behind the frozen globals, in a table that `getmetatable` does not show.
+local inputs = setmetatable({}, strict)
+
+local function globals(names, api, metatable)
+    local all = merge(names, { redis = table.freeze(api), server = api })
+    all._G = all
+    -- A table with a hidden metatable cannot be frozen, so the metatable is filled last.
+    local own = {}
+    table.freeze(setmetatable(all, own))
+    table.freeze(merge(metatable, own))
+    return all
+end
+
+local parts = {
+    script_globals = globals(shared, redis, { __index = inputs, __metatable = strict }),
+    function_globals = globals(shared, function_redis, strict),
+    loading_globals = globals({}, setmetatable(loading_redis, strict), strict),
+}
+
+function parts.run(code, is_function, current_host, key_count, ...)
+    local keys, args = if key_count > 0 then { (...) } else {}, { select(key_count + 1, ...) }
+    for at = 2, key_count do
+        keys[at] = select(at, ...)
+    end
+    local succeeded, result
+    host, register = current_host, nil
+    if is_function then
+        inputs.KEYS, inputs.ARGV = nil, nil
+        succeeded, result = xpcall(code, uncaught, keys, args)
+    else
+        inputs.KEYS, inputs.ARGV = keys, args
+        succeeded, result = xpcall(code, uncaught)
+        inputs.KEYS, inputs.ARGV = nil, nil
+    end
+    return succeeded, result
+end
+
+function parts.load(body, current_register)
+    host, register = nil, current_register
+    local succeeded, result = xpcall(body, uncaught)
+    return succeeded, if succeeded then nil else result
+end
+
+return parts

@@ -1,0 +1,98 @@
+//! Libraries register functions, and the functions run.
+
+use gridkv_lua::ScriptHash;
+
+use crate::rig::{MEMORY_BYTES, Rig, assert_has};
+
+#[test]
+fn both_forms_register_functions_that_share_variables() {
+    let mut rig = Rig::new();
+    let body = "local count = 0 redis.log(redis.LOG_DEBUG, 'loading')
+        redis.register_function('Add', function(keys, args) count = count + 1 return {keys[2], args[1]} end)
+        server.register_function{function_name = 'look', description = 'text', flags = {'no-writes'},
+            callback = function() return {math.abs(count), redis.call('ping')} end}";
+    let hash = rig.load(body).unwrap();
+    let library = rig.lua.library(hash).unwrap();
+    let listed = library.functions.iter().map(|one| (&*one.name, one.description.as_deref(), one.flags.names()));
+    assert_eq!(Vec::from_iter(listed), [("Add", None, vec![]), ("look", Some("text"), vec!["no-writes"])]);
+    assert_eq!(rig.lua.flags_of(hash), None);
+    assert_eq!(rig.fcall(hash, "aDD"), "*2|$2|k2|$2|a1|");
+    assert_eq!(rig.fcall(hash, "look"), "*2|:1|+PONG|");
+    assert_eq!(rig.fcall(hash, "other"), "-ERR Function not found|");
+}
+
+#[test]
+fn the_shebang_names_the_library() {
+    let mut rig = Rig::new();
+    for (shebang, part) in [
+        ("#!LUA name=\"a_1\"", "named a_1."),
+        ("", "ERR Missing library metadata"),
+        ("#!lua name='a", "ERR Invalid library metadata"),
+        ("#! name=a", "ERR Engine '' not found"),
+        ("#!lua", "ERR Library name was not given"),
+        ("#!lua name=a b=c", "ERR Invalid metadata value given: b=c"),
+        ("#!lua name=a name=b", "multiple times"),
+        ("#!lua name=a-b", "can only contain"),
+    ] {
+        let source = format!("{shebang}\nredis.register_function('f', function() end)");
+        let loaded = rig.lua.load_library(ScriptHash::of(source.as_bytes()), source.as_bytes());
+        assert_has(&loaded.map_or_else(|error| error, |library| format!("named {}.", library.name)), part, shebang);
+    }
+}
+
+#[test]
+fn a_wrong_library_is_refused() {
+    let mut rig = Rig::new();
+    for (body, part) in [
+        ("(", "ERR Error compiling function: user_function:2:"),
+        ("", "ERR No functions registered"),
+        ("add()", "wrong number of arguments"),
+        ("add('f')", "single argument"),
+        ("add(nil, f)", "first argument"),
+        ("add('f', 1)", "second argument"),
+        ("add('', f)", "can only contain"),
+        ("add('f', f) add('F', f)", "already exists"),
+        ("add{callback = f}", "must get a function name"),
+        ("add{function_name = 'f'}", "must get a callback"),
+        ("add{description = f}", "description argument given to redis.register_function must be a string"),
+        ("add{other = 1}", "unknown argument"),
+        ("add{flags = 1}", "must be a table"),
+        ("add{flags = {'other'}}", "unknown flag"),
+        ("for i = 1, 1e5 do add('f' .. i, f) end", "too many functions"),
+        ("redis.call('ping')", "nonexistent global variable 'call'"),
+        ("return math.abs(1)", "nonexistent global variable 'math'"),
+        ("x = 1", "Attempt to modify a readonly table"),
+        ("while true do end", "FUNCTION LOAD timeout"),
+        ("local s = ('a'):rep(1e9)", "not enough memory"),
+        ("local s = ('a'):rep(9e6) add('f', function() return s end)", "not enough memory"),
+    ] {
+        let error = rig.load(&format!("local add, f = redis.register_function, function() end {body}")).unwrap_err();
+        assert_has(&error, part, body);
+    }
+    assert!(rig.lua.used_bytes() < MEMORY_BYTES / 4);
+}
+
+#[test]
+fn a_function_cannot_change_its_library() {
+    let mut rig = Rig::new();
+    for (body, part) in [
+        ("x = 1", "-ERR user_function:2: Attempt to modify a readonly table script: f, on @user_function:2.|"),
+        ("early.register_function('g', type)", "can only be called on FUNCTION LOAD command"),
+        ("redis.register_function('g', type)", "attempt to call field 'register_function'"),
+        ("return KEYS", "nonexistent global variable 'KEYS'"),
+    ] {
+        let hash = rig.load(&format!("local early = redis early.register_function('f', function() {body} end)"));
+        assert_has(&rig.fcall(hash.unwrap(), "f"), part, body);
+    }
+}
+
+#[test]
+fn a_library_that_hoards_memory_is_dropped() {
+    let mut rig = Rig::new();
+    let body = "local t = {} redis.register_function('f', function() t[#t + 1] = ('a'):rep(1e6 + #t) end)";
+    let hash = rig.load(body).unwrap();
+    while rig.lua.library(hash).is_some() {
+        assert_eq!(rig.fcall(hash, "f"), "$-1|");
+    }
+    assert!(rig.lua.used_bytes() < MEMORY_BYTES / 4);
+}

@@ -1,0 +1,8 @@
+//! Tests the interpreter through its public interface, with a host that knows a few commands.
+
+mod decoders;
+mod functions;
+mod limits;
+mod rig;
+mod sandbox;
+mod scripts;
