@@ -3,7 +3,7 @@
 #   docker build -t gridkv .
 #   docker run -p 127.0.0.1:7379:7379 -e GRIDKV_REQUIREPASS gridkv
 
-# Any image with Rust, gcc, make, git and bash.
+# Any image with Rust, gcc, g++, make, git and bash.
 ARG BUILDER=docker.io/library/rust:1-bookworm
 
 # `--build-context build=DIR` replaces this stage by a folder: `scripts/image-root PROGRAM DIR/image` makes one.

@@ -26,6 +26,7 @@ ensure_cross() {
     if [ "$1" = "$(uname -m)" ]; then return; fi
     need "qemu-$1" "runs programs for $1" qemu-user
     need "$1-linux-gnu-gcc" "links programs for $1" "gcc-${1/_/-}-linux-gnu" "libc6-dev-$(debian_name "$1")-cross"
+    need "$1-linux-gnu-g++" "compiles Luau for $1, and brings its libstdc++" "g++-${1/_/-}-linux-gnu"
 }
 
 # use_rust_for TARGET: puts a Rust with that standard library on the PATH. It is rustup's, or else one of conda-forge.

@@ -45,14 +45,10 @@ need() {
 
 ensure_c() {
     need gcc "some crates compile C" gcc libc6-dev
+    need c++ "Luau and libFuzzer are written in C++" g++
     need make "some crates compile C" make
     need git "the build of glommio calls it" git
     need pkg-config "some crates look for libraries" pkg-config
-}
-
-# For libFuzzer, which its crate compiles from source.
-ensure_cxx() {
-    need c++ "libFuzzer is written in C++" g++
 }
 
 rust_wanted() { sed -nE 's/^rust-version = "([0-9.]+)"/\1/p' "$ROOT/Cargo.toml" | head -n 1; }

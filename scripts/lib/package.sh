@@ -8,6 +8,8 @@ VERSION=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 third_party() {
     local triple=$1-unknown-linux-gnu linked crate licence folder
     linked=$("$CARGO" tree --locked --package gridkv-node --target "$triple" --edges normal,no-proc-macro --prefix none)
+    # For cargo Luau's source is a tool of the build, but its code is in the program.
+    linked+=$'\n'$(awk -F'"' '/^name = "luau0-src"/ { getline; print "luau0-src v" $2 }' Cargo.lock)
     say "gridkv-node contains these crates, unchanged. The source of each is at its address."
     cargo metadata --locked --all-features --format-version 1 --filter-platform "$triple" |
         jq -r --arg linked "$linked" '($linked | split("\n") | map(split(" ")[:2])) as $crates | .packages[]
@@ -17,6 +19,8 @@ third_party() {
             printf '\n==== https://docs.rs/crate/%s/source/ (%s)\n\n' "$crate" "$licence"
             find "$folder" -type f \( -iname 'licen[sc]e*' -o -iname 'copying*' -o -iname 'notice*' \) -print0 |
                 LC_ALL=C sort -z | xargs -0 -r cat
+            # The notice of Luau and Lua themselves ends this header.
+            if [[ $crate == luau0-src/* ]]; then sed -n '/^ \?\* Copyright/,$p' "$folder/luau/VM/include/lua.h"; fi
         done
 }
 
@@ -43,7 +47,7 @@ lay_out() {
 
 # make_deb PREFIX VERSION FILE: the package of what lay_out has made.
 make_deb() {
-    local root=$1.deb-root program=$1/bin/gridkv-node glibc
+    local root=$1.deb-root program=$1/bin/gridkv-node glibc gcc
     mkdir -p "$root/lib/systemd/system"
     cp -a "$1" "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
@@ -57,8 +61,9 @@ make_deb() {
     install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
     install -m 644 -t "$root/DEBIAN" deploy/debian/conffiles
     glibc=$(readelf --version-info "$program" | grep -oP 'GLIBC_\K[0-9.]+' | sort -V | tail -n 1)
+    gcc=$("$(tool_for "$(machine_of "$program")" gcc)" -dumpversion)
     sed -e "s/@VERSION@/$2/; s/@ARCH@/$(debian_name "$(machine_of "$program")")/; s/@GLIBC@/$glibc/" \
-        -e "s/@SIZE@/$(du -sk --apparent-size "$root" | cut -f 1)/" deploy/debian/control >"$root/DEBIAN/control"
+        -e "s/@GCC@/${gcc%%.*}/; s/@SIZE@/$(du -sk --apparent-size "$root" | cut -f 1)/" deploy/debian/control >"$root/DEBIAN/control"
     (cd "$root" && find lib usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
     dpkg-deb --root-owner-group --build "$root" "$3" >/dev/null
     rm -r "$root"
