@@ -7,13 +7,16 @@
 //!   database 0            key             as it is, unless it begins with 0xFF
 //!                         0xFF 0 key      if it does
 //!   databases 1 to 15     0xFF n key
+//!   kept together         0xFF gn key     the upper four bits: 1 with its database,
+//!                                         2 to 9 with the keys that have the same first 1 to 8 parts
 //! ```
 //!
 //! No UTF-8 text begins with 0xFF, so a key of database 0 costs one check of its first byte. A key has the same
-//! shard in every database ([`crate::hash`]), so MOVE and COPY stay within one shard.
+//! shard in every database ([`crate::hash`]), so MOVE and COPY stay within one shard, unless a database is kept
+//! together.
 //!
-//! Code that takes keys from clients or applications converts them to inner keys, and code that shows keys
-//! converts them back. The reasons: `docs/decisions/0015-databases-in-keys.md`.
+//! Code that takes keys from clients or applications converts them to inner keys ([`crate::together`]), and code that
+//! shows keys converts them back. The reasons: `docs/decisions/0015-databases-in-keys.md`.
 
 use std::borrow::Cow;
 
@@ -22,6 +25,9 @@ const MARK: u8 = 0xff;
 
 /// Bytes in front of the key in such an inner key.
 pub const MARK_LEN: usize = 2;
+
+/// Most parts of a prefix that keeps keys together. A part ends with a colon.
+pub(crate) const MAX_PARTS: u8 = 8;
 
 /// A database, by its number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -48,36 +54,88 @@ impl Database {
         self.0 as usize
     }
 
-    /// The inner key of a key.
+    /// The inner key of a key that no rule names. Nodes use [`TogetherRules::inner`](crate::together::TogetherRules).
     #[inline]
     pub fn inner(self, key: &[u8]) -> Cow<'_, [u8]> {
-        if self == Database::FIRST && !is_marked(key) { Cow::Borrowed(key) } else { Cow::Owned(self.marked(key)) }
-    }
-
-    #[cold]
-    fn marked(self, key: &[u8]) -> Vec<u8> {
-        let mut inner = Vec::with_capacity(MARK_LEN + key.len());
-        self.write_inner(key, &mut inner);
-        inner
+        if self == Database::FIRST && !is_marked(key) {
+            Cow::Borrowed(key)
+        } else {
+            Cow::Owned(KeyMark::new(self, None).before(key))
+        }
     }
 
     /// Appends the inner key of `key`, always with its database.
     pub fn write_inner(self, key: &[u8], to: &mut Vec<u8>) {
-        to.extend_from_slice(&[MARK, self.0]);
-        to.extend_from_slice(key);
+        KeyMark::new(self, None).write_before(key, to);
     }
 
     /// The database and the key of an inner key.
     #[inline]
     pub fn of(inner: &[u8]) -> (Database, &[u8]) {
         match inner {
-            [MARK, number, key @ ..] if usize::from(*number) < Database::COUNT => (Database(*number), key),
+            [MARK, byte, key @ ..] if byte >> 4 <= MAX_PARTS + 1 => (Database(byte & 15), key),
             _ => (Database::FIRST, inner),
         }
     }
 }
 
-/// Whether an inner key contains its database. For a key of database 0: whether its inner key differs from it.
+/// The keys with which a key shares its shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyGroup {
+    /// All of its database.
+    Database,
+    /// Those that begin with the same parts: so many, from 1 to [`MAX_PARTS`].
+    Prefix(u8),
+}
+
+impl KeyGroup {
+    /// The group that an inner key names.
+    #[inline]
+    pub(crate) fn of(inner: &[u8]) -> Option<KeyGroup> {
+        let [MARK, byte, ..] = inner else { return None };
+        match (byte >> 4).checked_sub(1)? {
+            0 => Some(KeyGroup::Database),
+            parts @ 1..=MAX_PARTS => Some(KeyGroup::Prefix(parts)),
+            _ => None,
+        }
+    }
+}
+
+/// The first parts of a key, each with its colon; the whole key if it has fewer.
+pub(crate) fn prefix_of(key: &[u8], parts: u8) -> &[u8] {
+    &key[..key.split_inclusive(|byte| *byte == b':').take(parts.into()).map(<[u8]>::len).sum()]
+}
+
+/// What an inner key has in front of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyMark(u8);
+
+impl KeyMark {
+    #[inline]
+    pub(crate) fn new(database: Database, group: Option<KeyGroup>) -> KeyMark {
+        let group = match group {
+            None => 0,
+            Some(KeyGroup::Database) => 1,
+            Some(KeyGroup::Prefix(parts)) => 1 + parts,
+        };
+        KeyMark(group << 4 | database.0)
+    }
+
+    /// Appends the inner key of `key`.
+    pub fn write_before(self, key: &[u8], to: &mut Vec<u8>) {
+        to.extend_from_slice(&[MARK, self.0]);
+        to.extend_from_slice(key);
+    }
+
+    #[cold]
+    pub(crate) fn before(self, key: &[u8]) -> Vec<u8> {
+        let mut inner = Vec::with_capacity(MARK_LEN + key.len());
+        self.write_before(key, &mut inner);
+        inner
+    }
+}
+
+/// Whether an inner key contains its database.
 #[inline]
 pub fn is_marked(key: &[u8]) -> bool {
     key.first() == Some(&MARK)

@@ -14,7 +14,8 @@
 //! differ.
 //!
 //! If a keyspace is [`Keyspace::by_slots`], the shard bits are the first bits of Redis Cluster's slot, the CRC16
-//! of the key or its tag. A shard is then a range of slots, and clients that know slots find its owner.
+//! of the key or its tag. A shard is then a range of slots, and clients that know slots find its owner. A key that
+//! is kept together with others has the slot of its group ([`slot_of_inner`]). Only such a keyspace has groups.
 //!
 //! **This mapping is a protocol**: nodes of a cluster, and data on disk, must agree on every bit. The golden
 //! vectors below must never change.
@@ -26,7 +27,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::database::{Database, is_marked};
+use crate::database::{Database, KeyGroup, is_marked, prefix_of};
 use crate::record::{ends, words_have};
 
 /// The number of shards: a power of two, fixed when a cluster is created.
@@ -176,7 +177,13 @@ impl Keyspace {
         let (database, key) = Database::of(inner);
         // An odd number with well distributed bits: a different one for each database, 0 for the first.
         let spread = (database.index() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        KeyHash(self.locate_key(key).0 ^ (spread & (u64::MAX >> self.shards.bits())))
+        let hash = match KeyGroup::of(inner) {
+            None => self.locate_key(key),
+            Some(_) if self.by_slots => self.steer_to_slot(slot_of_inner(inner), xxh3_64_with_seed(key, self.seed)),
+            // Only the first release can have stored it, and its files are read as they always were.
+            Some(_) => return self.locate_key(inner),
+        };
+        KeyHash(hash.0 ^ (spread & (u64::MAX >> self.shards.bits())))
     }
 
     #[inline(always)]
@@ -192,7 +199,12 @@ impl Keyspace {
     /// `hash` with the shard bits of the slot of `name`, which is a key without a tag, or a tag.
     #[inline(never)]
     fn locate_in_slot(&self, name: &[u8], hash: u64) -> KeyHash {
-        self.steer(u64::from(crc16(name) % SLOTS) << (u64::BITS - SLOTS.trailing_zeros()), hash)
+        self.steer_to_slot(crc16(name) % SLOTS, hash)
+    }
+
+    #[inline]
+    fn steer_to_slot(&self, slot: u16, hash: u64) -> KeyHash {
+        self.steer(u64::from(slot) << (u64::BITS - SLOTS.trailing_zeros()), hash)
     }
 
     #[cold]
@@ -276,6 +288,17 @@ pub const SLOTS: u16 = 16384;
 /// The slot of a key in Redis Cluster, from its hash tag if it has one.
 pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % SLOTS
+}
+
+/// The slot in which an inner key lies: that of its group, if it has one.
+pub fn slot_of_inner(inner: &[u8]) -> u16 {
+    let (database, key) = Database::of(inner);
+    match KeyGroup::of(inner) {
+        None => slot_of(key),
+        Some(KeyGroup::Prefix(parts)) => slot_of(prefix_of(key, parts)),
+        // 16383, 8191, 12287, 4095, …: far from each other, and from the first core, which runs the control plane.
+        Some(KeyGroup::Database) => SLOTS - 1 - ((database.index() as u16).reverse_bits() >> 2),
+    }
 }
 
 /// CRC16 as in Redis Cluster: polynomial 0x1021, starting from 0, not reflected (XMODEM). It processes eight bytes

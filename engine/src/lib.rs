@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`database`] | how a key contains its database |
 //! | [`hash`] | which shard a key belongs to, and its position in hash space |
+//! | [`together`] | which keys a setting keeps in one shard |
 //! | [`hlc`] | which of two writes is newer |
 //! | [`cold`] | where values are that are not in memory |
 //! | [`record`] | the layout of an entry in memory |
@@ -55,6 +56,7 @@ pub mod store;
 mod stream;
 pub mod system;
 mod table;
+pub mod together;
 mod work;
 
 /// Unix time in milliseconds.

@@ -11,6 +11,7 @@ use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
+use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
@@ -87,6 +88,11 @@ impl Backplane for CoreBackplane<'_> {
     #[inline]
     fn keyspace(&self) -> Keyspace {
         self.core.owners.keyspace()
+    }
+
+    #[inline]
+    fn together(&self) -> &TogetherRules {
+        &self.core.owners.together
     }
 
     #[inline]

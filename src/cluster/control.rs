@@ -67,6 +67,8 @@ pub(crate) struct Opening {
     /// The cluster that this node would found, and why it would have that mode.
     pub(crate) new: NewCluster,
     pub(crate) mode: ModeChoice,
+    /// The shards in which rules keep keys together.
+    pub(crate) busy_shards: BTreeSet<ShardId>,
     pub(crate) seeds: Seeds,
     pub(crate) remembered: Remembered,
     pub(crate) disk: DiskThread,
@@ -235,7 +237,8 @@ impl ControlDriver {
     pub(crate) fn new(opening: Opening, gossip: Gossip, cores: usize) -> ControlDriver {
         ControlDriver {
             cores,
-            control: Control::new(opening.settings, opening.remembered, opening.seed),
+            control: Control::new(opening.settings, opening.remembered, opening.seed)
+                .with_busy_shards(opening.busy_shards),
             new: opening.new,
             mode: opening.mode,
             seeds: opening.seeds,

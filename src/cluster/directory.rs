@@ -3,7 +3,7 @@
 //! ```text
 //!   <dir>/LOCK       held while the node runs; names the process
 //!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>; from cluster version 7 on,
-//!                    version = <the highest that the node has met in a map>
+//!                    version = <the highest that the node has met in a map>; together = <its rules, if any>
 //!   <dir>/voter.a    the voter's two slots, written in turn (gridkv_cluster::register::slots)
 //!   <dir>/voter.b
 //!   <dir>/map        the last adopted map, after a checksum
@@ -39,10 +39,12 @@ use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
 use gridkv_engine::disk::{FileRole, SHARDS_FILE, is_full, make_directory, replace_file, sync_directory};
+use gridkv_engine::together::TogetherRules;
 use rustix::fs::{FlockOperation, flock};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::holdings::Holdings;
+use crate::config::together::require_rules;
 use crate::error::{Error, StartError};
 
 const LOCK: &str = "LOCK";
@@ -79,12 +81,14 @@ pub(crate) struct Opened {
 }
 
 /// The content of the file `identity`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct StoredIdentity {
     id: NodeId,
     boot: u64,
     /// The cluster version that a program must speak to use the directory.
     version: u16,
+    /// Fixed once the node knows a cluster.
+    rules: TogetherRules,
 }
 
 /// The files of a node.
@@ -103,37 +107,47 @@ impl Directory {
     ///
     /// # Errors
     /// [`StartError::Directory`], with the path and what to do.
-    pub(crate) fn open(dir: Option<&Path>, wall_ms: Millis, random: u128) -> Result<Opened, Error> {
+    pub(crate) fn open(
+        dir: Option<&Path>,
+        wall_ms: Millis,
+        random: u128,
+        rules: &TogetherRules,
+    ) -> Result<Opened, Error> {
         let Some(dir) = dir else {
             let (id, remembered) = (NodeId(random), Remembered::default());
             return Ok(Opened { id, boot: wall_ms, remembered, disk: DiskThread::without_directory() });
         };
         make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
-        let new = StoredIdentity { id: NodeId(random), boot: wall_ms, version: LEADERLESS_VERSION };
-        let mut directory = Directory { path: dir.to_owned(), generation: 0, identity: new };
+        let new =
+            StoredIdentity { id: NodeId(random), boot: wall_ms, version: LEADERLESS_VERSION, rules: rules.clone() };
+        let mut directory = Directory { path: dir.to_owned(), generation: 0, identity: new.clone() };
 
         let known = directory.read_identity()?;
         let voter = directory.read_voter(known.is_some())?;
         let remembered = Remembered { map: directory.read_map(), voter };
         let mut identity = match known {
-            Some(StoredIdentity { id, boot: last, version }) => {
+            Some(StoredIdentity { id, boot: last, version, rules: stored }) => {
+                if remembered.known().is_some() {
+                    require_rules(dir, &stored, rules)?;
+                }
                 // The map may name a higher number: a life that was given up continues under a new number without
                 // a restart.
                 let named = remembered.known().and_then(|map| map.last_life_of(id).map(|life| life.about.boot));
                 let last = last.max(named.unwrap_or(0));
                 let next = last.checked_add(1).ok_or_else(|| directory.damaged_identity())?;
-                StoredIdentity { id, boot: next.max(wall_ms), version }
+                StoredIdentity { id, boot: next.max(wall_ms), version, ..new }
             }
             None => new,
         };
         // An older program stores any value that it votes for, without reading it.
         identity.version = identity.version.max(version_of_vote(&remembered.voter));
+        let StoredIdentity { id, boot, .. } = identity;
         directory.write_identity(identity).map_err(|error| failed(&dir.join(IDENTITY), "cannot be written", &error))?;
 
         let disk =
             DiskThread::start(directory, lock).map_err(|error| Error::os("starting the disk's thread", error))?;
-        Ok(Opened { id: identity.id, boot: identity.boot, remembered, disk })
+        Ok(Opened { id, boot, remembered, disk })
     }
 
     fn read_identity(&self) -> Result<Option<StoredIdentity>, Error> {
@@ -162,9 +176,10 @@ impl Directory {
     }
 
     fn write_identity(&mut self, identity: StoredIdentity) -> io::Result<()> {
-        let StoredIdentity { id, boot, version } = identity;
+        let StoredIdentity { id, boot, version, ref rules } = identity;
+        let rules = if rules.has_rules() { format!("together = {}\n", rules.placement()) } else { String::new() };
         let version = if version > LEADERLESS_VERSION { format!("version = {version}\n") } else { String::new() };
-        let text = format!("id = {id}\nboot = {boot}\n{version}");
+        let text = format!("id = {id}\nboot = {boot}\n{version}{rules}");
         replace_file(&self.path.join(IDENTITY), text.as_bytes(), FileRole::Private)?;
         self.identity = identity;
         Ok(())
@@ -173,7 +188,7 @@ impl Directory {
     /// Raises the version in the identity, if it is lower.
     fn note_version(&mut self, version: u16) -> io::Result<()> {
         match version > self.identity.version {
-            true => self.write_identity(StoredIdentity { version, ..self.identity }),
+            true => self.write_identity(StoredIdentity { version, ..self.identity.clone() }),
             false => Ok(()),
         }
     }
@@ -434,17 +449,18 @@ fn lock(path: &Path) -> Result<File, Error> {
 }
 
 fn parse_identity(text: &str) -> Option<StoredIdentity> {
-    let (mut id, mut boot, mut version) = (None, None, LEADERLESS_VERSION);
+    let (mut id, mut boot, mut version, mut rules) = (None, None, LEADERLESS_VERSION, TogetherRules::NONE);
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         let (name, value) = line.split_once('=')?;
         match name.trim() {
             "id" => id = Some(value.trim().parse().ok()?),
             "boot" => boot = Some(value.trim().parse().ok()?),
+            "together" => rules = value.parse().ok()?,
             "version" => version = value.trim().parse().ok()?,
             _ => return None,
         }
     }
-    Some(StoredIdentity { id: id?, boot: boot?, version })
+    Some(StoredIdentity { id: id?, boot: boot?, version, rules })
 }
 
 /// The cluster version of the map that a voter has accepted. A value that this program does not speak counts as its
@@ -525,7 +541,7 @@ mod tests {
         }
 
         fn open(&self, wall_ms: Millis, random: u128) -> Result<Opened, Error> {
-            Directory::open(Some(&self.0), wall_ms, random)
+            open_plain(Some(&self.0), wall_ms, random)
         }
 
         fn file(&self, name: &str) -> PathBuf {
@@ -580,6 +596,10 @@ mod tests {
         let error = result.expect_err("it opened");
         let hint = error.hint().expect("a hint").into_owned();
         (error.to_string(), hint)
+    }
+
+    fn open_plain(dir: Option<&Path>, wall_ms: Millis, random: u128) -> Result<Opened, Error> {
+        Directory::open(dir, wall_ms, random, &TogetherRules::NONE)
     }
 
     #[test]
@@ -653,7 +673,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let place = Place::new();
         let inner = place.file("some/where");
-        drop(Directory::open(Some(&inner), 1, 1).unwrap());
+        drop(open_plain(Some(&inner), 1, 1).unwrap());
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(&inner), 0o700);
         for name in [LOCK, IDENTITY, "voter.a", "voter.b"] {
@@ -676,7 +696,7 @@ mod tests {
 
     #[test]
     fn without_a_directory_every_start_is_a_new_node() {
-        let mut opened = Directory::open(None, 77, 5).unwrap();
+        let mut opened = open_plain(None, 77, 5).unwrap();
         assert_eq!((opened.id, opened.boot), (NodeId(5), 77));
         let (told, heard) = flume::bounded(1);
         opened.disk.voter(Some(slots::encode_state(&state(1))), move || told.send(()).unwrap());

@@ -35,7 +35,7 @@ use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Candidate, Map, Member, NORMAL_WEIGHT, Standing};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardCount, ShardId, slot_of};
+use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardCount, ShardId, slot_of_inner};
 use gridkv_engine::reply::Reply;
 
 use crate::cluster::NodeView;
@@ -67,7 +67,7 @@ pub(crate) async fn answer(
         "shards" => shards(&view, out),
         "myid" | "myshardid" => out.bulk(my_id(&view, here).ok_or(JOINING)?.as_bytes()),
         "links" => out.array(0),
-        "keyslot" => out.integer(i64::from(slot_of(args[2]))),
+        "keyslot" => out.integer(slot_of_inner(&core.topology.owners.together.inner(database, args[2])).into()),
         "countkeysinslot" => {
             let slot = parse_slot(args[2])?;
             out.integer(in_slot(core, database, slot, 0).await?.0);
@@ -147,7 +147,7 @@ async fn in_slot(core: &CoreRc, database: Database, slot: u16, wanted: usize) ->
                 let (mut count, mut found) = (0, Vec::new());
                 let next = state.store.scan(at, STEP, state.now, &mut |entry| {
                     let (of, key) = Database::of(entry.key);
-                    if of == database && slot_of(key) == slot {
+                    if of == database && slot_of_inner(entry.key) == slot {
                         count += 1;
                         if found.len() < room {
                             found.push(key.to_vec());
@@ -520,7 +520,7 @@ pub(crate) mod tests {
         assert_eq!(nodes(&view, 1), expected);
         assert_eq!(my_id(&view, 2).unwrap(), "0000000000000000000000000000000500050003");
         for key in [&b"foo"[..], b"{a}b", b""] {
-            let (shard, slot) = (keyspace.shard(keyspace.locate(key)), slot_of(key));
+            let (shard, slot) = (keyspace.shard(keyspace.locate(key)), slot_of_inner(key));
             let (_, to) = routes(&view).into_iter().find(|(slots, _)| slots.contains(&slot)).unwrap();
             assert_eq!(to.core.unwrap(), ShardCount::DEFAULT.core_of(shard, 3), "{key:?}");
         }

@@ -90,7 +90,7 @@ pub(crate) async fn delete(core: &CoreRc, choice: Option<KeyChoice>, level: Leve
 
 /// Does it in the shards of this core's range, until the first fails.
 async fn delete_in_shards(core: &CoreRc, choice: Option<&KeyChoice>, level: Level) -> Result<u64, String> {
-    let (keyspace, shards) = (core.topology.owners.keyspace(), core.state.borrow().store.owned().map(ShardId));
+    let (keyspace, shards) = (core.topology.owners.keyspace_by_names(), core.state.borrow().store.owned().map(ShardId));
     let shards = shards.filter(|shard| choice.is_none_or(|choice| choice.meets(slots_of(keyspace, *shard))));
     let (mut left, mut deleted): (VecDeque<_>, u64) = (shards.map(|shard| (shard, KeyHash::MIN)).collect(), 0);
     while !left.is_empty() {

@@ -144,8 +144,9 @@ impl CoreReaders {
 }
 
 impl Host {
+    /// With rules the common port hides the cluster: clients that see one refuse keys of several slots themselves.
     fn is_cluster(&self) -> bool {
-        self.settings.config.cluster.is_some() || self.at_core.is_some()
+        self.settings.config.cluster.is_some() && !self.settings.together.has_rules() || self.at_core.is_some()
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod settings;
 mod system;
 #[doc(hidden)]
 pub mod table;
+pub(crate) mod together;
 mod transport;
 mod units;
 mod value;
@@ -73,6 +74,8 @@ pub struct Config {
     pub io: Io,
     /// Number of shards. Default: 256.
     pub shards: ShardCount,
+    /// Rules that keep keys in one shard: see [`Builder::together`](crate::Builder::together). Default: none.
+    pub together: String,
     /// Seed of the key hash. Default: `None`, a new random seed at each start, so that nobody can choose keys that
     /// collide.
     pub seed: Option<u64>,
@@ -406,6 +409,7 @@ impl Default for Config {
             cores: CoreSet::Half,
             pinned: true,
             io: Io::Auto,
+            together: String::new(),
             shards: ShardCount::DEFAULT,
             seed: None,
             backend: DEFAULT_BACKEND.to_owned(),
@@ -486,6 +490,7 @@ impl Config {
                 .into());
         }
         self.validate_data()?;
+        self.validate_together()?;
         if (1..MIN_MEMORY).contains(&self.max_memory) {
             return Err(ConfigError::new(
                 "maxmemory",

@@ -19,6 +19,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::{MemoryPool, Store};
+use gridkv_engine::together::TogetherRules;
 
 use crate::clock;
 use crate::config::ScanScope;
@@ -99,6 +100,8 @@ impl Facts {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) config: Config,
+    /// The rules of `config`, which never change.
+    pub(crate) together: TogetherRules,
     /// Whether a background sweep removes expired keys.
     pub(crate) active_expire: bool,
     /// Copies of each shard, present or planned.
@@ -125,6 +128,7 @@ impl Settings {
     pub(crate) fn new(config: &Config, facts: Arc<Facts>) -> Settings {
         Settings {
             config: config.clone(),
+            together: config.together_rules(),
             active_expire: true,
             copies: 1,
             has_log: false,
@@ -301,6 +305,7 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     }),
     word("replicaof", "", "", |_| String::new()),
     word("save", "backend", ": `file` keeps data on disk, in `dir`", |_| String::new()),
+    word("together", "together", "", |s| s.together.to_string()),
     word("unixsocket", "unixsocket", "", |s| {
         s.config.unixsocket.as_ref().map_or(String::new(), |path| path.display().to_string())
     }),

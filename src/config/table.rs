@@ -183,6 +183,14 @@ pub static SETTINGS: &[Setting] = &[
         more: "The same on all nodes of a cluster.",
     },
     Setting {
+        name: "together",
+        group: DATA,
+        at: Node(|c| Text(&mut c.together)),
+        help: "Keys to keep in one shard: a database (`db:0`), a prefix (`bull:`), or each of many (`app:*:`)",
+        more: "Spaces separate rules. They are the same on all nodes, and fixed once there is a cluster or data on \
+               disk. See [TOGETHER](TOGETHER.md), also for the word `loose`.",
+    },
+    Setting {
         name: "backend",
         group: DATA,
         at: Node(|c| Text(&mut c.backend)),
@@ -745,6 +753,7 @@ impl Setting {
             Replicating(_) => "auto|log|leaderless",
             Seed(_) => "SEED",
             Size(_) => "SIZE",
+            Text(_) if self.name == "together" => "RULES",
             Text(_) => "NAME",
             Millis(_) | Seconds(_) | Threshold(_) | Time(_) => "TIME",
             TlsUse(_) => "off|optional|required",

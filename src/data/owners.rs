@@ -11,12 +11,14 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
+use gridkv_engine::together::TogetherRules;
 use gridkv_net::mesh::CoreId;
 
 /// The owner of each shard, and how keys map to shards.
 pub(crate) struct Owners {
     shards: ShardCount,
     by_slots: bool,
+    pub(crate) together: TogetherRules,
     /// Seed of the key hash. A node that joins a cluster adopts its seed before the first client can connect.
     seed: AtomicU64,
     owners: Box<[CoreId]>,
@@ -29,13 +31,20 @@ impl Owners {
         let shards = u32::from(keyspace.shards.get());
         let owners = (0..cores).flat_map(|core| shards_of(core, cores, shards).map(move |_| CoreId(core as u16)));
         let Keyspace { seed, shards, by_slots } = keyspace;
-        Owners { shards, by_slots, seed: AtomicU64::new(seed), owners: owners.collect(), cores }
+        let together = TogetherRules::NONE;
+        Owners { shards, by_slots, together, seed: AtomicU64::new(seed), owners: owners.collect(), cores }
     }
 
     /// How keys map to shards.
     #[inline]
     pub(crate) fn keyspace(&self) -> Keyspace {
         Keyspace { seed: self.seed.load(Ordering::Relaxed), shards: self.shards, by_slots: self.by_slots }
+    }
+
+    /// The same for one who computes a key's slot from its name alone, as readers of the change feed do. With rules,
+    /// any shard may have keys of any such slot. Not for locating keys.
+    pub(crate) fn keyspace_by_names(&self) -> Keyspace {
+        Keyspace { by_slots: self.by_slots && !self.together.has_rules(), ..self.keyspace() }
     }
 
     /// Adopts the seed of the cluster that this node joins. No key was hashed before.

@@ -159,7 +159,8 @@ impl Applier {
         let (database, counts) = (Database::FIRST, LoadCounts::default());
         let node = FollowingNode { link: link.clone(), feed, answers, replies, database, counts };
         let splitter = CommandSplitter::new(max_value, LONGEST_TRANSACTION);
-        Ok(Applier { link, max_value, splitter, position: 0, replay: Replay::new(node, max_value), refusals })
+        let replay = Replay::new(node, max_value).with_rules(link.settings.load().together.clone());
+        Ok(Applier { link, max_value, splitter, position: 0, replay, refusals })
     }
 
     /// Removes all data of this node, and forgets what it has refused.

@@ -41,6 +41,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
+use gridkv_engine::together::TogetherRules;
 use gridkv_net::session::ClientAccess;
 
 use crate::Error;
@@ -75,6 +76,7 @@ pub(crate) struct LinkSettings {
     max_memory: u64,
     /// Holds for the next change, on the present connection too.
     max_value: usize,
+    together: TogetherRules,
 }
 
 /// See the settings that begin with `tls_replication`.
@@ -100,6 +102,7 @@ impl LinkSettings {
             tls: config.tls_replication.then_some(LinkTls { ca, cert, key, name }),
             max_memory: config.max_memory,
             max_value: config.limits.max_value,
+            together: config.together_rules(),
         }
     }
 }

@@ -72,6 +72,15 @@ impl Builder {
         Ok(self)
     }
 
+    /// Keeps keys in one shard, so that a cluster can use them in one atomic step: a database (`db:0`), all keys with
+    /// a prefix (`bull:`), or those of each of many prefixes (`app:*:`). Spaces separate the rules.
+    ///
+    /// The start fails if they are invalid, or differ from those of the cluster or of the data on disk.
+    pub fn together(mut self, rules: &str) -> Builder {
+        self.config.together = rules.to_owned();
+        self
+    }
+
     /// Storage backend, by its name in the registry.
     pub fn backend(mut self, name: &str) -> Builder {
         self.config.backend = name.to_owned();

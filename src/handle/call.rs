@@ -13,6 +13,7 @@ use bytes::Bytes;
 use gridkv_engine::command::{self, Flags, Merge, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::together::apart;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
@@ -26,7 +27,7 @@ use crate::data::run::Asker;
 use crate::data::terms::ReplyTerms;
 use crate::data::{LOCAL, buffers};
 use crate::handle::on_core::CoreHandle;
-use crate::handle::{check_key, check_value, inner};
+use crate::handle::{check_key, check_value};
 use crate::{Error, GridKv, Level, commands};
 
 const PROTOCOL: Protocol = Protocol::Resp2;
@@ -194,7 +195,7 @@ impl<'a> CommandCall<'a> {
             return Err(Error::Reply("ERR an application has one database; give its keys prefixes instead".into()));
         }
         let mut names: Vec<Cow<'_, [u8]>> = words.iter().map(|word| Cow::Borrowed(*word)).collect();
-        spec.keys(&words).for_each(|at| names[at] = inner(words[at]));
+        spec.keys(&words).for_each(|at| names[at] = self.db.names().inner(words[at]));
         let words: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
         match spec.route_of(&words) {
             Route::Key | Route::Shard => self.one(spec, &words).await,
@@ -224,12 +225,8 @@ impl<'a> CommandCall<'a> {
             || command::CommandRefusal::keyless(spec, words).unwrap_or_else(|| command::CommandRefusal::arity(spec));
         let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
         let shard = keyspace.shard(keyspace.locate(first));
-        if keys.any(|key| keyspace.shard(keyspace.locate(key)) != shard) {
-            return Err(Error::Reply(
-                "CROSSSLOT the keys are in several shards; give them a common hash tag, as in {user:7}:name and \
-                 {user:7}:mail, to keep them in one"
-                    .into(),
-            ));
+        if let Some(other) = keys.find(|key| keyspace.shard(keyspace.locate(key)) != shard) {
+            return Err(Error::Reply(apart(first, other)));
         }
         let request = Request::Command(spec, words, Some(PROTOCOL));
         CommandReply::of(self.db.hop(self.db.locate(first), level_word(self.level), &request, false).await?.0)

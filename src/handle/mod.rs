@@ -22,11 +22,11 @@ mod doors;
 mod hop;
 pub(crate) mod load;
 pub(crate) mod map;
+mod names;
 pub(crate) mod on_core;
 pub(crate) mod scan;
 mod waiting;
 
-use std::borrow::Cow;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,7 +35,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::command::{self, Spec};
-use gridkv_engine::database::{Database, is_marked};
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
@@ -56,6 +55,7 @@ use crate::handle::cache::CacheLookup;
 use crate::handle::call::CommandReply;
 use crate::handle::hop::{GroupPart, Hop};
 use crate::handle::load::Loads;
+use crate::handle::names::KeyNames;
 use crate::handle::on_core::CoreHandle;
 use crate::handle::scan::{Scan, ScanKeys};
 use crate::node::RunningNode;
@@ -193,6 +193,11 @@ impl GridKv {
         &self.running.topology
     }
 
+    #[inline]
+    fn names(&self) -> KeyNames<'_> {
+        KeyNames(&self.topology().owners.together)
+    }
+
     /// The same operations for threads that may block.
     ///
     /// Never call them on a core (inside [`GridKv::on_core`]): a call that would wait for that core panics.
@@ -208,7 +213,7 @@ impl GridKv {
     /// The core, from 0, that owns `key`.
     pub fn core_of(&self, key: impl AsRef<[u8]>) -> usize {
         let topology = self.topology();
-        topology.owners.owner_of(topology.owners.keyspace().locate(&inner(key.as_ref()))).index()
+        topology.owners.owner_of(topology.owners.keyspace().locate(&self.names().inner(key.as_ref()))).index()
     }
 
     /// Waits until this node can take client traffic. A node of a cluster is ready when it has all copies that it
@@ -396,7 +401,8 @@ impl GridKv {
     /// As [`GridKv::incr`].
     pub async fn incr_with_ttl(&self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error> {
         let key = key.as_ref();
-        counted(self.ask(key, 0, Request::Exec(&counting(key, by, ttl), Protocol::Resp2)).await?)
+        let packed = counting(&self.names().inner(key), by, ttl);
+        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2)).await?)
     }
 
     /// Subtracts `by`; see [`GridKv::incr`].
@@ -625,7 +631,7 @@ impl GridKv {
         level: u32,
         request: Request<'_>,
     ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
-        let mut hop = match has_other_names(key, &request) {
+        let mut hop = match self.names().differ_in(key, &request) {
             true => self.hop_renamed(key, level, request),
             false => self.hop(self.locate(key), level, &request, false),
         };
@@ -635,7 +641,7 @@ impl GridKv {
     /// For keys whose inner key differs.
     #[cold]
     fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>) -> Hop<'_> {
-        let (key, args) = (inner(key), inner_arguments(&request));
+        let (key, args) = (self.names().inner(key), self.names().inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
         self.hop(self.locate(&key), level, &renamed(request, &key, &args), false)
     }
@@ -650,7 +656,7 @@ impl GridKv {
         let share = keys.size_hint().0 / topology.cores();
         let mut batches: Vec<Batch> = (0..topology.cores()).map(|_| hop::batch_for(share)).collect();
         for (i, key) in keys.enumerate() {
-            let key: &[u8] = &inner(key);
+            let key: &[u8] = &self.names().inner(key);
             check_key(key)?;
             let hash = topology.owners.keyspace().locate(key);
             let owner = topology.owners.owner_of(hash).index();
@@ -748,10 +754,10 @@ pub(crate) fn milliseconds(ttl: Duration) -> String {
 
 /// A transaction that creates the counter with a TTL if it is absent, then adds to it. A value that is not a
 /// number stays as it is.
-fn counting(key: &[u8], by: i64, ttl: Duration) -> Vec<u8> {
+fn counting(inner: &[u8], by: i64, ttl: Duration) -> Vec<u8> {
     let (by, ttl) = (by.to_string(), milliseconds(ttl));
-    let make: [&[u8]; 6] = [b"SET", key, b"0", b"PX", ttl.as_bytes(), b"NX"];
-    let add: [&[u8]; 3] = [b"INCRBY", key, by.as_bytes()];
+    let make: [&[u8]; 6] = [b"SET", inner, b"0", b"PX", ttl.as_bytes(), b"NX"];
+    let add: [&[u8]; 3] = [b"INCRBY", inner, by.as_bytes()];
     transaction::packed(&[(spec_of(&make), &make), (spec_of(&add), &add)])
 }
 
@@ -771,30 +777,6 @@ fn counted(reply: OwnedReply) -> Result<i64, Error> {
 /// The table entry of a command this crate itself uses.
 pub(crate) fn spec_of(args: &[&[u8]]) -> &'static Spec {
     command::resolve(args).expect("the facade calls commands of the table")
-}
-
-/// The inner key of an application's key: applications use the first database.
-#[inline]
-pub(crate) fn inner(key: &[u8]) -> Cow<'_, [u8]> {
-    Database::FIRST.inner(key)
-}
-
-/// Whether the inner key of any key in the request differs.
-#[inline]
-pub(crate) fn has_other_names(key: &[u8], request: &Request<'_>) -> bool {
-    let others = || match request {
-        Request::Command(spec, args, _) => spec.keys(args).any(|at| is_marked(args[at])),
-        _ => false,
-    };
-    is_marked(key) || others()
-}
-
-/// The arguments of a command with its keys replaced by inner keys; empty for other requests.
-pub(crate) fn inner_arguments<'a>(request: &Request<'a>) -> Vec<Cow<'a, [u8]>> {
-    let Request::Command(spec, args, _) = *request else { return Vec::new() };
-    let mut inner: Vec<_> = args.iter().copied().map(Cow::Borrowed).collect();
-    spec.keys(args).for_each(|at| inner[at] = self::inner(args[at]));
-    inner
 }
 
 /// The request with another key, or with other arguments.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::Millis;
-use gridkv_engine::database::{Database, is_marked};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::READ_WINDOW;
 use gridkv_net::frame::{FrameHead, GroupKey};
@@ -23,9 +23,9 @@ use crate::data::replies::OwnedReply;
 use crate::data::run::{Asker, Way};
 use crate::data::waiters::Waiters;
 use crate::data::{CoreState, LOCAL};
+use crate::handle::names::KeyNames;
 use crate::handle::{
-    SetArgs, SetOptions, SetOutcome, check_key, check_value, counted, counting, has_other_names, inner,
-    inner_arguments, milliseconds, renamed, spec_of,
+    SetArgs, SetOptions, SetOutcome, check_key, check_value, counted, counting, milliseconds, renamed, spec_of,
 };
 use crate::metrics::CoreMetrics;
 use crate::{Error, Values, executor};
@@ -72,7 +72,12 @@ impl CoreHandle {
     #[inline]
     pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
         let topology = &self.core.topology;
-        topology.owners.owner_of(topology.owners.keyspace().locate(&inner(key.as_ref()))) == self.core.id
+        topology.owners.owner_of(topology.owners.keyspace().locate(&self.names().inner(key.as_ref()))) == self.core.id
+    }
+
+    #[inline(always)]
+    pub(super) fn names(&self) -> KeyNames<'_> {
+        KeyNames(&self.core.topology.owners.together)
     }
 
     #[inline(always)]
@@ -98,7 +103,7 @@ impl CoreHandle {
     #[inline]
     pub fn read<T>(&self, key: impl AsRef<[u8]>, look: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
         match key.as_ref() {
-            key if is_marked(key) => with_inner(key, |key| self.read_inner(key, look)),
+            key if self.names().differ(key) => self.names().with_inner(key, |key| self.read_inner(key, look)),
             key => self.read_inner(key, look),
         }
     }
@@ -126,7 +131,7 @@ impl CoreHandle {
         keys: &[K],
         mut look: impl FnMut(usize, Option<&[u8]>),
     ) -> Result<(), Error> {
-        if keys.iter().any(|key| is_marked(key.as_ref())) {
+        if keys.iter().any(|key| self.names().differ(key.as_ref())) {
             return keys.iter().enumerate().try_for_each(|(at, key)| {
                 let found = self.read(key, |value| look(at, Some(value)))?;
                 found.unwrap_or_else(|| look(at, None));
@@ -169,7 +174,9 @@ impl CoreHandle {
     #[inline]
     pub fn write(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         match (key.as_ref(), value.as_ref()) {
-            (key, value) if is_marked(key) => with_inner(key, |key| self.write_inner(key, value)),
+            (key, value) if self.names().differ(key) => {
+                self.names().with_inner(key, |key| self.write_inner(key, value))
+            }
             (key, value) => self.write_inner(key, value),
         }
     }
@@ -265,7 +272,8 @@ impl CoreHandle {
     /// As [`crate::GridKv::incr`].
     pub async fn incr_with_ttl(&self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error> {
         let key = key.as_ref();
-        counted(self.ask(key, 0, Request::Exec(&counting(key, by, ttl), Protocol::Resp2)).await?)
+        let packed = counting(&self.names().inner(key), by, ttl);
+        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2)).await?)
     }
 
     /// Adds `by` to the number under any key; see [`crate::GridKv::incr`].
@@ -282,8 +290,8 @@ impl CoreHandle {
     /// # Errors
     /// [`Error::KeyTooLong`] for the whole call; other errors are per key.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        if keys.iter().any(|key| is_marked(key.as_ref())) {
-            let keys: Vec<_> = keys.iter().map(|key| inner(key.as_ref())).collect();
+        if keys.iter().any(|key| self.names().differ(key.as_ref())) {
+            let keys: Vec<_> = keys.iter().map(|key| self.names().inner(key.as_ref())).collect();
             return self.get_inner(&keys).await;
         }
         self.get_inner(keys).await
@@ -474,7 +482,7 @@ impl CoreHandle {
         if held.slot.is_some() {
             return held.poll(|waiters, slot| waiters.poll_one(slot, waker)).map(Ok);
         }
-        let begun = match has_other_names(key, &request) {
+        let begun = match self.names().differ_in(key, &request) {
             true => self.begin_renamed(key, level, request, waker),
             false => self.begin(key, level, request, waker),
         };
@@ -490,7 +498,7 @@ impl CoreHandle {
     #[cold]
     #[inline(never)]
     fn begin_renamed(&self, key: &[u8], level: u32, request: Request<'_>, waker: &Waker) -> BegunRequest {
-        let (key, args) = (inner(key), inner_arguments(&request));
+        let (key, args) = (self.names().inner(key), self.names().inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
         self.begin(&key, level, renamed(request, &key, &args), waker)
     }
@@ -548,14 +556,6 @@ enum BegunRequest {
     Waits(u32),
     /// The lane to its core is full.
     NoRoom,
-}
-
-/// Calls `work` with the inner key. Few keys need that, and out of line it leaves the length of all others known to the
-/// compiler.
-#[cold]
-#[inline(never)]
-fn with_inner<T>(key: &[u8], work: impl FnOnce(&[u8]) -> T) -> T {
-    work(&inner(key))
 }
 
 /// Error for a write in place that would change only one of several copies.

@@ -102,9 +102,7 @@ fn page(core: &CoreHandle, from: KeyHash, prefix: &[u8], values: bool) -> ScanPa
     if values {
         // The walk shows a collection with an empty value.
         let store = &core.core().state.borrow().store;
-        pairs.retain(|(key, value)| {
-            !value.is_empty() || store.type_of(&Database::FIRST.inner(key)) == ValueType::String
-        });
+        pairs.retain(|(key, value)| !value.is_empty() || store.type_of(&core.names().inner(key)) == ValueType::String);
     }
     let next = next.or_else(|| first_position(&core.core().topology, core.core().id.index() + 1));
     ScanPage { pairs, next, lacks_values, is_of_cluster: false }

@@ -8,6 +8,7 @@ use gridkv_cluster::control::{ClusterEvent, NewCluster, Start};
 use gridkv_cluster::map::{Candidate, HIGHEST_VERSION, NodeStorage, ReplicationMode};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::register::Ballot;
+use gridkv_engine::hash::Keyspace;
 use gridkv_net::peer::PeerIdentity;
 
 use crate::clock;
@@ -48,6 +49,7 @@ pub(crate) fn prepare(
     seed: u64,
     stage: &Arc<StartStage>,
 ) -> Result<Option<Prepared>, Error> {
+    let rules = config.together_rules();
     let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
     stage.enter("this node is looking up its own address and its seeds");
     let peer = patience.peer_port(cluster.peer_listen)?;
@@ -118,6 +120,7 @@ pub(crate) fn prepare(
         cores: cores as u16,
         peer: advertised,
         highest: HIGHEST_VERSION,
+        rules: rules.digest(),
     };
     let remembered_seed = known.map(|map| map.seed);
     let (verdict_to, verdict) = flume::bounded(4);
@@ -126,6 +129,7 @@ pub(crate) fn prepare(
         settings: control::settings(cluster, start, shards, about),
         new,
         mode,
+        busy_shards: rules.shards(Keyspace { seed, shards: config.shards, by_slots: true }),
         seeds,
         remembered,
         disk: opened.disk,

@@ -10,6 +10,7 @@ use gridkv_engine::disk::{self, DataDirectory, DiskError, FileState, SHARDS_FILE
 use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{Directory, Opened};
 use crate::cluster::holdings::Holdings;
+use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
 use crate::node::old_keys;
 use crate::node::platform::Patience;
@@ -33,7 +34,9 @@ impl NodeFiles {
     pub(super) fn open(config: &Config, patience: &Patience, seed: u64) -> Result<NodeFiles, Error> {
         config.data.iter().for_each(|data| DataDirectory::make_room_for_start(&data.dir));
         let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
-        let open = |of: &ClusterConfig| patience.wait_for(|| Directory::open(of.dir.as_deref(), unix_ms(), random));
+        let rules = config.together_rules();
+        let open =
+            |of: &ClusterConfig| patience.wait_for(|| Directory::open(of.dir.as_deref(), unix_ms(), random, &rules));
         let own = config.cluster.as_ref().map(open).transpose()?;
         let Some(data) = &config.data else {
             return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None, logged_cluster: 0 });
@@ -62,6 +65,7 @@ impl NodeFiles {
                 "move it away: the other nodes then send this one its copies; `gridkv-node import` sends it to them",
             ));
         }
+        require_rules(&data.dir, &place.offer_rules(&rules)?, &rules)?;
         let place = old_keys::migrate(place)?;
         let storage = match () {
             () if is_scratch => NodeStorage::Scratch,
@@ -91,7 +95,8 @@ fn can_be_refilled(own: &Opened) -> bool {
 /// whether the next start begins empty.
 pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
     let (Some(data), Some(cluster)) = (&config.data, &config.cluster) else { return false };
-    let is_refilled = || Directory::open(cluster.dir.as_deref(), unix_ms(), 0).is_ok_and(|own| can_be_refilled(&own));
+    let open = || Directory::open(cluster.dir.as_deref(), unix_ms(), 0, &config.together_rules());
+    let is_refilled = || open().is_ok_and(|own| can_be_refilled(&own));
     let is_damaged = || match disk::check(&data.dir) {
         Ok(reports) => reports.iter().any(|report| matches!(report.state, FileState::Faulty(_))),
         // Its layout is missing, or makes no sense.

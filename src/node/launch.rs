@@ -170,6 +170,7 @@ fn open_transport(connections: &mut Connections, config: &Config, peer: SocketAd
 fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     let backend: Box<dyn Backend> = start.config.new_backend(&start.store)?;
     let mut store = Store::new(start.store.clone(), backend);
+    store.set_together(start.topology.owners.together.clone());
     if let Some(place) = start.place.as_ref().filter(|_| start.config.backend != SCRATCH_BACKEND) {
         start.topology.lifecycle.copy.open(place.dir());
     }

@@ -178,9 +178,10 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed, &stage)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
     let seed = cluster.as_ref().and_then(|cluster| cluster.seed).unwrap_or(seed);
-    // In a cluster or with core ports, shards follow the slots of Redis Cluster. Other nodes save that cost.
-    let by_slots =
-        place.as_ref().map_or(cluster.is_some() || config.core_ports != 0, |place| place.keyspace().by_slots);
+    // In a cluster, with core ports or with rules, shards follow the slots of Redis Cluster. Others save that cost.
+    let together = config.together_rules();
+    let needs_slots = cluster.is_some() || config.core_ports != 0 || together.has_rules();
+    let by_slots = place.as_ref().map_or(needs_slots, |place| place.keyspace().by_slots);
     let keyspace = Keyspace { seed, shards: config.shards, by_slots };
     let member = cluster.as_ref().map(|cluster| (cluster.identity, cluster.peer));
     let (verdict, events) = cluster.as_ref().map(|c| (c.verdict.clone(), c.events.clone())).unzip();
@@ -201,6 +202,7 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
     }
     let signals: Vec<_> = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
     let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
+    topology.owners.together = together;
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));
     topology.read_cache = ReadCache::new(read_cache, cpus.len()).map(Arc::new);
     let topology = Arc::new(topology);

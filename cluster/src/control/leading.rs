@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use super::contact::{Contact, ContactChanges};
 use super::events::ControlOutput;
@@ -79,6 +80,10 @@ impl Leading {
             voters_at: 0,
             planted: Planted::default(),
         }
+    }
+
+    pub(super) fn set_busy_shards(&mut self, shards: BTreeSet<ShardId>) {
+        self.planner.set_busy_shards(shards);
     }
 
     pub(super) fn plant(&mut self, planted: Planted) {

@@ -64,6 +64,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use crate::founding::DoubtfulSeeds;
 use crate::ids::{NodeId, NodeNo, Now};
@@ -155,6 +156,12 @@ impl Control {
             warnings: ClusterWarnings::default(),
             life,
         }
+    }
+
+    /// Names the shards that are expected to have far more work than others. All nodes must name the same.
+    pub fn with_busy_shards(mut self, shards: BTreeSet<ShardId>) -> Control {
+        self.leading.set_busy_shards(shards);
+        self
     }
 
     /// Breaks one rule on purpose, for tests with the feature `planted`.

@@ -44,6 +44,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use self::assign::{Exchange, assign};
 pub(crate) use self::primaries::PrimaryCounts;
@@ -159,6 +160,11 @@ impl Planner {
     /// A planner without any state.
     pub fn new(settings: PlannerSettings) -> Planner {
         Planner { settings, ..Planner::default() }
+    }
+
+    /// Sets the shards whose primaries go to different nodes, as far as their copies allow.
+    pub(crate) fn set_busy_shards(&mut self, shards: BTreeSet<ShardId>) {
+        self.primaries.busy = shards;
     }
 
     /// The next change to propose. Call it when the map or the view has changed, and at

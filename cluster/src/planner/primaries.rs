@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use super::spread::spread_primaries;
 use super::stopping::is_there;
@@ -113,6 +114,8 @@ pub(super) struct Primaries {
     handed_over: BTreeMap<NodeNo, Millis>,
     /// The losses of all shards at the last look.
     losses: Option<u64>,
+    /// The shards in which rules keep keys together.
+    pub(super) busy: BTreeSet<ShardId>,
 }
 
 impl Primaries {
@@ -236,6 +239,6 @@ impl Primaries {
             map.placements.iter().flat_map(|p| &p.replicas).filter(|r| r.filling).map(|r| r.node).collect();
         let is_behind = |no| filling.contains(&no) || view.syncing.contains(&no) || has_bad_disk(map, view, no);
         let takes = |no| self.shunning(now, no).is_none() && !is_behind(no);
-        spread_primaries(map, view, takes, |placement| can_promote(map, view, placement), steps);
+        spread_primaries(map, view, &self.busy, takes, |placement| can_promote(map, view, placement), steps);
     }
 }

@@ -2,8 +2,13 @@
 //!
 //! Nothing is done unless some node is more than a tenth off. Each step reduces the sum of squares over shares, so the
 //! steps come to an end. Not here: replacing an orderer that cannot do its job.
+//!
+//! A **busy** shard has all keys of a rule of `together`, and may have more work than all others. Such primaries are
+//! spread first, among themselves, and never move to even out the rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use gridkv_engine::hash::ShardId;
 
 use super::{MAX_STEPS, PlannerView, assign};
 use crate::ids::NodeNo;
@@ -77,11 +82,20 @@ pub(super) fn spread_orderers(map: &Map, view: &PlannerView, steps: &mut BTreeMa
 pub(super) fn spread_primaries(
     map: &Map,
     view: &PlannerView,
+    busy: &BTreeSet<ShardId>,
     takes: impl Fn(NodeNo) -> bool,
     may_change: impl Fn(&Placement) -> bool,
     steps: &mut BTreeMap<u16, Transition>,
 ) {
     let mut table = OrderTable::of(map, view, takes);
+    let busy_ones = || busy.iter().filter_map(|shard| Some((shard.0, map.placements.get(shard.index())?)));
+    let mut of_busy = OrderTable(table.0.keys().map(|no| (*no, Orders { has: 0, fair: 1 })).collect());
+    busy_ones().filter_map(|(_, placement)| placement.orderer()).for_each(|no| of_busy.add(no, 1));
+    let open = busy_ones().filter(|(_, placement)| may_change(placement));
+    steps.extend(open.filter_map(|(shard, p)| Some((shard, of_busy.pass(p, |_, _| true)?))));
+    if !steps.is_empty() {
+        return;
+    }
     // Nodes that take no part keep their primaries. The others share the rest.
     let (has, shards) = (table.0.values().map(|orders| orders.has).sum::<i64>(), map.placements.len());
     table.0.values_mut().for_each(|orders| orders.fair = (orders.fair * has / shards as i64).max(1));
@@ -93,6 +107,6 @@ pub(super) fn spread_primaries(
     let scattered = (0..shards).map(|at| at * stride % shards).map(|shard| (shard as u16, &map.placements[shard]));
     // A node that has no more than its share gives only to one that has too few: else it would have to take again.
     let is_wanted = |giver: &Orders, taker: &Orders| giver.has << 10 > giver.fair || taker.has_too_few();
-    let open = scattered.filter(|(_, placement)| may_change(placement));
+    let open = scattered.filter(|(shard, placement)| !busy.contains(&ShardId(*shard)) && may_change(placement));
     steps.extend(open.filter_map(|(shard, p)| Some((shard, table.pass(p, is_wanted)?))).take(MAX_STEPS));
 }

@@ -176,7 +176,7 @@ pub(super) fn keys(ctx: &mut CommandContext<'_>) {
     }
     if glob::literal_prefix(pattern) == pattern {
         // At most one key matches. It is found without a walk, unless another core owns it.
-        let inner = database.inner(pattern);
+        let inner = ctx.store.together().inner(database, pattern);
         let hash = ctx.store.locate(&inner);
         let shard = ctx.store.keyspace().shard(hash);
         if ctx.store.owned().contains(&shard.0) && ctx.store.exists(hash, &inner, ctx.now) {

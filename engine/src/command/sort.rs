@@ -15,13 +15,13 @@ use super::ranking::ElementRanking;
 use super::sorted_set::is;
 use crate::collection::CollectionKind::{Hash, List, Set, SortedSet};
 use crate::collection::{Collection, Element};
-use crate::database::Database;
+use crate::database::{Database, KeyGroup};
 use crate::hash::{KeyHash, ShardId, hash_tag};
 use crate::store::Store;
 
 const ELSEWHERE: CommandFailure = CommandFailure::Text(
     "ERR the keys of a BY or GET pattern of SORT must be in the shard of the sorted key; give both one hash tag, as in \
-     SORT {user}:ids BY {user}:age:*",
+     SORT {user}:ids BY {user}:age:*, or one rule of the setting together",
 );
 const TOO_MUCH: CommandFailure =
     CommandFailure::Text("ERR the patterns of SORT read more than 256 MiB; sort fewer elements, or use LIMIT");
@@ -41,14 +41,18 @@ enum SortPattern<'a> {
 }
 
 impl<'a> SortPattern<'a> {
-    fn parse(text: &'a [u8], store: &Store, home: ShardId) -> Result<SortPattern<'a>, CommandFailure> {
+    fn parse(text: &'a [u8], ctx: &CommandContext<'_>, home: ShardId) -> Result<SortPattern<'a>, CommandFailure> {
         let Some(star) = memchr::memchr(b'*', text) else {
             return Ok(if text == b"#" { SortPattern::Itself } else { SortPattern::Nothing });
         };
         let arrow = memchr::memmem::find(&text[star..], b"->").map(|at| star + at).filter(|at| at + 2 < text.len());
         let key = &text[..arrow.unwrap_or(text.len())];
-        hash_tag(key).filter(|tag| !tag.contains(&b'*')).ok_or(ELSEWHERE)?;
-        locate_in(home, store, key)?;
+        let inner = |key| ctx.store.together().inner(Database::of(ctx.args[1]).0, key);
+        // The shard must not depend on the element.
+        if KeyGroup::of(&inner(&key[..star])).is_none() {
+            hash_tag(key).filter(|tag| !tag.contains(&b'*')).ok_or(ELSEWHERE)?;
+        }
+        locate_in(home, ctx.store, &inner(key))?;
         Ok(SortPattern::Key { before: &key[..star], after: &key[star + 1..], field: arrow.map(|at| &text[at + 2..]) })
     }
 }
@@ -82,7 +86,8 @@ impl FetchedValues {
                 SortPattern::Key { before, after, field } => {
                     let key = [before, element.name, after].concat();
                     spent += key.len() + field.map_or(0, <[u8]>::len);
-                    fetch(ctx, home, &database.inner(&key), field)?
+                    let inner = ctx.store.together().inner(database, &key);
+                    fetch(ctx, home, &inner, field)?
                 }
             };
             spent += LOOKUP_BYTES + value.map_or(0, <[u8]>::len);
@@ -211,11 +216,11 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
                 let (offset, count) = (value()?, value()?);
                 limit = [integer(offset)?, integer(count)?];
             }
-            _ if is(word, "by") => match SortPattern::parse(value()?, ctx.store, home)? {
+            _ if is(word, "by") => match SortPattern::parse(value()?, ctx, home)? {
                 pattern @ SortPattern::Key { .. } => by = Some(pattern),
                 _ => order.keeps_order = true,
             },
-            _ if is(word, "get") => gets.push(SortPattern::parse(value()?, ctx.store, home)?),
+            _ if is(word, "get") => gets.push(SortPattern::parse(value()?, ctx, home)?),
             _ if may_store && is(word, "store") => target = Some(value()?),
             _ => return Err(CommandFailure::SYNTAX),
         }

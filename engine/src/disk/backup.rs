@@ -205,7 +205,7 @@ impl DataDirectory {
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
         write_whole(&to.join("layout"), &text)?;
-        let format = FORMATS[usize::from(FormatFeature::Collections.is_in(&text))];
+        let format = FORMATS[usize::from(FormatFeature::Collections.is_in(&text) || FormatFeature::Rules.is_in(&text))];
         // Without its list the folder is no backup.
         write_whole(&to.join(LIST), &format!("format = {format}\n{list}"))?;
         Ok(summary)

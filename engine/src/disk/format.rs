@@ -8,6 +8,8 @@
 //! | 3 | | yes |
 //! | 4 | yes | yes |
 //!
+//! Rules of the setting `together` add 4; a directory that never had a key may lose them again.
+//!
 //! The headers of the files say 1 in all of them.
 
 use std::fs;
@@ -16,19 +18,26 @@ use std::sync::PoisonError;
 
 use super::{DataDirectory, DiskError, number_in, write_whole};
 
-pub(super) const LAST_FORMAT: u64 = 4;
+pub(super) const LAST_FORMAT: u64 = 8;
 
 /// Records that format 1 lacks. The number is what they add to the format.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FormatFeature {
     Notes = 1,
     Collections = 2,
+    Rules = 4,
 }
 
 impl FormatFeature {
     /// Whether the text of a layout allows them.
     pub(super) fn is_in(self, layout: &str) -> bool {
         number_in(layout, "format").is_some_and(|format| format.saturating_sub(1) & self as u64 != 0)
+    }
+
+    /// The format of a layout, once it has them or has them no more.
+    pub(super) fn format_of(self, layout: &str, has_them: bool) -> u64 {
+        let others = number_in(layout, "format").unwrap_or(1).saturating_sub(1) & !(self as u64);
+        1 + others + if has_them { self as u64 } else { 0 }
     }
 }
 
@@ -45,7 +54,7 @@ impl DataDirectory {
             return Ok(());
         }
         let _loan = self.lend_for_append();
-        let format = number_in(&text, "format").unwrap_or(1) + feature as u64;
+        let format = feature.format_of(&text, true);
         let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
         write_whole(&path, &format!("format = {format}\n{}", others.collect::<String>()))
     }

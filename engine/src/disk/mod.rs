@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   <dir>/LOCK        held as long as the node lives
-//!   <dir>/layout      format, seed of the key hash, number of shards: of all other files
+//!   <dir>/layout      format, seed of the key hash, number of shards, rules of `together`: of all other files
 //!   <dir>/*.log       what changed, in frames (crate::journal), appended at the end of each turn of a core
 //!   <dir>/*.snapshot  all entries of a core's shards; stands for every older file of these shards
 //!   <dir>/*.cold      values that are not in memory; only with the backend `tiered`
@@ -51,6 +51,7 @@ mod names;
 mod old_keys;
 mod read;
 mod restore;
+mod rules;
 mod scratch;
 mod snapshot;
 mod space;
@@ -527,7 +528,7 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
 
 /// Whether a layout of this format names another number of shards.
 fn has_other_shards(text: &str, shards: ShardCount) -> bool {
-    number_in(text, "format") == Some(FORMAT.into())
+    FormatFeature::Rules.format_of(text, false) == u64::from(FORMAT)
         && number_in(text, "shards").is_some_and(|of| of != u64::from(shards.get()))
 }
 
@@ -570,9 +571,10 @@ fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Res
     // Directories of older versions do not have this line.
     let by_slots = number("by_slots").is_ok_and(|by_slots| by_slots == 1);
     // No header of a file would show this fault.
-    if !by_slots && FormatFeature::Notes.is_in(text) {
+    if !by_slots && (FormatFeature::Notes.is_in(text) || FormatFeature::Rules.is_in(text)) {
         return Err(wrong("it is damaged: its format needs the line `by_slots = 1`".to_owned()));
     }
+    rules::rules_in(text).map_err(wrong)?;
     Ok(Keyspace { seed: found, shards, by_slots })
 }
 

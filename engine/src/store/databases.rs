@@ -14,6 +14,7 @@ use crate::database::{Database, is_marked};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::record::{Entry, Meta};
+use crate::together::TogetherRules;
 
 /// Keys of a database among which [`Store::random_of`] chooses.
 const RANDOM_WINDOW: u64 = 64;
@@ -71,6 +72,18 @@ impl Shard {
 }
 
 impl Store {
+    /// The rules for commands that make inner keys from patterns.
+    #[doc(hidden)]
+    pub fn together(&self) -> &TogetherRules {
+        &self.together
+    }
+
+    /// Sets them to those of the node.
+    #[doc(hidden)]
+    pub fn set_together(&mut self, rules: TogetherRules) {
+        self.together = rules;
+    }
+
     /// As [`Store::account`], for the databases.
     #[inline]
     pub(super) fn account_key(&mut self, shard: ShardId, key: &[u8], old: Option<Meta>, new: Option<Meta>) {

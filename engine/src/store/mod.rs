@@ -73,6 +73,7 @@ use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
 use crate::hot::KeyHeat;
 use crate::journal::{Journal, JournalChange};
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
+use crate::together::TogetherRules;
 use books::{Graves, Shard, grave_bytes};
 use collections::PreparedWrites;
 pub(crate) use collections::ResultRoom;
@@ -268,6 +269,7 @@ pub struct Store {
     changes: Option<ChangeTracker>,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
+    together: TogetherRules,
     /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
@@ -317,6 +319,7 @@ impl Store {
             clock,
             changes: None,
             keeps_expired: false,
+            together: TogetherRules::NONE,
             shards,
             limit,
             bounds: MemoryBounds::default(),

@@ -3,7 +3,7 @@
 //! ```text
 //! 0       8         10       12      14       16     18     20       22        24     32        40      48     64   80
 //! +-------+---------+--------+-------+--------+------+------+--------+---------+------+---------+-------+------+----+
-//! | magic | version | shards | cores | number | core | port | family | highest | boot | cluster | zeros | node | ip |
+//! | magic | version | shards | cores | number | core | port | family | highest | boot | cluster | rules | node | ip |
 //! +-------+---------+--------+-------+--------+------+------+--------+---------+------+---------+-------+------+----+
 //! ```
 //!
@@ -12,7 +12,7 @@
 //! useful error. A Refuse is a text.
 //!
 //! `highest` is the highest cluster version that the program speaks. A program that speaks only 6 sends zero there, and
-//! ignores what it gets.
+//! ignores what it gets. The same holds for `rules`, so both ends of a link compare them.
 //!
 //! Pure. The owner of the links decides which peers are accepted.
 
@@ -49,6 +49,8 @@ pub struct PeerIdentity {
     pub peer: SocketAddr,
     /// The highest cluster version that its program speaks; at least [`PROTOCOL`].
     pub highest: u16,
+    /// The digest of its setting `together`; 0 without rules.
+    pub rules: u64,
 }
 
 /// A dialer, and the core that it asks for.
@@ -88,7 +90,7 @@ struct HelloBytes {
     highest: u16,
     boot: u64,
     cluster: u64,
-    reserved: u64,
+    rules: u64,
     node: [u8; 16],
     ip: [u8; 16],
 }
@@ -117,7 +119,7 @@ impl Hello {
             highest: self.from.highest,
             boot: self.from.boot,
             cluster: self.from.cluster,
-            reserved: 0,
+            rules: self.from.rules,
             node: self.from.node.to_le_bytes(),
             ip,
         };
@@ -157,6 +159,7 @@ impl Hello {
             cores: wire.cores.to_native(),
             peer: SocketAddr::new(ip, wire.port.to_native()),
             highest: wire.highest.to_native().max(PROTOCOL),
+            rules: wire.rules.to_native(),
         };
         if from.cores == 0 || from.shards == 0 {
             return Err(HelloError::Malformed);
@@ -179,8 +182,17 @@ mod tests {
 
     fn hello(peer: &str) -> Hello {
         let peer = peer.parse().unwrap();
-        let from =
-            PeerIdentity { cluster: 7, number: 3, node: 1 << 100, boot: 9, shards: 4096, cores: 16, peer, highest: 7 };
+        let from = PeerIdentity {
+            cluster: 7,
+            number: 3,
+            node: 1 << 100,
+            boot: 9,
+            shards: 4096,
+            cores: 16,
+            peer,
+            highest: 7,
+            rules: 11,
+        };
         Hello { from, core: 5 }
     }
 

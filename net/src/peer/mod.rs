@@ -344,7 +344,7 @@ pub struct LinkView {
 }
 
 impl PeerIdentity {
-    /// Whether a node with that identity can be in the same cluster: it has the same number of shards, and the
+    /// Whether a node with that identity can be in the same cluster: it has the same shards and rules, and the
     /// same cluster or none yet.
     ///
     /// # Errors
@@ -369,6 +369,11 @@ impl PeerIdentity {
                 "cluster {:016x} does not take a node of cluster {:016x}: correct the seeds, or restart the nodes of the cluster that you do not want with empty directories; `gridkv-node import` brings over old ones with data",
                 self.cluster, other.cluster
             ));
+        }
+        if self.rules != other.rules {
+            let why = "the nodes differ in --together: start the new one with the rules that CONFIG GET together shows \
+                       on the others, and with a program that has this setting; other rules need a new cluster";
+            return Err(why.to_owned());
         }
         Ok(())
     }

@@ -126,7 +126,7 @@ fn both(now: u64, a: &mut Core, b: &mut Core, mut done: impl FnMut(&mut Core, &m
 
 fn me(node: u128) -> PeerIdentity {
     let peer = "127.0.0.1:7000".parse().unwrap();
-    PeerIdentity { cluster: 5, number: node as u16, node, boot: 1, shards: 64, cores: 2, peer, highest: 7 }
+    PeerIdentity { cluster: 5, number: node as u16, node, boot: 1, shards: 64, cores: 2, peer, highest: 7, rules: 0 }
 }
 
 fn frame(writer: &mut FrameWriter, kind: LinkFrameKind, body: &[u8]) -> Vec<u8> {

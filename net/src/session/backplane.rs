@@ -7,6 +7,7 @@ use std::sync::Arc;
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
+use gridkv_engine::together::TogetherRules;
 
 use super::{AccessRefusal, Blame, Client, ClientAccess, MemoryVerdict, SessionLimits, SessionUser};
 use crate::budget::MemoryNeed;
@@ -24,6 +25,11 @@ use {
 pub trait Backplane {
     /// How keys map to shards.
     fn keyspace(&self) -> Keyspace;
+    /// Which keys are kept together. Rules need a keyspace [`Keyspace::by_slots`].
+    #[inline]
+    fn together(&self) -> &TogetherRules {
+        const { &TogetherRules::NONE }
+    }
     /// The core of this session.
     fn here(&self) -> CoreId;
     /// Number of cores.

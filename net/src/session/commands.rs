@@ -231,7 +231,8 @@ impl Session {
         self.client.protocol = protocol;
         let id = self.client.id as i64;
         let role = if back.access() == ClientAccess::Full { "master" } else { "replica" };
-        let mode = if back.in_cluster() { "cluster" } else { "standalone" };
+        let is_cluster = back.in_cluster() && (self.client.is_at_core || !back.together().has_rules());
+        let mode = if is_cluster { "cluster" } else { "standalone" };
         self.say(loudness, out, |w| {
             w.map(7);
             for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {

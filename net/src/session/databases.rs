@@ -7,19 +7,20 @@ use std::borrow::Cow;
 
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{Route, Spec};
-use gridkv_engine::database::Database;
+use gridkv_engine::database::{Database, KeyMark};
+use gridkv_engine::together::TogetherRules;
 
 use super::NOT_AN_INTEGER;
 use crate::resp::ArgumentSpan;
 
 /// A command's arguments, with inner keys.
-pub(super) type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
+pub type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
 
 /// Appends an inner key that differs from its key to a buffer. Returns its position.
 #[inline(never)]
-pub(super) fn add_inner(database: Database, key: &[u8], inner_keys: &mut Vec<u8>) -> ArgumentSpan {
+pub(super) fn add_inner(mark: KeyMark, key: &[u8], inner_keys: &mut Vec<u8>) -> ArgumentSpan {
     let at = inner_keys.len();
-    database.write_inner(key, inner_keys);
+    mark.write_before(key, inner_keys);
     ArgumentSpan { at: at as u32, len: (inner_keys.len() - at) as u32 }
 }
 
@@ -42,10 +43,11 @@ pub(super) fn names_another(spec: &Spec) -> bool {
 ///
 /// # Errors
 /// Why MOVE is refused.
-pub(super) fn inner_arguments<'a>(
+pub fn inner_arguments<'a>(
     spec: &Spec,
     args: &[&'a [u8]],
     database: Database,
+    rules: &TogetherRules,
 ) -> Result<InnerArguments<'a>, &'static str> {
     let target = match spec.name {
         "move" => Some(numbered(args[2])?),
@@ -53,9 +55,9 @@ pub(super) fn inner_arguments<'a>(
         _ => None,
     };
     let mut inner: InnerArguments<'a> = args.iter().copied().map(Cow::Borrowed).collect();
-    spec.keys(args).for_each(|at| inner[at] = database.inner(args[at]));
+    spec.keys(args).for_each(|at| inner[at] = rules.inner(database, args[at]));
     if let Some(target) = target {
-        inner[2] = target.inner(if spec.name == "move" { args[1] } else { args[2] });
+        inner[2] = rules.inner(target, if spec.name == "move" { args[1] } else { args[2] });
     }
     Ok(inner)
 }
@@ -108,12 +110,15 @@ mod tests {
             let (sent, expected) = (bytes(line), bytes(expected));
             let args: Vec<&[u8]> = sent.split(|&byte| byte == b' ').collect();
             let spec = command::resolve(&args).unwrap();
-            let inner = inner_arguments(spec, &args, Database::new(database).unwrap()).unwrap();
+            let inner = inner_arguments(spec, &args, Database::new(database).unwrap(), &TogetherRules::NONE).unwrap();
             assert_eq!(inner.join(&b' '), expected, "{line}");
         }
         let spec = command::lookup(b"move").unwrap();
         for (number, refusal) in [(&b"16"[..], "ERR DB index is out of range"), (b"x", NOT_AN_INTEGER)] {
-            assert_eq!(inner_arguments(spec, &[b"MOVE", b"k", number], Database::FIRST), Err(refusal));
+            assert_eq!(
+                inner_arguments(spec, &[b"MOVE", b"k", number], Database::FIRST, &TogetherRules::NONE),
+                Err(refusal)
+            );
         }
     }
 }

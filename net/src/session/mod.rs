@@ -64,6 +64,7 @@ use crate::resp::{
 };
 
 pub use backplane::Backplane;
+pub use databases::{InnerArguments, inner_arguments};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
@@ -224,8 +225,8 @@ impl Ahead {
         back: &impl Backplane,
     ) -> Ahead {
         let name = key.of(&input[start..]);
-        let made = database != Database::FIRST || is_marked(name);
-        let key = if made { databases::add_inner(database, name, inner_keys) } else { key };
+        let mark = back.together().mark(database, name);
+        let (made, key) = (mark.is_some(), mark.map_or(key, |mark| databases::add_inner(mark, name, inner_keys)));
         let hash = back.keyspace().locate(if made { key.of(inner_keys) } else { name });
         Ahead { hash, start, key, made, value }
     }
@@ -731,7 +732,7 @@ impl Session {
         let protocol = self.client.protocol;
         if key.len() > back.limits().max_key {
             self.blame = Blame::Refused(self.hot.get);
-            self.key_too_long(back, out);
+            self.key_too_long(key, back, out);
         } else if self.claims.forbid(hash, Touch::Read) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) {
@@ -774,7 +775,7 @@ impl Session {
         let owner = back.owner(hash);
         if key.len() > back.limits().max_key {
             self.blame = Blame::Refused(self.hot.set);
-            self.key_too_long(back, out);
+            self.key_too_long(key, back, out);
         } else if self.claims.forbid(hash, Touch::OrderedWrite) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Set(key, value, 0)) {
@@ -866,7 +867,7 @@ impl Session {
         let (mut has_keys, mut is_plain) = (spec.first_key == 0, database == Database::FIRST);
         for at in spec.keys(args) {
             has_keys = true;
-            is_plain &= !is_marked(args[at]) && args[at].len() <= max_key;
+            is_plain &= back.together().mark(database, args[at]).is_none() && args[at].len() <= max_key;
         }
         if has_keys && (spec.first_key == 0 || is_plain && !databases::names_another(spec)) {
             return self.allowed(spec, args, loudness, back, out);
@@ -902,7 +903,7 @@ impl Session {
             self.refuse(refusal.text(), loudness, back, out);
             return CommandOutcome::Done;
         }
-        let inner = match databases::inner_arguments(spec, args, database) {
+        let inner = match inner_arguments(spec, args, database, back.together()) {
             Ok(inner) => inner,
             Err(text) => {
                 self.refuse(text, loudness, back, out);
@@ -911,9 +912,9 @@ impl Session {
         };
         let args: Vec<&[u8]> = inner.iter().map(AsRef::as_ref).collect();
         let max_key = back.limits().max_key;
-        if spec.keys(&args).any(|at| args[at].len() > max_key) {
+        if let Some(key) = spec.keys(&args).map(|at| args[at]).find(|key| key.len() > max_key) {
             self.break_multi();
-            self.key_too_long(back, out);
+            self.key_too_long(key, back, out);
             return CommandOutcome::Done;
         }
         self.allowed(spec, &args, loudness, back, out)
@@ -972,9 +973,9 @@ impl Session {
     }
 
     #[cold]
-    fn key_too_long(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn key_too_long(&mut self, inner: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
         // Do not count the bytes that contain the database.
-        let mark = if self.client.database == Database::FIRST { 0 } else { MARK_LEN };
+        let mark = if is_marked(inner) { MARK_LEN } else { 0 };
         let text = format!("ERR key is longer than {} bytes", back.limits().max_key - mark);
         let loudness = if self.reply_mode == ReplyMode::On { Loudness::Heard } else { Loudness::Quiet };
         self.refuse(&text, loudness, back, out);

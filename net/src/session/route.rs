@@ -4,10 +4,11 @@
 
 use gridkv_engine::command::{self, Flags, Merge, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::together::apart;
 
 use super::claims::Touch;
 use super::replies::Loudness;
-use super::{Backplane, CROSS_SLOT, CommandOutcome, Gathering, RemoteAnswer, Session};
+use super::{Backplane, CommandOutcome, Gathering, RemoteAnswer, Session};
 use crate::budget::MemoryNeed;
 use crate::frame::{HAS_REST, ReplyStatus};
 use crate::mesh::CoreId;
@@ -39,10 +40,10 @@ impl Session {
                     return CommandOutcome::Done;
                 }
                 let keyspace = back.keyspace();
-                let mut hashes = spec.keys(args).map(|at| keyspace.locate(args[at]));
-                let first = hashes.next().expect("a command without its keys was refused");
-                if hashes.any(|hash| keyspace.shard(hash) != keyspace.shard(first)) {
-                    self.refuse(CROSS_SLOT, loudness, back, out);
+                let mut keys = spec.keys(args).map(|at| (keyspace.locate(args[at]), args[at]));
+                let (first, key) = keys.next().expect("a command without its keys was refused");
+                if let Some((_, other)) = keys.find(|(hash, _)| keyspace.shard(*hash) != keyspace.shard(first)) {
+                    self.refuse(&apart(key, other), loudness, back, out);
                     return CommandOutcome::Done;
                 }
                 self.one(spec, args, first, loudness, back, out)

@@ -148,6 +148,7 @@ impl ClusterPart {
         let backend = self.config.new_backend(&config)?;
         let mut old = std::mem::replace(&mut state.store, Store::new(config, backend));
         state.store.take_files_of(&mut old);
+        state.store.set_together(old.together().clone());
         state.settings.limit(&mut state.store);
         Ok(())
     }

@@ -95,7 +95,7 @@ pub(crate) async fn read(
     }
     core.state.borrow_mut().feed.under_way += 1;
     let mut counted = CountedRead { core, is_blocked: false };
-    let (keyspace, until) = (core.topology.owners.keyspace(), Instant::now() + patience);
+    let (keyspace, until) = (core.topology.owners.keyspace_by_names(), Instant::now() + patience);
     let mut plan = FeedPlan::new(keyspace, source_of(core)?, cursor);
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {
@@ -127,7 +127,7 @@ fn source_of(core: &CoreRc) -> Result<u64, String> {
     let cluster = core.cluster_part.borrow().as_ref().and_then(ClusterPart::log).map(|log| log.view().map.cluster);
     let cluster = cluster.or(core.state.borrow().solo.then_some(0)).ok_or(NO_LOG)?;
     // Solo cores need no name: their terms are random. But a reset must cover the slots that the reader was told of.
-    Ok(cluster ^ u64::from(core.topology.owners.keyspace().by_slots))
+    Ok(cluster ^ u64::from(core.topology.owners.keyspace_by_names().by_slots))
 }
 
 /// Asks the shards until the batch is complete. `is_waiting`: they had nothing a moment ago.

@@ -106,7 +106,7 @@ pub(crate) async fn keys(core: &CoreRc, caller: &Caller, pattern: &[u8], out: &m
     if glob::literal_prefix(pattern) == pattern {
         // At most one key matches, and its position is known.
         let keyspace = core.topology.owners.keyspace();
-        let hash = keyspace.locate(&caller.database.inner(pattern));
+        let hash = keyspace.locate(&core.topology.owners.together.inner(caller.database, pattern));
         scan.only(keyspace.shard(hash)).step(hash, 1, |page| found.take(core, caller, page, Urgency::Next)).await?;
     } else {
         let mut next = Some(KeyHash::MIN);

@@ -30,7 +30,7 @@ use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
 use crate::handle::hop::{GroupPart, OwnedKey, batch_for};
-use crate::handle::{check_key, inner, spec_of, waiting};
+use crate::handle::{check_key, spec_of, waiting};
 use crate::{Error, GridKv};
 use entries::{CachedEntry, KeyKnowledge, KeyRead};
 pub(super) use thread::{CacheLookup, forget_stopped};
@@ -75,12 +75,12 @@ impl GridKv {
     /// The value of a key, if this thread has it. No future, so that a hit pays for none.
     #[inline]
     pub(super) fn cached_value(&self, key: &[u8], level: Level) -> CacheLookup<Option<Bytes>> {
-        self.look_at(&inner(key), (ReadNeed::Value, level), value_of)
+        self.look_at(&self.names().inner(key), (ReadNeed::Value, level), value_of)
     }
 
     /// Asks for a value after a miss, at a consistency level in the encoding of a frame head.
     pub(super) async fn fetch_value(&self, key: &[u8], level: u32, keep: bool) -> Result<Option<Bytes>, Error> {
-        let key = inner(key);
+        let key = self.names().inner(key);
         let key = self.locate(&key);
         let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), keep).await?;
         let value = reply.value()?;
@@ -89,7 +89,7 @@ impl GridKv {
     }
 
     pub(super) async fn read_existence(&self, key: &[u8]) -> Result<bool, Error> {
-        let key = inner(key);
+        let key = self.names().inner(key);
         match self.look(&key, ReadNeed::Existence, |entry| entry.known() != KeyKnowledge::Absent) {
             CacheLookup::Hit(exists) => {
                 waiting::give_way(1).await;
@@ -108,7 +108,7 @@ impl GridKv {
 
     /// The value of a key and its remaining TTL; `None` means no expiry.
     pub(super) async fn read_with_ttl(&self, key: &[u8]) -> Result<Option<(Bytes, Option<Duration>)>, Error> {
-        let key = inner(key);
+        let key = self.names().inner(key);
         let key = self.locate(&key);
         let keep = match self.look(key.2, ReadNeed::Value, |entry| (value_of(entry), entry.stamp.expires_at)) {
             CacheLookup::Hit((value, expires_at)) => {
@@ -141,7 +141,7 @@ impl GridKv {
     /// Reads many keys. Those of one core are read at one moment, whichever of them were cached: if a cached one has
     /// changed or expired while the others were read, all are read again.
     pub(super) async fn read_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        let names: Vec<_> = keys.iter().map(|key| inner(key.as_ref())).collect();
+        let names: Vec<_> = keys.iter().map(|key| self.names().inner(key.as_ref())).collect();
         let keys = names.iter().map(|key| check_key(key).map(|()| self.locate(key)));
         let keys: Vec<OwnedKey<'_>> = keys.collect::<Result<_, _>>()?;
         if let Some(values) = self.read_group(&keys, true).await? {

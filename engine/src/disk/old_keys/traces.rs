@@ -17,16 +17,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{KeyReport, OldKey};
 use crate::cold::{ColdPlace, ColdShape};
-use crate::database::{Database, MARK_LEN};
+use crate::database::{Database, KeyGroup, MARK_LEN};
 use crate::hash::{KeyHash, Keyspace, hash_tag};
 use crate::hlc::Hlc;
 use crate::journal::{JournalChange, OF_COLLECTION};
 use crate::record::{MAX_KEY_LEN, Meta};
 
-/// Whether a client can name the entry with this inner key.
+/// Whether a client can name the entry with this inner key. A directory of the first release has no groups.
 pub(super) fn is_reachable(inner: &[u8]) -> bool {
     let (database, key) = Database::of(inner);
-    (key.len() < inner.len()) == (database != Database::FIRST || key.first() == Some(&0xff))
+    KeyGroup::of(inner).is_none()
+        && (key.len() < inner.len()) == (database != Database::FIRST || key.first() == Some(&0xff))
 }
 
 /// Whether a stored key has room for its database in front.

@@ -6,7 +6,7 @@ use std::io;
 
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::hash_tag;
+use gridkv_engine::hash::{hash_tag, slot_of_inner};
 use gridkv_engine::rdb::{WholeValue, join_parts};
 use gridkv_engine::record::MAX_VALUE_LEN;
 
@@ -68,9 +68,18 @@ impl<T: ReplayTarget> Replay<T> {
         })
     }
 
+    /// Whether the target surely has these keys of one database in one shard.
+    fn share_shard(&self, first: TargetKey<'_>, others: &[&[u8]]) -> bool {
+        if self.together.has_rules() {
+            let slot = |key| slot_of_inner(&self.together.inner(first.database, key));
+            return others.iter().all(|key| slot(key) == slot(first.key));
+        }
+        hash_tag(first.key).is_some() && others.iter().all(|key| hash_tag(key) == hash_tag(first.key))
+    }
+
     /// Repeats a command that computes one key from others.
     pub(super) fn combine(&mut self, words: &[&[u8]], to: TargetKey<'_>, from: &[&[u8]]) -> io::Result<()> {
-        if hash_tag(to.key).is_some() && from.iter().all(|key| hash_tag(key) == hash_tag(to.key)) {
+        if self.share_shard(to, from) {
             self.settle()?;
             let is_exact = |key: TargetKey<'_>| self.absent.is_lost(key.print) == LossVerdict::No;
             if is_exact(to) && from.iter().all(|key| self.locate(self.selected, key).is_ok_and(is_exact)) {

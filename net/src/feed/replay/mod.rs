@@ -35,6 +35,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{DumpPayload, LONG_VALUES, RdbEntry, RdbError, WholeValue};
 use gridkv_engine::store::StoreError;
+use gridkv_engine::together::TogetherRules;
 
 use super::FeedReply;
 use super::load::{HIGH_DATABASES, LONG_KEYS, database_of, is_too_long, random_seed, restore_words};
@@ -129,6 +130,8 @@ struct TargetKey<'a> {
 pub struct Replay<T> {
     target: T,
     max_value: usize,
+    /// The rules of the target.
+    together: TogetherRules,
     /// The database that the server has selected.
     selected: u64,
     absent: AbsentKeys,
@@ -146,12 +149,18 @@ impl<T: ReplayTarget> Replay<T> {
         Replay {
             target,
             max_value,
+            together: TogetherRules::NONE,
             selected: 0,
             absent: AbsentKeys::new(MOST_ABSENT),
             seed: random_seed(),
             appending: HashSet::new(),
             lengths: HashMap::new(),
         }
+    }
+
+    /// The same, for a target that keeps keys together by these rules.
+    pub fn with_rules(self, together: TogetherRules) -> Replay<T> {
+        Replay { together, ..self }
     }
 
     /// The target.
