@@ -19,7 +19,7 @@ use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    AccessRefusal, Backplane, Blame, Client, ClientAccess, MemoryVerdict, SessionLimits, SessionUser,
+    AccessRefusal, Backplane, Blame, Client, ClientAccess, MemoryVerdict, PausedCommands, SessionLimits, SessionUser,
 };
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
@@ -27,6 +27,7 @@ use crate::clients::memory::ConnectionMemory;
 use crate::clients::{About, Caller, Clients, CoreParts, Question};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
+use crate::data::blocked::callers::CallRecipient;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
@@ -375,6 +376,19 @@ impl Backplane for CoreBackplane<'_> {
             Caller { client: id, protocol, level: self.level, database, is_at_core, scans_cluster, user: user.clone() };
         let args = args.iter().map(|arg| arg.to_vec()).collect();
         self.questions.push(Question { conn: self.conn, slot, about: About::Command { caller, spec, args } });
+    }
+
+    fn can_block(&self) -> bool {
+        true
+    }
+
+    fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        self.state.block(CallRecipient::Client(self.conn, slot), client, spec, args);
+    }
+
+    #[inline]
+    fn paused(&self) -> Option<PausedCommands> {
+        self.state.blocked.pause.map(|pause| pause.commands)
     }
 
     #[inline]

@@ -147,6 +147,8 @@ pub(crate) struct ClientView {
     pub(crate) protocol: Protocol,
     pub(crate) lib_name: String,
     pub(crate) lib_ver: String,
+    /// Whether it waits for data, or for the end of a pause. Only `CLIENT LIST` finds that out.
+    pub(crate) is_blocked: bool,
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
     /// Whether replies are turned off (`CLIENT REPLY`).

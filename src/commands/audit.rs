@@ -21,6 +21,8 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
         "bgrewriteaof",
         "bgsave",
         "client|kill",
+        "client|pause",
+        "client|unpause",
         "config|resetstat",
         "config|rewrite",
         "config|set",

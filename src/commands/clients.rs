@@ -52,10 +52,11 @@ impl ClientView {
     }
 
     /// Redis's flags: `x` in a transaction, `U` on a Unix socket, `e` excluded from eviction, `T` does not touch keys,
-    /// `N` none of these.
+    /// `b` blocked, `N` none of these.
     fn flags(&self) -> String {
         let letters = [
             (self.multi >= 0, 'x'),
+            (self.is_blocked, 'b'),
             (matches!(self.addr, ClientAddress::Unix(_)), 'U'),
             (self.no_evict, 'e'),
             (self.no_touch, 'T'),
@@ -173,8 +174,10 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
     let mut views: Vec<ClientView> = each_core(core, views).await.into_iter().flatten().collect();
     views.retain(|view| filter.means(view, now));
     views.sort_by_key(|view| view.id);
+    let blocked = each_core(core, super::blocked::clients).await;
     let mut text = String::new();
     for view in &mut views {
+        view.is_blocked = blocked.iter().any(|ids| ids.contains(&view.id));
         under_way(view, caller, args);
         text += &view.line(now);
         text.push('\n');
@@ -275,6 +278,7 @@ mod tests {
             protocol: Protocol::Resp2,
             lib_name: "redis-py".to_owned(),
             lib_ver: "5.0".to_owned(),
+            is_blocked: false,
             no_evict: false,
             no_touch: false,
             reply_off: false,

@@ -137,7 +137,7 @@ impl CoreReaders {
         let feed = &core.state.borrow().feed;
         CoreReaders {
             of_feed: feed.under_way,
-            blocked: feed.blocked,
+            blocked: feed.blocked + super::blocked::clients(core).len(),
             hot: [log.hot_hits, log.hot_misses, log.hot_bytes],
         }
     }

@@ -19,6 +19,7 @@
 //! | `acl` | `ACL`: users and their rights |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
+//! | `blocked` | `CLIENT UNBLOCK`, `PAUSE`, `UNPAUSE` |
 //! | `slow` | `SLOWLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` of this node |
@@ -46,6 +47,7 @@ pub(crate) mod admin;
 mod advice;
 mod audit;
 pub(crate) mod backup_part;
+mod blocked;
 pub(crate) mod changes;
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -164,6 +166,9 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "client|list" => clients::list(core, caller, args, out).await,
         "client|info" => clients::info(core, caller, args, out).await,
         "client|kill" => clients::kill(core, caller, args, out).await,
+        "client|unblock" => blocked::unblock(core, args, out).await,
+        "client|pause" => blocked::pause(core, args, out).await,
+        "client|unpause" => blocked::unpause(core, out).await,
         "slowlog|get" => slow::get(core, args, out).await,
         "slowlog|len" => slow::len(core, out).await,
         "slowlog|reset" => slow::reset(core, out).await,

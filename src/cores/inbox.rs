@@ -14,6 +14,7 @@ use crate::Error;
 use crate::clients::ClientAddresses;
 use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cores::CoreRc;
+use crate::data::blocked::BlockedWork;
 use crate::data::exchange::ReplyTo;
 
 /// Messages that fit into a core's inbox before foreign threads must wait.
@@ -53,6 +54,9 @@ pub(crate) struct CoreInbox {
     sender: flume::Sender<CoreMessage>,
     /// Takes out what is left when the core has ended. A channel would keep it, and its senders would wait for ever.
     remains: flume::Receiver<CoreMessage>,
+    /// Without a bound of its own: a future that is dropped cannot wait for room.
+    blocked: (flume::Sender<BlockedWork>, flume::Receiver<BlockedWork>),
+    has_blocked: AtomicBool,
     is_closed: AtomicBool,
     answers_at_once: AtomicBool,
     gives_stamps: AtomicBool,
@@ -63,8 +67,12 @@ impl CoreInbox {
     /// An inbox, and the end for its core.
     pub(crate) fn new(signal: Arc<Signal>) -> (CoreInbox, flume::Receiver<CoreMessage>) {
         let (sender, receiver) = flume::bounded(INBOX_MESSAGES);
-        let [is_closed, answers_at_once, gives_stamps] = [false; 3].map(AtomicBool::new);
-        (CoreInbox { sender, remains: receiver.clone(), is_closed, answers_at_once, gives_stamps, signal }, receiver)
+        let [is_closed, answers_at_once, gives_stamps, has_blocked] = [false; 4].map(AtomicBool::new);
+        let (remains, blocked) = (receiver.clone(), flume::unbounded());
+        (
+            CoreInbox { sender, remains, blocked, has_blocked, is_closed, answers_at_once, gives_stamps, signal },
+            receiver,
+        )
     }
 
     /// Sends a message if there is room; otherwise returns it. Returns whether the core was asleep.
@@ -111,6 +119,19 @@ impl CoreInbox {
             };
         self.post();
         sent
+    }
+
+    /// Sends work about a blocking command.
+    pub(crate) fn send_blocked(&self, work: BlockedWork) {
+        let _ = self.blocked.0.send(work);
+        self.has_blocked.store(true, Ordering::SeqCst);
+        self.post();
+    }
+
+    /// Takes that work, for the core.
+    pub(crate) fn take_blocked(&self) -> impl Iterator<Item = BlockedWork> {
+        let has_any = self.has_blocked.load(Ordering::SeqCst) && self.has_blocked.swap(false, Ordering::SeqCst);
+        has_any.then(|| self.blocked.1.try_iter()).into_iter().flatten()
     }
 
     /// Sends a message that may be lost: it never takes the room of another.

@@ -1,5 +1,6 @@
 //! Runs requests on this core's own shards, and keeps their log.
 
+pub(crate) mod blocked;
 pub(crate) mod buffers;
 pub(crate) mod choice;
 pub(crate) mod cold;
@@ -81,6 +82,7 @@ pub(crate) struct CoreState {
     /// Tasks that wait until the log has their changes.
     pub(crate) logging: GatedQueue<oneshot::Sender<()>>,
     pub(crate) waiters: Waiters,
+    pub(crate) blocked: blocked::BlockedCalls,
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
     pub(crate) feed: feed::FeedReaders,
@@ -281,6 +283,7 @@ impl CoreState {
         let goes_on = |from: usize| !self.mesh.is_gated(CoreId(from as u16), safe);
         self.mesh.has_work(safe)
             || self.cold.has_work()
+            || self.blocked.has_work(&self.store)
             || self.store.is_preparing()
             || self.unfinished.iter().enumerate().any(|(from, begun)| begun.is_some() && goes_on(from))
     }

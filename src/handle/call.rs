@@ -198,6 +198,13 @@ impl<'a> CommandCall<'a> {
         spec.keys(&words).for_each(|at| names[at] = self.db.names().inner(words[at]));
         let words: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
         match spec.route_of(&words) {
+            Route::Shard
+                if spec.flags.contains(Flags::BLOCKING)
+                    && (command::blocking::may_wait(spec, &words)
+                        || self.db.topology().flushes.is_shared() && spec.keys(&words).count() > 1) =>
+            {
+                CommandReply::read(self.db.block(spec, &words, level_word(self.level)).await?)
+            }
             Route::Key | Route::Shard => self.one(spec, &words).await,
             Route::Split(merge) => self.split(spec, &words, merge).await,
             Route::Every(_) if self.is_for_cluster(spec).await? => self.node(spec).await,

@@ -11,6 +11,7 @@
 //! ```
 
 mod apply;
+mod blocked;
 pub(crate) mod blocking;
 pub(crate) mod builder;
 mod cache;

@@ -49,6 +49,9 @@ impl Core {
             // A thread asks because its cached value has expired: an old time would bring that value back.
             self.state.borrow_mut().now = unix_ms();
         }
+        for work in self.topology.inboxes[self.id.index()].take_blocked() {
+            self.state.borrow_mut().blocked.push(work);
+        }
         let waiting = self.inbox.len();
         if waiting > INBOX_PER_TURN {
             self.signal.post();

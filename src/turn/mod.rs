@@ -4,7 +4,7 @@
 //!   ┌─▶ 1  sockets      bytes arrive; sessions run local requests and append the others to lanes
 //!   │   2  replies      of siblings go to the slots that wait for them
 //!   │   3  requests     of siblings are served, and the replies appended to lanes
-//!   │   4  inbox        requests of foreign threads are served
+//!   │   4  inbox        requests of foreign threads are served; then blocking commands
 //!   │   5  keep         changes are appended to the log, if there is one
 //!   │   6  hand over    one batch per sibling and lane; output to sockets; replies to foreign threads
 //!   └── 7  yield        other tasks run; after some idle turns the core sleeps
@@ -18,6 +18,7 @@
 //! Not here: what a request does ([`crate::data::serve`]), and connections ([`crate::clients`]).
 
 pub(crate) mod background;
+mod blocked;
 mod control;
 mod inbox;
 pub(crate) mod peers;
@@ -37,6 +38,7 @@ use crate::clock::unix_ms;
 use crate::cluster::requests::Origin;
 use crate::commands::{self, pages};
 use crate::cores::Core;
+use crate::data::blocked::is_attempt;
 use crate::data::cold::ReplyWay;
 use crate::data::pace::{LONG_WORK_SLICE, TurnPace};
 use crate::data::serve::Serving;
@@ -90,6 +92,9 @@ impl Core {
         if self.clustered {
             work |= peers::turn(self, clock_due);
         }
+        if self.state.borrow().blocked.is_used {
+            work |= self.serve_blocked(clock_due);
+        }
         if let Some(connections) = &mut *self.connections.borrow_mut() {
             work |= connections.resume(&self.parts());
         }
@@ -127,6 +132,9 @@ impl Core {
             work = true;
             to.send(replies);
         }
+        if state.blocked.is_used {
+            work |= self.hand_over_blocked(state);
+        }
         state.logging.seal(gate.position());
         while let Some(task) = state.logging.pop(&gate) {
             work = true;
@@ -153,7 +161,9 @@ impl Core {
         let mut connections = self.connections.borrow_mut();
         for frame in replies.frames() {
             let frame = frame.expect("batches inside a node are whole");
-            if frame.head.conn == LOCAL {
+            if is_attempt(&frame.head) {
+                self.state.borrow_mut().on_attempt_reply(&frame);
+            } else if frame.head.conn == LOCAL {
                 self.state.borrow_mut().waiters.answer(&frame);
             } else if let Some(connections) = &mut *connections {
                 let has_rest = frame.head.aux == HAS_REST && frame.status() == ReplyStatus::Encoded;
@@ -403,7 +413,8 @@ impl Core {
             self.state.borrow_mut().metrics.sleeps += 1;
             let quiet = executor::quiet_until().filter(|_| !connections.has_early_replies());
             let most = quiet.map_or(NAP, |until| until.saturating_duration_since(Instant::now()).max(NAP));
-            let due = connections.transport_deadline();
+            let due =
+                connections.transport_deadline().into_iter().chain(self.state.borrow().blocked.next_deadline()).min();
             let most = due.map_or(most, |at| most.min(at.saturating_duration_since(Instant::now())));
             // If it fails, the next turn reports it.
             let _ = connections.ring().wait(Some(most));
@@ -431,6 +442,7 @@ impl Core {
             connections.ring().set_wakeups(true);
             connections.ring().deadline().into_iter().chain(connections.transport_deadline()).min()
         });
+        let until = until.into_iter().chain(self.state.borrow().blocked.next_deadline()).min();
         self.asleep.set(true);
         if !self.has_work() {
             self.state.borrow_mut().metrics.sleeps += 1;

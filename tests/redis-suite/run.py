@@ -58,6 +58,7 @@ UNITS = {
     "unit/slowlog": 60,
     "unit/latency-monitor": 60,
     "unit/other": 120,
+    "unit/pause": 60,
     # They leave users behind.
     "unit/acl": 120,
     "unit/acl-v2": 60,

@@ -19,6 +19,7 @@
 //! | `notes`, `recovery`, `returning` | what a copy writes to disk; what a start makes of it; what that is worth |
 //! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
+//! | `awaited` | when a node without a copy hears that a key has changed |
 //! | `internal` | nothing: keeps the log's own requests from the driver |
 //! | `cold` | when a request waits for a value on disk |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
@@ -33,6 +34,7 @@
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
 mod api;
+mod awaited;
 mod backlog;
 mod cold;
 mod context;

@@ -116,6 +116,11 @@ impl LoggedShard {
             || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
     }
 
+    /// Whether the store will show each change of the shard, soon after its commit.
+    pub(super) fn shows_changes(&self, view: &View) -> bool {
+        self.primary == view.me || self.copy.is_whole() && view.map.placement(self.id).is_readable(view.me)
+    }
+
     /// Whether enough replicas are in reach for a commit.
     pub(super) fn can_commit(&self, view: &View) -> bool {
         self.reachable >= majority(view.map.placement(self.id).replicas.len())

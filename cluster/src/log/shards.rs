@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::{KeyStamp, ShardRole, Store};
+use gridkv_engine::store::{KeyListener, KeyStamp, ShardRole, Store};
 
 use super::api::{
     CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind, RequestRunner,
 };
+use super::awaited::{OwnAwaits, PeerAwaits};
 use super::cold::ColdReads;
 use super::context::{LogCommons, LogUsage, ShardContext, prefetch_whole};
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
@@ -64,6 +65,8 @@ pub struct LogShards {
     pace: SyncPace,
     recent: RecentRecords,
     tombstones: TombstoneRemoval,
+    own_awaits: OwnAwaits,
+    peer_awaits: PeerAwaits,
 }
 
 /// The shard at a place, and what it is lent.
@@ -111,6 +114,8 @@ impl LogShards {
             pace: SyncPace::default(),
             recent: RecentRecords::default(),
             tombstones: TombstoneRemoval::default(),
+            own_awaits: OwnAwaits::default(),
+            peer_awaits: PeerAwaits::default(),
         }
     }
 
@@ -307,6 +312,18 @@ impl LogShards {
                     memory::on_reads(store, hashes);
                     continue;
                 }
+                if let LogSection::Await { hash, stamp } | LogSection::Changed { hash, stamp } = *section {
+                    let (links, view) = (&mut self.core.links, &self.view);
+                    match section {
+                        _ if view.shard(hash) != self.shards[at].id => return Err(LogWireError),
+                        LogSection::Changed { .. } => {
+                            self.own_awaits.on_changed(now.mono, links, view, hash, (term, stamp))
+                        }
+                        _ if term != self.shards[at].term => links[link].owes_echo = true,
+                        _ => self.peer_awaits.on_await(now.mono, store, (links, view), from, (hash, stamp)),
+                    }
+                    continue;
+                }
                 let (shard, mut cx) = lend!(self, at, now, store, out);
                 // The head of the answer tells a sender that has missed a term.
                 cx.core.links[link].owes_echo |= term < shard.term;
@@ -345,6 +362,10 @@ impl LogShards {
         self.limit_memory(now, store);
         self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.pace.on_tick(now.mono, &self.view, &self.shards);
+        let (view, shards) = (&self.view, &self.shards);
+        let has_copy = |hash| shards[usize::from(view.shard(hash).0 - view.owned.start)].shows_changes(view);
+        self.own_awaits.on_tick(now.mono, &mut self.core.links, view, has_copy);
+        self.peer_awaits.on_tick(now.mono, store);
         let doubts = self.doubt_at <= now.mono;
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -415,6 +436,9 @@ impl LogShards {
             self.mark(at);
         }
         self.core.cold.release(store);
+        if store.has_awaited_changes(KeyListener::Peers) {
+            self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
+        }
         self.trim(now, store, out);
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.core.links.flush(now.mono, room, out);
@@ -521,6 +545,32 @@ impl LogShards {
     /// What the hub of the other mode keeps of the control plane's news, too.
     pub(crate) fn view_mut(&mut self) -> &mut View {
         &mut self.view
+    }
+}
+
+/// Keys that blocking commands wait for.
+impl LogShards {
+    /// From now on each change of a key of this core shows in its store, or in [`LogShards::take_hints`].
+    pub fn await_key(&mut self, now: Now, hash: KeyHash) {
+        if let Some(at) = self.place(self.view.shard(hash)) {
+            let has_copy = self.shards[at].shows_changes(&self.view);
+            self.own_awaits.add(now.mono, &mut self.core.links, &self.view, hash, has_copy);
+        }
+    }
+
+    /// Ends that.
+    pub fn unawait_key(&mut self, hash: KeyHash) {
+        self.own_awaits.remove(hash);
+    }
+
+    /// Whether only hints tell of an awaited key at present.
+    pub fn awaits_elsewhere(&self, hash: KeyHash) -> bool {
+        self.own_awaits.asks_for(hash)
+    }
+
+    /// The awaited keys that may have changed elsewhere since the last call.
+    pub fn take_hints(&mut self) -> BTreeSet<KeyHash> {
+        std::mem::take(&mut self.own_awaits.hints)
     }
 }
 

@@ -18,6 +18,7 @@
 //! | `Forward` | run this request | `Reply` |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `Reads` | these keys were read here | |
+//! | `Await` | tell me when this key has another stamp | `Changed` |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -235,6 +236,14 @@ pub(super) enum LogSection<'a> {
         bytes: &'a [u8],
     },
     Where,
+    Await {
+        hash: KeyHash,
+        stamp: u64,
+    },
+    Changed {
+        hash: KeyHash,
+        stamp: u64,
+    },
     /// Hashes of 8 bytes, of any shards whose primary is the receiver.
     Reads {
         hashes: &'a [u8],
@@ -320,6 +329,14 @@ impl<'a> LogSection<'a> {
                 head(to, 15, u8::from(is_last), bytes.len());
                 put(to, [number, commit, offset]);
                 bytes
+            }
+            LogSection::Await { hash, stamp } => {
+                head(to, 16, 0, 0);
+                return put(to, [hash.0, stamp]);
+            }
+            LogSection::Changed { hash, stamp } => {
+                head(to, 17, 0, 0);
+                return put(to, [hash.0, stamp]);
             }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index } => {
@@ -418,6 +435,8 @@ impl<'a> LogSection<'a> {
                 let [number, commit, offset] = take(message)?;
                 LogSection::Piece { page: [number, commit], offset, is_last: first, bytes: payload(message)? }
             }
+            16 => take(message).map(|[hash, stamp]| LogSection::Await { hash: KeyHash(hash), stamp })?,
+            17 => take(message).map(|[hash, stamp]| LogSection::Changed { hash: KeyHash(hash), stamp })?,
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -458,7 +477,7 @@ mod tests {
 
     use super::*;
 
-    fn each_kind_of_section() -> [LogSection<'static>; 16] {
+    fn each_kind_of_section() -> [LogSection<'static>; 18] {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
         let (hash, demand) = (KeyHash(7), Demand::Copies(2));
         [
@@ -485,6 +504,8 @@ mod tests {
             LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: true, kept: b"", changes: b"" },
             LogSection::PieceWanted { page: [1, 2], offset: 3, len: 4 },
             LogSection::Piece { page: [1, 2], offset: 3, is_last: true, bytes },
+            LogSection::Await { hash, stamp: 1 },
+            LogSection::Changed { hash, stamp: 1 },
         ]
     }
 

@@ -8,17 +8,13 @@
 pub(super) struct Absence {
     /// The text after `'name' is not supported: `.
     pub(super) why: &'static str,
-    /// In lower case. `client|pause` is a subcommand, `json.` matches all names that begin with it. A container
+    /// In lower case. `client|capa` is a subcommand, `json.` matches all names that begin with it. A container
     /// covers its subcommands.
     pub(super) names: &'static [&'static str],
 }
 
 #[rustfmt::skip]
 pub(super) static ABSENT: &[Absence] = &[
-    Absence { why: "no command waits for data; poll with LPOP, RPOP, LMPOP or LMOVE", names: &[
-        "blmove", "blmpop", "blpop", "brpop", "brpoplpush",
-    ] },
-    Absence { why: "no command waits for data; poll with ZPOPMIN, ZPOPMAX or ZMPOP", names: &["bzmpop", "bzpopmax", "bzpopmin"] },
     Absence { why: "streams have the commands of Valkey 9, not those that Redis 8 has added", names: &[
         "xackdel", "xdelex", "xcfgset", "xidmprecord", "xnack",
     ] },
@@ -62,14 +58,11 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "the node does not remember which keys a client has read; give cached values a time to live", names: &[
         "client|caching", "client|getredir", "client|tracking", "client|trackinginfo",
     ] },
-    Absence { why: "no command waits for data, and clients cannot be paused", names: &[
-        "client|pause", "client|unblock", "client|unpause",
-    ] },
     Absence { why: "MEMORY STATS and INFO memory show how memory is used", names: &["memory|malloc-stats"] },
     Absence { why: "it is a joke of Redis", names: &["lolwut"] },
 ];
 
-/// Why GridKV does not have a command or subcommand (`client|pause`) of Redis. `None` if Redis has none of that
+/// Why GridKV does not have a command or subcommand (`client|capa`) of Redis. `None` if Redis has none of that
 /// name either.
 pub(super) fn why(name: &str) -> Option<&'static str> {
     let is = |known: &str| match known.strip_suffix('.') {

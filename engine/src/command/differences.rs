@@ -42,7 +42,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, but changes between them at other sizes."),
     ("object|idletime", "Counts from the last write; reads and `TOUCH` do not reset it."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
-    ("xread xreadgroup", "With `BLOCK` they answer if there are entries, and are refused where Redis would wait."),
+    (SHARD_BY_SHARD, "Waiting clients are served [after a batch of commands](BLOCKING.md#order), not after each."),
+    ("client|pause client|unpause", "Apply to the clients of this node. `CLIENT UNPAUSE` also ends a pause of `ALL`."),
+    ("client|unblock", "Does not end `WAIT`, `WAITAOF` or `CHANGES`."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size."),
     ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
@@ -80,7 +82,9 @@ const DIFFERENCES: &[(&str, &str)] = &[
 const ONE_SHARD: &str = "msetnx bitop lcs rename renamenx copy \
     zrangestore zmpop zunion zunionstore zinter zinterstore zintercard zdiff zdiffstore \
     geosearchstore georadius georadiusbymember pfcount pfmerge sort \
-    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard xread xreadgroup";
+    lmpop lmove rpoplpush smove sunion sinter sdiff sunionstore sinterstore sdiffstore sintercard blmove brpoplpush";
+/// Those with that route that are served shard by shard.
+const SHARD_BY_SHARD: &str = "blpop brpop blmpop bzpopmin bzpopmax bzmpop xread xreadgroup";
 
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]
@@ -214,7 +218,11 @@ fn each_command_is_as_in_redis_or_has_a_difference() {
     for spec in SPECS.iter().filter(|spec| !spec.is_container() && spec.last_name() != "help") {
         let (name, differs) = (spec.name, DIFFERENCES.iter().any(|(names, _)| covers(names, spec)));
         assert_ne!(covers(AS_IN_REDIS, spec), differs, "name '{name}' either in AS_IN_REDIS or in DIFFERENCES");
-        assert_eq!(covers(ONE_SHARD, spec), spec.route == Route::Shard && name != "move", "ONE_SHARD and '{name}'");
+        assert_eq!(
+            covers(ONE_SHARD, spec) || covers(SHARD_BY_SHARD, spec),
+            spec.route == Route::Shard && name != "move",
+            "ONE_SHARD and '{name}'"
+        );
         assert!(GROUPS.iter().any(|(group, _)| *group == spec.group), "add the group of '{name}' to GROUPS");
     }
     let lists = DIFFERENCES.iter().chain(IN_A_CLUSTER).map(|(names, _)| *names).chain([AS_IN_REDIS]);

@@ -10,12 +10,13 @@ pub struct Flags(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Categories(u32);
 
-const FLAG_NAMES: [&str; 13] = [
+const FLAG_NAMES: [&str; 14] = [
     "write",
     "denyoom",
     "readonly",
     "admin",
     "noscript",
+    "blocking",
     "loading",
     "stale",
     "skip_slowlog",
@@ -61,6 +62,8 @@ impl Flags {
     pub const READONLY: Flags = Flags::of("readonly");
     /// Allowed while the data is being loaded.
     pub const LOADING: Flags = Flags::of("loading");
+    /// May wait for data.
+    pub const BLOCKING: Flags = Flags::of("blocking");
     /// For operators.
     pub const ADMIN: Flags = Flags::of("admin");
     /// Takes constant or logarithmic time.

@@ -289,7 +289,8 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
         "setrange" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => &["RW update"],
         "set" => &["RW access update variable_flags"],
         "exists" | "touch" | "type" | "strlen" | "watch" => &["RO"],
-        "lmove" | "rpoplpush" | "smove" => &["RW access delete", "RW insert"],
+        "lmove" | "rpoplpush" | "smove" | "blmove" | "brpoplpush" => &["RW access delete", "RW insert"],
+        "blmpop" | "blpop" | "brpop" | "bzmpop" | "bzpopmax" | "bzpopmin" => &["RW access delete"],
         "lmpop" | "lpop" | "rpop" | "spop" | "zmpop" | "zpopmax" | "zpopmin" | "hgetdel" => &["RW access delete"],
         "geoadd" | "hmset" | "hset" | "lset" | "xack" | "xadd" | "xclaim" | "xgroup|setid" | "xsetid" | "zadd"
         | "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => &["RW update"],

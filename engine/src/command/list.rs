@@ -1,10 +1,11 @@
 //! Commands on lists. Pushing, popping, trimming and access by index take logarithmic time. A search for an item works
 //! on a frozen view, and can pause.
 //!
-//! Not here: commands that wait for an item.
+//! Not here: waiting for an item (`blocking`).
 
 use std::ops::Range;
 
+use super::blocking::{keys_before_timeout, timeout_ms};
 use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
 use super::failure::{CommandFailure, or_error};
 use super::long::{self, ResultRoom, STEP, WorkMeter};
@@ -165,27 +166,69 @@ fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) {
 
 /// `LMPOP numkeys key... LEFT|RIGHT [COUNT count]`
 pub(super) fn lmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let keys = movable::counted("lmpop", ctx.args, 2, 1)?;
-        let (end, count) = match ctx.args[keys.end..] {
-            [end] => (ListEnd::parse(end)?, 1),
-            [end, option, count] if option.eq_ignore_ascii_case(b"count") => {
-                (ListEnd::parse(end)?, count_from(1, count, "ERR count should be greater than 0")?)
-            }
-            _ => return Err(CommandFailure::SYNTAX),
-        };
-        for key in &ctx.args[keys] {
-            let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
-            if !list.view().is_empty() {
-                ctx.out.array(2);
-                ctx.out.bulk(Database::of(key).1);
-                end.pop_many(&mut list, count, ctx.out);
-                return Ok(());
-            }
+    or_error(ctx, |ctx| pop_from_first(ctx, 2));
+}
+
+/// `BLMPOP timeout numkeys key... LEFT|RIGHT [COUNT count]`
+pub(super) fn blmpop(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3)));
+}
+
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), CommandFailure> {
+    let keys = movable::counted("lmpop", ctx.args, first_key, 1)?;
+    let (end, count) = match ctx.args[keys.end..] {
+        [end] => (ListEnd::parse(end)?, 1),
+        [end, option, count] if option.eq_ignore_ascii_case(b"count") => {
+            (ListEnd::parse(end)?, count_from(1, count, "ERR count should be greater than 0")?)
         }
-        ctx.out.null_array();
-        Ok(())
-    });
+        _ => return Err(CommandFailure::SYNTAX),
+    };
+    for key in &ctx.args[keys] {
+        let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+        if !list.view().is_empty() {
+            ctx.out.array(2);
+            ctx.out.bulk(Database::of(key).1);
+            end.pop_many(&mut list, count, ctx.out);
+            return Ok(());
+        }
+    }
+    ctx.out.null_array();
+    Ok(())
+}
+
+/// `BLPOP key... timeout`
+pub(super) fn blpop(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| pop_one_from_first(ctx, Left));
+}
+
+/// `BRPOP key... timeout`
+pub(super) fn brpop(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| pop_one_from_first(ctx, Right));
+}
+
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, end: ListEnd) -> Result<(), CommandFailure> {
+    for key in keys_before_timeout(ctx.args, ctx.now)? {
+        let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+        if let Some(item) = end.item(list.view()) {
+            ctx.out.array(2);
+            ctx.out.bulk(Database::of(key).1);
+            ctx.out.bulk(item);
+            end.cut(&mut list, 1);
+            return Ok(());
+        }
+    }
+    ctx.out.null_array();
+    Ok(())
+}
+
+/// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
+pub(super) fn blmove(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| timeout_ms(ctx.args[5], ctx.now).map(|_| lmove(ctx)));
+}
+
+/// `BRPOPLPUSH source destination timeout`
+pub(super) fn brpoplpush(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| timeout_ms(ctx.args[3], ctx.now).map(|_| rpoplpush(ctx)));
 }
 
 /// `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`

@@ -16,6 +16,8 @@
 mod absent;
 mod bitfield;
 mod bits;
+#[doc(hidden)]
+pub mod blocking;
 mod compare;
 mod counter;
 #[cfg(test)]

@@ -123,7 +123,9 @@ pub(super) fn counted<A: AsRef<[u8]>>(
         ("msetex", _) => CommandFailure::Text(string::INVALID_COUNT),
         ("sintercard", Some(1..)) => CommandFailure::Text("ERR Number of keys can't be greater than number of args"),
         (_, Some(1..)) => CommandFailure::SYNTAX,
-        ("sintercard" | "lmpop" | "zmpop", _) => CommandFailure::Text("ERR numkeys should be greater than 0"),
+        ("sintercard" | "lmpop" | "zmpop" | "blmpop" | "bzmpop", _) => {
+            CommandFailure::Text("ERR numkeys should be greater than 0")
+        }
         (_, Some(_)) => CommandFailure::Message(format!("ERR at least 1 input key is needed for '{name}' command")),
         (_, None) => CommandFailure::NOT_AN_INTEGER,
     })

@@ -411,8 +411,8 @@ const ROWS: &[Spec] = &commands! {
     "xdel" -3 "write fast" (1 1 1) "" Key, Some(stream::xdel); "stream" "5.0.0" "O(log N) for each entry" "Removes entries by their IDs."
     "xtrim" -4 "write" (1 1 1) "" Key, Some(stream::xtrim); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
     "xsetid" -3 "write denyoom fast" (1 1 1) "" Key, Some(stream::xsetid); "stream" "5.0.0" "O(log N)" "Sets the last ID and the counters of a stream."
-    "xread" -4 "readonly movablekeys" (1 0 1) "blocking" Shard, Some(stream::xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
-    "xreadgroup" -7 "write movablekeys" (1 0 1) "blocking" Shard, Some(stream::xreadgroup); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
+    "xread" -4 "readonly blocking movablekeys" (1 0 1) "blocking" Shard, Some(stream::xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
+    "xreadgroup" -7 "write blocking movablekeys" (1 0 1) "blocking" Shard, Some(stream::xreadgroup); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
     "xack" -4 "write fast" (1 1 1) "" Key, Some(stream::xack); "stream" "5.0.0" "O(log N) for each entry" "Acknowledges pending entries."
     "xpending" -3 "readonly" (1 1 1) "" Key, Some(stream::xpending); "stream" "5.0.0" "O(log N) for each entry" "The entries that a group has delivered and nobody has acknowledged."
     "xclaim" -6 "write fast" (1 1 1) "" Key, Some(stream::xclaim); "stream" "5.0.0" "O(log N) for each entry" "Gives pending entries to another consumer."
@@ -433,6 +433,19 @@ const ROWS: &[Spec] = &commands! {
     // Mirrors and exports.
     "applyedits" -3 "write" (1 1 1) "keyspace dangerous" Key, Some(super::mirror::applyedits); "generic" "7.2.0" "O(log N) for each edit" "Writes changes of a collection to a mirror, for the Rust library."
     "scancluster" 1 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
+
+    // Blocking. The functions do not wait.
+    "blpop" -3 "write blocking" (1 -2 1) "blocking" Shard, Some(list::blpop); "list" "2.0.0" "O(N) with N keys" "Takes the first item of the first list that has any, or waits for one."
+    "brpop" -3 "write blocking" (1 -2 1) "blocking" Shard, Some(list::brpop); "list" "2.0.0" "O(N) with N keys" "Takes the last item of the first list that has any, or waits for one."
+    "blmpop" -5 "write blocking movablekeys" (3 0 1) "blocking" Shard, Some(list::blmpop); "list" "7.0.0" "O(N + M) with N keys and M items in the reply" "Takes items from the first list that has any, or waits for some."
+    "blmove" 6 "write denyoom blocking" (1 2 1) "blocking" Shard, Some(list::blmove); "list" "6.2.0" "O(log N) with N items" "Moves an item from one list to another, or waits for one."
+    "brpoplpush" 4 "write denyoom blocking" (1 2 1) "blocking" Shard, Some(list::brpoplpush); "list" "2.2.0" "O(log N) with N items" "Moves an item from the tail of one list to the head of another, or waits for one."
+    "bzpopmin" -3 "write blocking fast" (1 -2 1) "blocking" Shard, Some(sorted_set::bzpopmin); "sorted-set" "5.0.0" "O(log N) with N members" "Takes the member with the lowest score, or waits for one."
+    "bzpopmax" -3 "write blocking fast" (1 -2 1) "blocking" Shard, Some(sorted_set::bzpopmax); "sorted-set" "5.0.0" "O(log N) with N members" "Takes the member with the highest score, or waits for one."
+    "bzmpop" -5 "write blocking movablekeys" (3 0 1) "blocking" Shard, Some(sorted_set::bzmpop); "sorted-set" "7.0.0" "O(M log N) with M of N members" "Takes members from the first sorted set that has any, or waits for some."
+    "client|unblock" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "5.0.0" "O(N) with N blocked clients" "Ends the wait of a client's blocking command."
+    "client|pause" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "3.0.0" "O(1)" "Holds back the writes of clients, or all their commands, for a time."
+    "client|unpause" 2 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "6.2.0" "O(N) with N paused clients" "Ends a pause."
 };
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ const REFUSING: [(&str, &str); 4] = [
         hpexpiretime k FIELDS 1 a, hgetdel k FIELDS 1 a, hgetex k EX x FIELDS 1 a, hsetex k NX FIELDS 1 a 1"),
     ("list", "lpush k a, rpush k a, lpushx k a, rpushx k a, lpop k, rpop k 0, lmpop 3 none k own LEFT, llen k, \
         lmove own k LEFT LEFT, rpoplpush k own, lindex k x, lset k 0 a, lrange k 1 0, ltrim k 1 0, \
-        linsert k AFTER a b, lrem k 0 a, lpos k a"),
+        linsert k AFTER a b, lrem k 0 a, lpos k a, blpop none k 0, brpop k 0, blmpop 0 1 k LEFT, \
+        blmove own k LEFT LEFT 0, brpoplpush k own 0"),
     ("set", "sadd k a, srem k a, smove own k x, smove own k y, smove k own x, scard k, sismember k a, smismember k a, \
         smembers k, srandmember k, spop k, spop k 9000, sscan k 0, sunion own k, sinter none k, sdiff none k, \
         sunionstore own k, sinterstore own none k, sdiffstore own k, sintercard 2 none k"),

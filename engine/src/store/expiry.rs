@@ -38,6 +38,12 @@ impl Store {
         self.keeps_expired = keeps;
     }
 
+    /// As [`Store::keep_expired`], while clients are paused.
+    #[doc(hidden)]
+    pub fn pause_expiry(&mut self, is_paused: bool) {
+        self.is_expiry_paused = is_paused;
+    }
+
     /// Checks whether the expiry of a key or a field may be changed: that needs room on disk.
     pub(crate) fn admit_deadline(&mut self) -> Result<(), StoreError> {
         if self.disk_full { Err(self.refuse_for_disk()) } else { Ok(()) }
@@ -54,7 +60,10 @@ impl Store {
 
     #[cold]
     fn remove_doomed(&mut self, now: Millis) {
-        let Some((hash, key)) = self.reads.doomed.take().filter(|_| !self.keeps_expired) else { return };
+        let Some((hash, key)) = self.reads.doomed.take().filter(|_| !self.keeps_expired && !self.is_expiry_paused)
+        else {
+            return;
+        };
         let shard = self.shard_of(hash);
         if self.role(shard) != ShardRole::Closed
             && self
@@ -93,7 +102,7 @@ impl Store {
     pub fn sweep(&mut self, now: Millis, budget: usize) -> Swept {
         self.settle(now);
         let mut swept = Swept::default();
-        if self.keeps_expired || !self.has_room_for_removals() {
+        if self.keeps_expired || self.is_expiry_paused || !self.has_room_for_removals() {
             return swept;
         }
         let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();

@@ -26,6 +26,7 @@
 //! | `groups.rs` | how the cache misses of many reads overlap |
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `stamps.rs` | how other threads know that what they have read is still current |
+//! | `awaited.rs` | which keys that blocking commands wait for have changed |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
 //! | `backlog.rs`, `present.rs` | what the change feed gets: the recent changes of a solo core; copies of entries |
 //! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
@@ -35,6 +36,7 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
+mod awaited;
 mod backlog;
 mod books;
 mod collections;
@@ -84,6 +86,7 @@ use limit::MemoryBounds;
 use pool::PoolMember;
 use recording::Recordings;
 
+pub use awaited::KeyListener;
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
 pub use collections::{
@@ -267,6 +270,9 @@ pub struct Store {
     log_behind: bool,
     /// Counts changes for the read caches of other threads, if there are any.
     changes: Option<ChangeTracker>,
+    /// By [`KeyListener`]; `None` while nobody waits.
+    awaited: Option<Box<[awaited::AwaitedKeys; 2]>>,
+    is_expiry_paused: bool,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
     together: TogetherRules,
@@ -318,6 +324,8 @@ impl Store {
             backend: BackendDispatch::new(backend),
             clock,
             changes: None,
+            awaited: None,
+            is_expiry_paused: false,
             keeps_expired: false,
             together: TogetherRules::NONE,
             shards,

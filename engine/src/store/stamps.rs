@@ -60,12 +60,16 @@ impl Store {
         if let Some(changes) = &mut self.changes {
             changes.on_change(hash);
         }
+        if self.awaited.is_some() {
+            self.note_awaited(Some(hash));
+        }
     }
 
     pub(super) fn changed_all(&mut self) {
         if let Some(changes) = &mut self.changes {
             changes.on_change_of_all();
         }
+        self.note_awaited(None);
     }
 
     #[inline]

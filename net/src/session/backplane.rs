@@ -9,7 +9,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::together::TogetherRules;
 
-use super::{AccessRefusal, Blame, Client, ClientAccess, MemoryVerdict, SessionLimits, SessionUser};
+use super::{AccessRefusal, Blame, Client, ClientAccess, MemoryVerdict, PausedCommands, SessionLimits, SessionUser};
 use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
 use crate::request::Request;
@@ -169,6 +169,17 @@ pub trait Backplane {
     }
     /// Starts a command of [`Route::Node`]. Pass its reply to [`Session::answer`].
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
+    /// Whether [`Backplane::block`] is provided. Otherwise blocking commands answer at once.
+    fn can_block(&self) -> bool {
+        false
+    }
+    /// Starts a command that may wait for data. Pass its reply to [`Session::answer`].
+    fn block(&mut self, _slot: u32, _client: &Client, _spec: &'static Spec, _args: &[&[u8]]) {}
+    /// The commands that `CLIENT PAUSE` holds back at present.
+    #[inline]
+    fn paused(&self) -> Option<PausedCommands> {
+        None
+    }
 
     /// What clients may do, except the primary.
     #[inline]

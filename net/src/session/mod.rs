@@ -30,6 +30,7 @@
 //! Not here: what commands do (the engine), sockets ([`crate::ring`]), and the replies to commands of the node.
 
 mod backplane;
+mod blocking;
 mod claims;
 mod commands;
 mod databases;
@@ -65,6 +66,7 @@ use crate::resp::{
 
 pub use backplane::Backplane;
 pub use databases::{InnerArguments, inner_arguments};
+pub use blocking::PausedCommands;
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
@@ -290,6 +292,8 @@ pub struct Session {
     /// The slot that must be answered before reading continues.
     barrier: Option<u32>,
     stalled: bool,
+    /// It is stalled by `CLIENT PAUSE`.
+    is_paused: bool,
     closing: bool,
     /// Remaining bytes of a refused request. They are dropped as they arrive, because the client reads the error
     /// only after sending them.
@@ -331,6 +335,7 @@ impl Session {
             running_bytes: 0,
             barrier: None,
             stalled: false,
+            is_paused: false,
             closing: false,
             unread: 0,
             plain: !needs_password,
@@ -523,9 +528,9 @@ impl Session {
         let mut spans = std::mem::take(&mut self.spans);
         let mut ahead = std::mem::take(&mut self.ahead);
         let (mut at, mut fetched_to) = (0, 0);
-        (self.stalled, self.awaited) = (false, 0);
-        // Commands of other clients are checked one by one while the node follows a primary.
-        let is_open = back.access() == ClientAccess::Full || self.client.is_primary;
+        (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
+        // Commands of other clients are checked one by one while the node follows a primary, or is paused.
+        let is_open = back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary;
         loop {
             if self.closing {
                 break;
@@ -862,6 +867,9 @@ impl Session {
         if self.checks.commands && self.is_forbidden(spec, args, loudness, back, out) {
             return CommandOutcome::Done;
         }
+        if back.paused().is_some_and(|paused| self.meets_pause(spec, paused)) {
+            return CommandOutcome::Later;
+        }
         let database = self.multi.as_ref().map_or(self.client.database, |multi| multi.database);
         let max_key = back.limits().max_key;
         let (mut has_keys, mut is_plain) = (spec.first_key == 0, database == Database::FIRST);
@@ -936,6 +944,9 @@ impl Session {
                 return CommandOutcome::Done;
             }
             return self.queue(spec, args, loudness, back, out);
+        }
+        if spec.flags.contains(Flags::BLOCKING) {
+            return self.block(spec, args, loudness, back, out);
         }
         self.route(spec, args, loudness, back, out)
     }

@@ -143,6 +143,7 @@ impl Connections {
                 ConnectionKind::Resp(session)
                     if patience.is_some_and(|most| silent > most)
                         && !session.is_waiting()
+                        && !session.is_paused()
                         && !session.client().is_primary =>
                 {
                     session.close();

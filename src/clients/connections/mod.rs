@@ -20,6 +20,7 @@
 //! and HTTP (`http`).
 
 mod admission;
+mod blocked;
 mod limits;
 mod long;
 mod returned;
@@ -611,6 +612,7 @@ impl Connections {
                 protocol: client.protocol,
                 lib_name: client.lib_name.clone(),
                 lib_ver: client.lib_ver.clone(),
+                is_blocked: false,
                 no_evict: client.no_evict,
                 no_touch: client.no_touch,
                 reply_off: session.is_silent(),
@@ -714,6 +716,7 @@ impl ConnectionTable {
                     conn.returned.iter().for_each(|returned| returned::abandon(core, returned));
                     self.clients.note_names(&mut conn.names, 0);
                 }
+                core.state.borrow_mut().blocked.on_closing(conn);
                 self.on_closed(core, conn, error);
             }
             RingEvent::FileRead { tag, bytes } => {
@@ -824,6 +827,9 @@ impl ConnectionTable {
         }
         let ConnectionKind::Resp(session) = &mut conn.kind else { return };
         let state = &mut *core.state.borrow_mut();
+        if session.is_paused() {
+            conn.client.last_active = now;
+        }
         let (before, limits) = (session.client().commands, limits_of(session, limits));
         let mut backplane = CoreBackplane {
             core,

@@ -26,7 +26,7 @@ use gridkv_engine::backend::Registry;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::{Hlc, Version};
-use gridkv_engine::store::{Store, StoreConfig};
+use gridkv_engine::store::{KeyListener, Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
 use gridkv_net::request::Request;
@@ -187,6 +187,10 @@ impl ClusterPart {
     #[inline]
     pub(crate) fn log(&self) -> Option<&LogShards> {
         self.shards.log()
+    }
+
+    pub(crate) fn log_mut(&mut self) -> Option<&mut LogShards> {
+        self.shards.log_mut()
     }
 
     /// Reads the clocks for requests: [`RequestContext::now`] and [`RequestContext::since`].
@@ -433,7 +437,8 @@ impl ClusterPart {
 
     #[inline]
     fn log_has_work(&self, store: &Store) -> bool {
-        self.log().is_some_and(|log| log.has_work() || store.has_changes())
+        self.log()
+            .is_some_and(|log| log.has_work() || store.has_changes() || store.has_awaited_changes(KeyListener::Peers))
     }
 
     /// Whether a turn would find requests or replies that have come since the last one.

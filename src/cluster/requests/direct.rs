@@ -44,6 +44,7 @@ use super::{
 };
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
+use crate::data::blocked::is_attempt;
 use crate::data::room;
 use crate::metrics::{CoreMetrics, slowlog};
 
@@ -342,7 +343,8 @@ impl DirectRequests {
         is_client: bool,
     ) -> Result<(LogEntrance<'a>, RequestPrefix), String> {
         let entrance = entrance?;
-        let prefix = RequestPrefix::of(frame, is_client).ok_or_else(|| StoreError::KeyTooLong.to_string())?;
+        let prefix = RequestPrefix::of(frame, is_client || is_attempt(&frame.head))
+            .ok_or_else(|| StoreError::KeyTooLong.to_string())?;
         let is_long = |bytes: usize| bytes + prefix.bytes().len() > MAX_MESSAGE;
         if is_long(frame.payload.len()) && entrance.split.as_ref().is_none_or(|(it, _)| is_long(it.longest_part())) {
             return Err(LONG_COMMAND.to_owned());
@@ -446,6 +448,11 @@ impl DirectRequests {
     #[inline]
     pub(super) fn hash_of(&self, token: u64) -> KeyHash {
         KeyHash(self.requests[token as u32 as usize].head.hash)
+    }
+
+    /// Whether a pending request of a client can take its reply in parts.
+    pub(super) fn takes_rest(&self, token: u64) -> bool {
+        !is_attempt(&self.requests[token as u32 as usize].head)
     }
 
     /// Keeps the rest of a pending read's reply.

@@ -14,6 +14,7 @@ use slab::Slab;
 
 use super::Origin;
 use crate::config::settings::Settings;
+use crate::data::blocked::is_attempt;
 use crate::data::exchange::ReplyTo;
 use crate::data::run::SlowRequest;
 use crate::data::{CoreState, LOCAL, buffers};
@@ -159,6 +160,9 @@ impl RequestReplies {
         took: Duration,
         answer: RemoteAnswer<'_>,
     ) {
+        if is_attempt(request.head) {
+            return;
+        }
         let error = match answer.status {
             ReplyStatus::Error => Some(answer.bytes),
             ReplyStatus::Encoded => answer.bytes.strip_prefix(b"-"),

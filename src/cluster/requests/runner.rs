@@ -150,7 +150,7 @@ impl LogRunner<'_> {
         let mut answer = AppendedReply::new(protocol, reply);
         let mut runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
         // A write's reply goes into its record, and another node's into a message.
-        let own_read = run.token.filter(|_| is_client && past.is_read);
+        let own_read = run.token.filter(|&token| is_client && past.is_read && self.requests.takes_rest(token));
         let mut terms = ReplyTerms::new(is_client.then_some(self.ending.budget), own_read.is_some());
         runner.run_logged(hash, request, past, (room, &mut terms), &mut answer);
         if let Some((token, rest)) = own_read.zip(terms.rest) {

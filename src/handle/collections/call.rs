@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::str::FromStr;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::FutureExt;
@@ -72,6 +73,11 @@ impl CallWords {
 
     pub(super) fn text(self, arg: impl std::fmt::Display) -> CallWords {
         self.arg(format!("{arg}"))
+    }
+
+    /// Adds the timeout of a pop. It is never 0, which would mean for ever.
+    pub(super) fn seconds(self, timeout: Duration) -> CallWords {
+        self.text(format_args!("{}e-3", crate::handle::milliseconds(timeout)))
     }
 
     pub(super) fn value<C>(mut self, value: impl Encode<C>) -> CallWords {

@@ -1,8 +1,9 @@
 //! The methods of a list.
 
 use std::ops::RangeBounds;
+use std::time::Duration;
 
-use super::call::{CallWords, values};
+use super::call::{CallWords, parts, value, values};
 use super::{CollectionCall, Decode, ElementPages, Encode, ListHandle};
 
 impl<C: Decode> ListHandle<C> {
@@ -30,6 +31,26 @@ impl<C: Decode> ListHandle<C> {
     /// Takes the last item out.
     pub fn pop_back(&self) -> CollectionCall<Option<C::Value>> {
         self.key.command("RPOP").optional::<C>()
+    }
+
+    /// Takes the first item out, or waits for one. `None` after the timeout.
+    pub fn pop_front_wait(&self, timeout: Duration) -> CollectionCall<Option<C::Value>> {
+        self.pop_wait("BLPOP", timeout)
+    }
+
+    /// Takes the last item out, or waits for one. `None` after the timeout.
+    pub fn pop_back_wait(&self, timeout: Duration) -> CollectionCall<Option<C::Value>> {
+        self.pop_wait("BRPOP", timeout)
+    }
+
+    fn pop_wait(&self, command: &str, timeout: Duration) -> CollectionCall<Option<C::Value>> {
+        let call = self.key.command(command).seconds(timeout);
+        call.read(|key, reply| parts(&reply).get(1).map(|item| value::<C>(key, item)).transpose())
+    }
+
+    /// As [`ListHandle::move_front_to`], but waits for an item. A call that is dropped may have moved one.
+    pub fn move_front_to_wait(&self, target: impl AsRef<[u8]>, timeout: Duration) -> CollectionCall<Option<C::Value>> {
+        self.key.command("BLMOVE").arg(target).arg("LEFT").arg("RIGHT").seconds(timeout).optional::<C>()
     }
 
     /// Moves the first item to the back of the list under another key of the same shard, and returns it.

@@ -1,6 +1,7 @@
 //! The methods of a sorted set.
 
 use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
 
 use super::call::{parsed, parts, value};
 use super::{CollectionCall, Decode, ElementPages, Encode, SortedSetHandle};
@@ -50,6 +51,23 @@ impl<C: Decode> SortedSetHandle<C> {
     /// Takes the member with the highest score out.
     pub fn pop_max(&self) -> CollectionCall<Option<(C::Value, f64)>> {
         self.key.command("ZPOPMAX").read(|key, reply| Ok(scored::<C>(key, &reply)?.pop()))
+    }
+
+    /// Takes the member with the lowest score out, or waits for one. `None` after the timeout.
+    pub fn pop_min_wait(&self, timeout: Duration) -> CollectionCall<Option<(C::Value, f64)>> {
+        self.pop_wait("BZPOPMIN", timeout)
+    }
+
+    /// Takes the member with the highest score out, or waits for one. `None` after the timeout.
+    pub fn pop_max_wait(&self, timeout: Duration) -> CollectionCall<Option<(C::Value, f64)>> {
+        self.pop_wait("BZPOPMAX", timeout)
+    }
+
+    fn pop_wait(&self, command: &str, timeout: Duration) -> CollectionCall<Option<(C::Value, f64)>> {
+        self.key.command(command).seconds(timeout).read(|key, reply| match parts(&reply) {
+            [_, member, score] => Ok(Some((value::<C>(key, member)?, parsed(score)?))),
+            _ => Ok(None),
+        })
     }
 
     /// How many members have such a score.

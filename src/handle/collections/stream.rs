@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::call::{CallWords, fields, integer, parsed, part, parts};
 use super::pages::PAGE;
 use super::{CollectionCall, Decode, ElementPages, Encode, StreamHandle};
+use crate::handle::milliseconds;
 use crate::{CommandReply, Error};
 
 impl<C: Decode> StreamHandle<C> {
@@ -48,6 +49,33 @@ impl<C: Decode> StreamHandle<C> {
     /// All entries, from the oldest.
     pub fn iter(&self) -> ElementPages<StreamEntry<C::Value>> {
         self.range(..)
+    }
+
+    /// The next entries after an ID, `most` at most; waits if there are none. Empty after the timeout.
+    pub fn read_wait(
+        &self,
+        after: StreamId,
+        most: usize,
+        timeout: Duration,
+    ) -> CollectionCall<Vec<StreamEntry<C::Value>>> {
+        self.wait_for_page(self.key.bare("XREAD"), after, most, timeout)
+    }
+
+    fn wait_for_page(
+        &self,
+        call: CallWords,
+        after: impl fmt::Display,
+        most: usize,
+        timeout: Duration,
+    ) -> CollectionCall<Vec<StreamEntry<C::Value>>> {
+        if most == 0 {
+            return CollectionCall(Box::pin(async { Ok(Vec::new()) }));
+        }
+        let call = call.arg("COUNT").text(most.min(PAGE)).arg("BLOCK").arg(milliseconds(timeout));
+        call.arg("STREAMS").arg(self.key()).text(after).read(|key, reply| match parts(&reply) {
+            [stream] => entries::<C>(key, part(stream, 1)?),
+            _ => Ok(Vec::new()),
+        })
     }
 
     /// The consumer group of this name; see [`GroupHandle::create`].
@@ -92,6 +120,19 @@ impl<C: Decode> GroupHandle<C> {
                 Ok((page, next))
             })
         })
+    }
+
+    /// Gives a consumer the next new entries, `most` at most; waits if there are none. Empty after the timeout.
+    ///
+    /// Entries of a call that is dropped stay pending: [`GroupHandle::claim`] finds them.
+    pub fn read_wait(
+        &self,
+        consumer: impl AsRef<[u8]>,
+        most: usize,
+        timeout: Duration,
+    ) -> CollectionCall<Vec<StreamEntry<C::Value>>> {
+        let call = self.stream.key.bare("XREADGROUP").arg("GROUP").arg(&self.name).arg(consumer);
+        self.stream.wait_for_page(call, '>', most, timeout)
     }
 
     /// Acknowledges entries. Returns how many were pending.

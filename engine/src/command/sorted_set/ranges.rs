@@ -7,6 +7,7 @@ use std::ops::Range;
 use super::{MemberListing, is};
 use crate::collection::CollectionKind::SortedSet;
 use crate::collection::CollectionView;
+use crate::command::blocking::{keys_before_timeout, timeout_ms};
 use crate::command::elements::{NOT_POSITIVE, count_from, index_range, integer, parts_of};
 use crate::command::failure::{CommandFailure, or_error};
 use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
@@ -283,8 +284,24 @@ fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandF
     Ok(())
 }
 
-fn pop_from_first(ctx: &mut CommandContext<'_>) -> Result<(), CommandFailure> {
-    let keys = movable::counted("zmpop", ctx.args, 2, 1)?;
+fn pop_one_from_first(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandFailure> {
+    for key in keys_before_timeout(ctx.args, ctx.now)? {
+        let mut set = ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?;
+        let ranks = part_of(0..set.view().len(), 0..1, takes_highest);
+        if let Some(member) = set.view().at(ranks.start) {
+            ctx.out.array(3);
+            ctx.out.bulk(Database::of(key).1);
+            MemberListing::Flat.write(member, ctx.out);
+            set.cut(ranks);
+            return Ok(());
+        }
+    }
+    ctx.out.null_array();
+    Ok(())
+}
+
+fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), CommandFailure> {
+    let keys = movable::counted("zmpop", ctx.args, first_key, 1)?;
     let (takes_highest, options) = match &ctx.args[keys.end..] {
         [end, options @ ..] if is(end, "min") || is(end, "max") => (is(end, "max"), options),
         _ => return Err(CommandFailure::SYNTAX),
@@ -380,5 +397,20 @@ pub(crate) fn zpopmax(ctx: &mut CommandContext<'_>) {
 
 /// `ZMPOP numkeys key … MIN | MAX [COUNT count]`
 pub(crate) fn zmpop(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, pop_from_first);
+    or_error(ctx, |ctx| pop_from_first(ctx, 2));
+}
+
+/// `BZMPOP timeout numkeys key … MIN | MAX [COUNT count]`
+pub(crate) fn bzmpop(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| timeout_ms(ctx.args[1], ctx.now).and_then(|_| pop_from_first(ctx, 3)));
+}
+
+/// `BZPOPMIN key … timeout`
+pub(crate) fn bzpopmin(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| pop_one_from_first(ctx, false));
+}
+
+/// `BZPOPMAX key … timeout`
+pub(crate) fn bzpopmax(ctx: &mut CommandContext<'_>) {
+    or_error(ctx, |ctx| pop_one_from_first(ctx, true));
 }

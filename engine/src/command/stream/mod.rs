@@ -26,7 +26,7 @@ use crate::work::without_pause;
 pub(super) use claim::{xack, xautoclaim, xclaim};
 pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_id};
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
-pub(super) use read::{xlen, xrange, xread, xreadgroup, xrevrange};
+pub(super) use read::{StreamsRequest, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use write::{xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");
@@ -53,7 +53,7 @@ fn id_or(arg: &[u8], sequence: u64) -> Result<EntryId, CommandFailure> {
     }
 }
 
-fn parse_id(arg: &[u8]) -> Result<EntryId, CommandFailure> {
+pub(super) fn parse_id(arg: &[u8]) -> Result<EntryId, CommandFailure> {
     id_or(arg, 0)
 }
 

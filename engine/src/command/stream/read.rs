@@ -22,8 +22,6 @@ use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 
 /// Of one `XREADGROUP`, whose reply holds a frozen view of each.
 const MOST_STREAMS: usize = 4096;
-const WOULD_BLOCK: CommandFailure =
-    Text("ERR there are no new entries, and waiting with BLOCK is not supported: poll without BLOCK");
 
 /// `XLEN key`
 pub(in crate::command) fn xlen(ctx: &mut CommandContext<'_>) {
@@ -66,18 +64,32 @@ fn range(ctx: &mut CommandContext<'_>, [start, end]: [&[u8]; 2], is_reversed: bo
 
 /// The arguments of `XREAD` and `XREADGROUP`.
 #[derive(Debug, Default)]
-struct StreamsRequest<'a> {
+pub(in crate::command) struct StreamsRequest<'a> {
     count: i64,
-    blocks: bool,
+    pub(in crate::command) block: Option<Millis>,
     skips_pending: bool,
     /// The group and the consumer.
-    reader: Option<[&'a [u8]; 2]>,
-    keys: &'a [&'a [u8]],
+    pub(in crate::command) reader: Option<[&'a [u8]; 2]>,
+    pub(in crate::command) keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
 
 impl<'a> StreamsRequest<'a> {
-    fn parse(mut args: &'a [&'a [u8]], has_group: bool, now: Millis) -> Result<StreamsRequest<'a>, CommandFailure> {
+    /// The words of its options, without `BLOCK`.
+    pub(in crate::command) fn options(&self) -> Vec<Vec<u8>> {
+        let mut words = vec![b"count".to_vec(), self.count.to_string().into_bytes()];
+        if let Some([group, consumer]) = self.reader {
+            words.extend([b"group".to_vec(), group.to_vec(), consumer.to_vec()]);
+        }
+        words.extend(self.skips_pending.then(|| b"noack".to_vec()));
+        words
+    }
+
+    pub(in crate::command) fn parse(
+        mut args: &'a [&'a [u8]],
+        has_group: bool,
+        now: Millis,
+    ) -> Result<StreamsRequest<'a>, CommandFailure> {
         let mut request = StreamsRequest::default();
         let misplaced = |option| {
             Message(format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."))
@@ -88,7 +100,7 @@ impl<'a> StreamsRequest<'a> {
                     match parse_i64(timeout).ok_or(Text("ERR timeout is not an integer or out of range"))? {
                         ..0 => return Err(Text("ERR timeout is negative")),
                         timeout if timeout > i64::MAX - now as i64 => return Err(Text("ERR timeout is out of range")),
-                        _ => request.blocks = true,
+                        timeout => request.block = Some(timeout as Millis),
                     }
                     more
                 }
@@ -111,6 +123,9 @@ impl<'a> StreamsRequest<'a> {
             };
         }
         (request.keys, request.ids) = args[1..].split_at(args.len() / 2);
+        if has_group && request.keys.len() > MOST_STREAMS {
+            return Err(Message(format!("ERR XREADGROUP reads at most {MOST_STREAMS} streams: send several commands")));
+        }
         if request.keys.len() == request.ids.len() {
             return Ok(request);
         }
@@ -169,9 +184,6 @@ pub(in crate::command) fn xread(ctx: &mut CommandContext<'_>) {
                 let frozen = frozen.entry(key).or_insert_with(|| ReplyStream::of(stream)).clone();
                 parts.extend([key_header(key), frozen.entries(ranks, false)]);
             }
-        }
-        if parts.is_empty() && request.blocks {
-            return Err(WOULD_BLOCK);
         }
         parts.insert(0, streams_header(parts.len() / 2));
         long::reply_parts(ctx.out, entries, chain(parts));
@@ -259,20 +271,20 @@ fn history_start(id: &[u8]) -> Result<Option<EntryId>, CommandFailure> {
 pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
     const PLACE: &str = " in XREADGROUP with GROUP option";
     or_error(ctx, |ctx| {
-        let StreamsRequest { count, blocks, skips_pending, reader, keys, ids } =
+        let StreamsRequest { count, block, skips_pending, reader, keys, ids } =
             StreamsRequest::parse(&ctx.args[1..], true, ctx.now)?;
         let [name, consumer] = reader.ok_or(Text("ERR Missing GROUP option for XREADGROUP"))?;
-        if keys.len() > MOST_STREAMS {
-            return Err(Message(format!("ERR XREADGROUP reads at most {MOST_STREAMS} streams: send several commands")));
-        }
-        let mut has_answer = false;
+        let mut has_work = false;
         for (key, id) in keys.iter().zip(ids) {
             let (stream, group) =
                 find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], PLACE)?;
-            has_answer |= history_start(id)?.is_some() || stream.top() > Some(group.last);
+            has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
+            has_work |= group.consumer(stream, consumer).is_none();
         }
-        if blocks && !has_answer {
-            return Err(WOULD_BLOCK);
+        // A vain attempt of a waiting consumer must change nothing, or it would cause the next one.
+        if block.is_some() && !has_work {
+            ctx.out.null_array();
+            return Ok(());
         }
         let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
         let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);

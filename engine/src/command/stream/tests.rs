@@ -24,8 +24,7 @@ fn ids_only_rise() {
         xadd s * f v => "2000001-0"
         xread block 5 streams s t + 0 => [["s", [["2000001-0", ["f", "v"]]]]]
         xread streams s $ => (nil array)
-        xread block 5 streams s $ => ERR there are no new entries, and waiting with BLOCK is not supported: \
-            poll without BLOCK
+        xread block 5 streams s $ => (nil array)
         "#,
     );
 }
