@@ -67,6 +67,7 @@
 //! | [`GridKv::on_core`] | your code beside the data, where a read is a function call |
 //! | [`Level`] | how many copies must answer, and what that guarantees |
 //! | [`GridKv::changes`] | the change feed: follow all writes, or keep a mirror |
+//! | [`GridKv::subscribe`] | publish and subscribe, over all nodes |
 //! | [`GridKv::stats`] | metrics of the node, for your log or your monitoring |
 //! | [`backend`] | a storage backend of your own |
 //!
@@ -97,6 +98,7 @@ mod handle;
 #[doc(hidden)]
 #[deprecated(note = "a node serves its own pages: see `Builder::http`")]
 pub mod http;
+mod messages;
 pub mod metrics;
 mod node;
 pub mod transport;
@@ -117,15 +119,18 @@ pub use handle::blocking::Blocking;
 pub use handle::builder::Builder;
 pub use handle::call::{CommandCall, CommandReply};
 pub use handle::changes::ChangeFeed;
+pub use handle::channels::BlockingSubscription;
 pub use handle::collections;
 pub use handle::load::LoadOptions;
 pub use handle::map::TypedMap;
 pub use handle::on_core::CoreHandle;
 pub use handle::scan::{Scan, ScanKeys};
 pub use handle::{GridKv, SetOptions, SetOutcome};
+pub use messages::stream::{ChannelMessage, Lagged, Subscription};
 pub use metrics::NodeMetrics as Stats;
 
 pub use gridkv_engine::collection::{CollectionEdit, CollectionKind, Element};
+pub use gridkv_engine::events::KeyspaceEvents;
 pub use gridkv_engine::evict::EvictionPolicy;
 pub use gridkv_engine::hash::slot_of;
 pub use gridkv_engine::store::RemovalCause;

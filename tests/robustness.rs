@@ -328,7 +328,7 @@ fn who_types_may_mistype() {
     for (line, prefix) in [
         ("SETT a b\r\n", "ERR unknown command 'SETT'"),
         ("SET a\r\n", "ERR wrong number"),
-        ("subscribe x\n", "ERR 'subscribe'"),
+        ("swapdb 0 1\n", "ERR 'swapdb'"),
     ] {
         client.send_raw(line.as_bytes());
         assert!(matches!(client.receive(), Reply::Error(text) if text.starts_with(prefix)), "{line}");

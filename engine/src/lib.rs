@@ -41,6 +41,7 @@ pub mod command;
 pub mod database;
 pub mod digest;
 pub mod disk;
+pub mod events;
 pub mod evict;
 pub mod hash;
 pub mod hlc;

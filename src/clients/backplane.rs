@@ -12,19 +12,20 @@ use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::together::TogetherRules;
+use gridkv_engine::store::EventMark;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
-use gridkv_net::resp::Protocol;
+use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    AccessRefusal, Backplane, Blame, Client, ClientAccess, MemoryVerdict, PausedCommands, SessionLimits, SessionUser,
+    AccessRefusal, Backplane, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits, SessionUser,
 };
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
-use crate::clients::{About, Caller, Clients, CoreParts, Question};
+use crate::clients::{About, Caller, Clients, CoreParts, Question, listening};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::blocked::callers::CallRecipient;
@@ -34,6 +35,8 @@ use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
 use crate::data::terms::ReplyTerms;
+use crate::messages::Confirmation;
+use crate::messages::topics::{Subscriber, TopicKind};
 use crate::metrics::Watch;
 use crate::users::User;
 
@@ -277,6 +280,7 @@ impl Backplane for CoreBackplane<'_> {
                 let [open, names] = [&self.clients.open, &self.clients.names].map(|sum| sum.load(Ordering::Relaxed));
                 open as usize * PER_CLIENT + names as usize * COPIES_IN_TASK
             }
+            "pubsub|channels" | "pubsub|shardchannels" => self.state.messages.topics().subscription_bytes(),
             "slowlog|get" => {
                 let count = args.get(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
                 // The other cores' logs are taken to be as long as this one.
@@ -394,6 +398,47 @@ impl Backplane for CoreBackplane<'_> {
     #[inline]
     fn access(&self) -> ClientAccess {
         self.state.following.access()
+    }
+
+    fn listen(&mut self, client: &Client, spec: &Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Result<Listening, String> {
+        let out = &mut Writer::new(client.protocol, out);
+        listening::run(&mut self.state.messages, self.conn.to_bits(), spec, args, out)
+    }
+
+    fn confirm_later(&mut self, slot: u32) {
+        self.state.messages.confirm(Confirmation::Slot(self.conn.to_bits(), slot));
+    }
+
+    fn stop_listening(&mut self) {
+        self.state.messages.leave(Subscriber::Connection(self.conn.to_bits()));
+    }
+
+    fn publish(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Option<usize>, String> {
+        self.state.messages.publish(TopicKind::of_command(spec.name), args[1], args[2])
+    }
+
+    fn track(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
+        listening::track(&mut self.state.messages, self.conn.to_bits(), spec, args);
+    }
+
+    fn event_mark(&self) -> EventMark {
+        self.state.store.event_mark()
+    }
+
+    fn end_tracked(&mut self, since: EventMark, keeps_caching: bool) {
+        self.state.store.credit_events(since, (self.core.id.0, self.conn.to_bits()));
+        if !keeps_caching {
+            self.state.messages.end_exception(self.conn.to_bits());
+        }
+    }
+
+    #[inline]
+    fn is_monitored(&self) -> bool {
+        self.state.messages.is_monitored()
+    }
+
+    fn show_to_monitors(&mut self, client: &Client, args: &[&[u8]]) {
+        self.state.messages.show_to_monitors(crate::clock::unix_us(), client.database, &self.client.addr, args);
     }
 
     fn refused_sentinel(&mut self, why: &'static str) {

@@ -6,6 +6,7 @@
 pub(crate) mod backplane;
 pub(crate) mod connections;
 pub(crate) mod http;
+mod listening;
 mod memory;
 mod revocation;
 mod strangers;
@@ -139,6 +140,7 @@ pub(crate) struct ClientView {
     pub(crate) multi: i64,
     /// Keys under `WATCH`.
     pub(crate) watching: usize,
+    pub(crate) listening: listening::ListeningView,
     /// Bytes of waiting and incomplete requests.
     pub(crate) input_bytes: usize,
     /// Bytes of waiting replies.

@@ -32,12 +32,14 @@ pub(crate) struct Routes {
     broken: BTreeSet<NodeNo>,
     /// The links that other nodes have dialled, while they are up.
     accepted: BTreeMap<LinkId, NodeNo>,
+    /// On the first core: the links that carry letters about published messages.
+    pub(crate) brokers: BTreeMap<NodeNo, LinkId>,
 }
 
 impl Routes {
     pub(crate) fn new(shards: ShardCount) -> Routes {
-        let (cores, departed, links, broken, accepted) = Default::default();
-        Routes { shards, cores, departed, links, broken, accepted }
+        let (cores, departed, links, broken, accepted, brokers) = Default::default();
+        Routes { shards, cores, departed, links, broken, accepted, brokers }
     }
 
     /// Dials the members of a new map, for a core that owns these shards.

@@ -131,7 +131,7 @@ fn check_openness(config: &Config, before: &NodeUsers, after: &NodeUsers) -> Res
     Ok(())
 }
 
-/// Takes the users, unless this core has newer ones, and ends the connections of those that were deleted.
+/// Takes the users, unless this core has newer ones, and ends the connections that they no longer allow.
 fn adopt(core: &CoreRc, users: &Arc<NodeUsers>) {
     let users = {
         let state = &mut *core.state.borrow_mut();
@@ -142,6 +142,7 @@ fn adopt(core: &CoreRc, users: &Arc<NodeUsers>) {
     };
     if let Some(connections) = &mut *core.connections.borrow_mut() {
         connections.kill(|client| client.user.as_deref().is_some_and(|user| users.present(Some(user)).is_none()));
+        connections.close_forbidden(&users, &core.state.borrow().messages);
     }
     core.kick();
 }
@@ -262,7 +263,8 @@ fn dry_run(users: &NodeUsers, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
         }
         Err(Key(at)) => {
             let begin = format!("User {name} has no permissions to access the '");
-            out.bulk(&[begin.as_bytes(), line[at], b"' key"].concat());
+            let end = if spec.group == "pubsub" { "' channel" } else { "' key" };
+            out.bulk(&[begin.as_bytes(), line[at], end.as_bytes()].concat());
         }
     }
     Ok(())

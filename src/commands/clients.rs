@@ -27,18 +27,22 @@ impl ClientView {
         let mut line = format!("id={} addr={} laddr={} fd=-1 name={}", self.id, self.addr, self.laddr, self.name);
         let rest = write!(
             line,
-            " age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={} qbuf={} qbuf-free=0 argv-mem=0 \
-             multi-mem=0 rbs=0 rbp=0 obl={} oll=0 omem=0 tot-mem={} events=r cmd={command} user={} redir=-1 \
+            " age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} qbuf={} qbuf-free=0 argv-mem=0 \
+             multi-mem=0 rbs=0 rbp=0 obl={} oll=0 omem=0 tot-mem={} events=r cmd={command} user={} redir={} \
              resp={} lib-name={} lib-ver={} watch={} core={} tot-cmds={} reply={}",
             seconds(self.created),
             seconds(self.last_active),
             self.flags(),
             self.database.index(),
+            self.listening.subscriptions[0],
+            self.listening.subscriptions[1],
+            self.listening.subscriptions[2],
             self.multi,
             self.input_bytes,
             self.output_bytes,
             self.input_bytes + self.output_bytes,
             OneLine(&self.user),
+            self.listening.redirect(),
             self.protocol.flag(),
             self.lib_name,
             self.lib_ver,
@@ -61,7 +65,8 @@ impl ClientView {
             (self.no_evict, 'e'),
             (self.no_touch, 'T'),
         ];
-        let flags: String = letters.iter().filter(|(on, _)| *on).map(|(_, letter)| *letter).collect();
+        let letters = self.listening.flags().into_iter().chain(letters);
+        let flags: String = letters.filter(|(on, _)| *on).map(|(_, letter)| letter).collect();
         if flags.is_empty() { "N".to_owned() } else { flags }
     }
 }
@@ -75,6 +80,7 @@ struct Filter {
     user: Option<String>,
     /// A type that no client here has: selects nothing.
     none: bool,
+    is_subscribed: Option<bool>,
     /// Excludes this client.
     not: Option<u64>,
     /// Connected for at least this many seconds.
@@ -87,6 +93,7 @@ impl Filter {
             wanted.as_ref().is_none_or(|wanted| *wanted == addr.to_string())
         };
         !self.none
+            && self.is_subscribed.is_none_or(|wanted| wanted == view.listening.to.is_subscribed)
             && self.not != Some(view.id)
             && self.ids.as_ref().is_none_or(|ids| ids.contains(&view.id))
             && same(&self.addr, &view.addr)
@@ -153,12 +160,13 @@ impl Filter {
     }
 
     fn of_type(&mut self, name: &[u8]) -> Result<(), Refused> {
-        let ours = word(name, "normal");
-        let others = ["master", "replica", "slave", "pubsub"];
+        let ours = word(name, "normal") || word(name, "pubsub");
+        let others = ["master", "replica", "slave"];
         if !ours && !others.iter().any(|other| word(name, other)) {
             return Err(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name)).into());
         }
         self.none |= !ours;
+        self.is_subscribed = Some(word(name, "pubsub"));
         Ok(())
     }
 }
@@ -234,12 +242,15 @@ fn close(core: &CoreRc, filter: &Filter, now: Millis) -> i64 {
 }
 
 fn views(core: &CoreRc) -> Vec<ClientView> {
-    core.connections.borrow().as_ref().map_or(Vec::new(), |connections| connections.views(core.id.index()))
+    let mut views = core.connections.borrow().as_ref().map_or(Vec::new(), |all| all.views(core.id.index()));
+    views.iter_mut().for_each(|view| view.listening.complete(&core.state.borrow().messages));
+    views
 }
 
 /// Address and name of a client of this core; empty if it has disconnected.
 pub(crate) fn names(core: &CoreRc, client: u64) -> (String, String) {
-    let found = views(core).into_iter().find(|view| view.id == client);
+    let views = core.connections.borrow().as_ref().map(|connections| connections.views(core.id.index()));
+    let found = views.into_iter().flatten().find(|view| view.id == client);
     found.map_or_else(Default::default, |view| (view.addr.to_string(), view.name))
 }
 
@@ -272,6 +283,7 @@ mod tests {
             core: 1,
             multi: -1,
             watching: 0,
+            listening: Default::default(),
             input_bytes: 0,
             output_bytes: 0,
             last_command: command::lookup(b"get").map(|spec| spec.id),

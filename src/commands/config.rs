@@ -45,6 +45,7 @@ pub(crate) async fn set(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> A
         let settings = &core.state.borrow().settings;
         (changes(settings, &args[2..])?, settings.facts.next_serial())
     };
+    super::messages::share_settings(core, &changes).await?;
     let sets_password = changes.iter().any(|(place, _)| SETTINGS[*place].name == "requirepass");
     let sets_memory = changes.iter().any(|(place, _)| SETTINGS[*place].name == "maxmemory");
     each_core(core, move |core| {

@@ -2,7 +2,7 @@
 //! one section of our own with a line per core.
 //!
 //! Rendering uses only values ([`Host`] and [`NodeMetrics`]). If a field of Redis 7.0 is about something that this
-//! node does not have (scripts, publish/subscribe, forks, Redis replicas), it is 0, so that no dashboard panel is
+//! node does not have (scripts, forks, Redis replicas), it is 0, so that no dashboard panel is
 //! empty. If the node has the thing but does not measure it, the field is missing; a test lists these few.
 //!
 //! `redis_version` is the version whose commands are supported; `gridkv_version` is this node's own. `used_memory`
@@ -19,6 +19,7 @@ use gridkv_engine::store::KeyCount;
 use gridkv_net::line::OneLine;
 
 use crate::commands::Answered;
+use crate::commands::messages::{INFO_FIELDS, info_counts};
 use crate::commands::transports::{self, TransportUse};
 use crate::config::settings::Settings;
 use crate::config::{SystemMemory, format_size};
@@ -129,6 +130,7 @@ struct CoreReaders {
     blocked: usize,
     /// Hits, misses and bytes.
     hot: [u64; 3],
+    messages: [usize; INFO_FIELDS.len()],
 }
 
 impl CoreReaders {
@@ -139,6 +141,7 @@ impl CoreReaders {
             of_feed: feed.under_way,
             blocked: feed.blocked + super::blocked::clients(core).len(),
             hot: [log.hot_hits, log.hot_misses, log.hot_bytes],
+            messages: info_counts(core),
         }
     }
 }
@@ -293,7 +296,12 @@ fn clients(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetri
     to.line("maxclients", host.settings.config.limits.max_connections);
     to.line("client_output_bytes", total.output_bytes);
     to.line("blocked_clients", host.readers.iter().map(|core| core.blocked).sum::<usize>());
-    to.none(&["cluster_connections", "tracking_clients", "clients_in_timeout_table"]);
+    to.none(&["cluster_connections", "clients_in_timeout_table"]);
+    messages(to, host, 0..2);
+}
+
+fn messages(to: &mut Section<'_>, host: &Host, fields: std::ops::Range<usize>) {
+    fields.for_each(|at| to.line(INFO_FIELDS[at], host.readers.iter().map(|core| core.messages[at]).sum::<usize>()));
 }
 
 fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetrics) {
@@ -393,10 +401,11 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.none(&["evicted_clients", "total_eviction_exceeded_time", "current_eviction_exceeded_time"]);
     to.line("keyspace_hits", total.store.hits);
     to.line("keyspace_misses", total.store.misses);
-    to.none(&["pubsub_channels", "pubsub_patterns", "pubsubshard_channels", "latest_fork_usec", "total_forks"]);
+    messages(to, host, 2..INFO_FIELDS.len());
+    to.none(&["latest_fork_usec", "total_forks"]);
     to.none(&["migrate_cached_sockets", "slave_expires_tracked_keys", "active_defrag_hits", "active_defrag_misses"]);
     to.none(&["active_defrag_key_hits", "active_defrag_key_misses", "total_active_defrag_time"]);
-    to.none(&["current_active_defrag_time", "tracking_total_keys", "tracking_total_items", "tracking_total_prefixes"]);
+    to.none(&["current_active_defrag_time"]);
     to.none(&["unexpected_error_replies", "dump_payload_sanitizations"]);
     to.line("total_error_replies", total.errors().map(|(_, count)| count).sum::<u64>());
     to.line("total_writes", total.store.writes);
@@ -593,7 +602,7 @@ mod tests {
             is_read_only: false,
             at_core: None,
             transports: None,
-            readers: vec![CoreReaders { of_feed: 2, blocked: 1, hot: [3, 4, 5] }; 2],
+            readers: vec![CoreReaders { of_feed: 2, blocked: 1, hot: [3, 4, 5], messages: Default::default() }; 2],
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();

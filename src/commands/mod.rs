@@ -20,6 +20,7 @@
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
 //! | `blocked` | `CLIENT UNBLOCK`, `PAUSE`, `UNPAUSE` |
+//! | `messages` | `PUBLISH`, `PUBSUB`, `CLIENT TRACKING` |
 //! | `slow` | `SLOWLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
 //! | `keys` | `SCAN`, `RANDOMKEY` of this node |
@@ -64,6 +65,7 @@ pub(crate) mod info;
 pub(crate) mod keys;
 pub(crate) mod lag;
 pub(crate) mod memory;
+pub(crate) mod messages;
 pub(crate) mod pages;
 mod process_metrics;
 pub(crate) mod readiness;
@@ -191,7 +193,10 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
             let deleted = emptying::delete_prefix(core, caller.database, args[1], level_of(caller.level)).await;
             deleted.map(|deleted| out.integer(deleted as i64))
         }
-        "flushdb" => databases::flush(core, Some(caller.database), level_of(caller.level), args, out).await,
+        "flushdb" => {
+            messages::before_flush(core).await;
+            databases::flush(core, Some(caller.database), level_of(caller.level), args, out).await
+        }
         "flushall" => databases::flush(core, None, level_of(caller.level), args, out).await,
         "bgsave" | "bgrewriteaof" => saving::begin(core, spec, args, out).await,
         "changes" => changes::command::answer(core, caller, spec, args, out).await,
@@ -205,6 +210,8 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         // It concerns the disk of this node, in a cluster or not.
         "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, &args[3..], out).await,
         "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
+        "client|tracking" => messages::tracking(core, caller, args, out).await,
+        _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {
             cluster::answer(core, caller.database, &name["cluster|".len()..], args, out).await

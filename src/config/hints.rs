@@ -58,7 +58,6 @@ const UNNEEDED: &[(&[&str], &str)] = &[
     (&["include", "conf", "config-file"], "all settings are in one file, which `--config PATH` names"),
     (&["rename-command"], "take commands away from users instead, in `aclfile`"),
     (&["loadmodule"], "there are no modules"),
-    (&["notify-keyspace-events"], "there is no publish/subscribe"),
     (
         &[
             "active-",

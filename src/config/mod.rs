@@ -160,6 +160,10 @@ pub struct Config {
     pub aclfile: Option<PathBuf>,
     /// Refused commands and logins that each core keeps for `ACL LOG`. Default: 128.
     pub acllog_len: usize,
+    /// Which changes of keys are published as keyspace notifications.
+    pub notify_keyspace_events: gridkv_engine::events::KeyspaceEvents,
+    /// Most keys that each core remembers for `CLIENT TRACKING`; 0 = as many as fit.
+    pub tracking_table_max_keys: usize,
     /// Limits on requests.
     pub limits: RequestLimits,
     /// How long an idle core polls before it sleeps, unless its last pauses were all far longer. Longer means lower
@@ -444,6 +448,8 @@ impl Default for Config {
             insecure: false,
             aclfile: None,
             acllog_len: 128,
+            notify_keyspace_events: Default::default(),
+            tracking_table_max_keys: 1_000_000,
             limits: RequestLimits::default(),
             spin: Duration::from_micros(50),
             slowlog_threshold: Some(Duration::from_millis(10)),

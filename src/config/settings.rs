@@ -292,7 +292,10 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     // Reported as a soft limit with its seconds: a client that reads is never disconnected for it.
     word("client-output-buffer-limit", "client_output_buffer_limit", "", |s| {
         let seconds = crate::config::PATIENCE_MS / 1000;
-        format!("normal 0 {} {seconds} slave 0 0 0 pubsub 0 0 0", s.config.limits.client_output_buffer_limit)
+        format!(
+            "normal 0 {} {seconds} slave 0 0 0 pubsub 33554432 8388608 60",
+            s.config.limits.client_output_buffer_limit
+        )
     }),
     word("client-query-buffer-limit", "query_buffer", "", |s| s.config.limits.query_buffer.to_string()),
     word("cluster-enabled", "peer_listen", ": an address, or `none`", |s| yes(s.config.cluster.is_some())),

@@ -35,8 +35,9 @@ use crate::error::ConfigError;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
+    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time,
+    TlsUse, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -553,6 +554,20 @@ pub static SETTINGS: &[Setting] = &[
                further one replaces the longest silent, or gets a 503 if all are busy.",
     },
     Setting {
+        name: "notify_keyspace_events",
+        group: LIMITS,
+        at: Running("notify-keyspace-events", |c| Events(&mut c.notify_keyspace_events)),
+        help: "Which changes of keys are published to subscribers, in Redis's letters, such as `KEA`",
+        more: "See [MESSAGES](MESSAGES.md#keyspace-notifications).",
+    },
+    Setting {
+        name: "tracking_table_max_keys",
+        group: LIMITS,
+        at: Running("tracking-table-max-keys", |c| Count(&mut c.tracking_table_max_keys)),
+        help: "Most keys that each core remembers for CLIENT TRACKING; 0 = as many as fit",
+        more: "",
+    },
+    Setting {
         name: "max_key",
         group: LIMITS,
         at: Node(|c| Size(&mut c.limits.max_key)),
@@ -740,6 +755,7 @@ impl Setting {
             Cores(_) => "CORES",
             Count(_) | Shards(_) => "COUNT",
             FsyncWhen(_) => "WHEN",
+            Events(_) => "LETTERS",
             IoDriver(_) => "auto|io_uring|poll",
             Names(_) => "NAME",
             Nodes(_) => "HOST:PORT",

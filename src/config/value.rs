@@ -16,8 +16,9 @@ use super::{Config, CoreSet, Fsync, Io, LinkProtection, ReplicationMode, ScanSco
 use crate::error::ConfigError;
 
 use SettingValue::{
-    Address, Cores, Count, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers, Permissions,
-    Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time, TlsUse, YesNo,
+    Address, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, OtherAddress, Password, Path, Peers,
+    Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Shards, Size, SocketPath, Text, Threshold, Time,
+    TlsUse, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -28,6 +29,8 @@ pub(crate) enum SettingValue<'a> {
     Cores(&'a mut CoreSet),
     /// A whole number.
     Count(&'a mut dyn Unsigned),
+    /// Classes of keyspace notifications: `KEA`.
+    Events(&'a mut gridkv_engine::events::KeyspaceEvents),
     /// `always`, `5s`, `never`.
     FsyncWhen(&'a mut Option<Fsync>),
     /// `auto`, `io_uring`, `poll`.
@@ -104,7 +107,8 @@ impl SettingValue<'_> {
         let text = bare(written);
         let word = text.to_ascii_lowercase();
         let path = || parse_path(name, written);
-        let may_be_empty = matches!(self, Names(_) | Nodes(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_));
+        let may_be_empty =
+            matches!(self, Events(_) | Names(_) | Nodes(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_));
         if text.is_empty() && !may_be_empty {
             let hint = "give a value, or leave the setting out; a variable that is not set is empty in a script";
             return Err(ConfigError::new(name, "the value is empty").with_hint(hint));
@@ -123,6 +127,7 @@ impl SettingValue<'_> {
                     return Err(ConfigError::new(name, problem).with_hint(hint));
                 }
             }
+            Events(place) => *place = text.parse().map_err(|problem: String| ConfigError::new(name, problem))?,
             FsyncWhen(place) => {
                 // `everysec` and `no` are Redis's words.
                 *place = Some(match word.as_str() {
@@ -244,6 +249,7 @@ impl SettingValue<'_> {
             Address(place) => Some(place.map_or("none".to_owned(), |address| address.to_string())),
             Cores(place) => Some(place.to_string()),
             Count(place) => Some(place.get().to_string()),
+            Events(place) => Some(place.to_string()).filter(|letters| !letters.is_empty()),
             FsyncWhen(place) => place.map(|fsync| match fsync {
                 Fsync::Always => "always".to_owned(),
                 Fsync::Never => "never".to_owned(),

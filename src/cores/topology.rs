@@ -13,6 +13,7 @@ use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
 use crate::data::read_cache::ReadCache;
 use crate::executor;
+use crate::messages::post::PostOffice;
 
 /// The cores of a running node, shared by all of them.
 pub(crate) struct Topology {
@@ -26,15 +27,18 @@ pub(crate) struct Topology {
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
     pub(crate) web: Box<WebShared>,
+    pub(crate) post_office: Arc<PostOffice>,
 }
 
 impl Topology {
     pub(crate) fn new(keyspace: Keyspace, inboxes: Box<[CoreInbox]>, clustered: bool) -> Topology {
         let signals = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
+        let post_office = PostOffice::new(crate::clock::random_seed(), inboxes.iter().map(|it| it.signal.clone()));
         Topology {
             owners: Owners::new(keyspace, inboxes.len()),
             lifecycle: Lifecycle::new(signals, !clustered),
             web: Box::new(WebShared::new(inboxes.len())),
+            post_office: Arc::new(post_office),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),

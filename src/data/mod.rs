@@ -53,6 +53,7 @@ use waiters::Waiters;
 
 use crate::config::settings::Settings;
 use crate::follow::{CopyMark, Following, PrimaryLink};
+use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
 use crate::metrics::latency::Monitor;
 use crate::metrics::notes::Notes;
@@ -86,6 +87,7 @@ pub(crate) struct CoreState {
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
     pub(crate) feed: feed::FeedReaders,
+    pub(crate) messages: CoreMessages,
     pub(crate) metrics: CoreMetrics,
     /// The reads in the caches of application threads that `metrics` has counted.
     pub(crate) cached_reads: CachedReads,
@@ -202,6 +204,7 @@ impl CoreState {
     /// Applies the settings to the store, and to the link to a primary.
     pub(crate) fn follow_settings(&mut self) {
         self.settings.limit(&mut self.store);
+        self.messages.on_settings();
         self.tell_eviction();
         if let Some(link) = self.following.link().filter(|_| self.mesh.here() == CoreId(0)) {
             link.configure(&self.settings.config);
@@ -284,6 +287,8 @@ impl CoreState {
         self.mesh.has_work(safe)
             || self.cold.has_work()
             || self.blocked.has_work(&self.store)
+            || self.messages.has_work()
+            || self.store.has_events()
             || self.store.is_preparing()
             || self.unfinished.iter().enumerate().any(|(from, begun)| begun.is_some() && goes_on(from))
     }

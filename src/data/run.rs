@@ -237,7 +237,10 @@ impl Runner<'_> {
             if self.store.is_tiered() {
                 cold::bring_values(self.store, spec, args)?;
             }
-            let mut run = |out: &mut dyn Reply| call(self.store, self.now, spec, args, out);
+            let mut run = |out: &mut dyn Reply| match self.store.notes_events() {
+                false => call(self.store, self.now, spec, args, out),
+                true => call_with_events(self.store, self.now, spec, args, asker, out),
+            };
             let written = answer.put_command(|out| {
                 if !spec.shows_elements() {
                     return Ok(run(out));
@@ -567,6 +570,24 @@ pub(crate) fn is_fine(settings: &Settings) -> bool {
 pub(crate) fn is_heavy(spec: &Spec, args: &[&[u8]]) -> bool {
     let on_large = || spec.first_key == 0 || spec.flags.contains(Flags::READONLY) || spec.route == Route::Shard;
     !spec.flags.contains(Flags::FAST) && (args.len() > 8 || on_large()) || args.iter().any(|arg| arg.len() > LARGE)
+}
+
+/// As [`call`], while somebody listens to changes of keys.
+#[inline(never)]
+fn call_with_events(
+    store: &mut Store,
+    now: Millis,
+    spec: &Spec,
+    args: &[&[u8]],
+    asker: Asker<'_>,
+    out: &mut dyn Reply,
+) -> i64 {
+    let mark = store.event_mark();
+    let aux = spec.with_events(args, store, now, |store| call(store, now, spec, args, out));
+    if let Some(AskingClient::There(core, conn)) = asker.client {
+        store.credit_events(mark, (core.0, conn));
+    }
+    aux
 }
 
 /// Calls the function of a command.

@@ -17,6 +17,7 @@ pub(crate) mod builder;
 mod cache;
 pub(crate) mod call;
 pub(crate) mod changes;
+pub(crate) mod channels;
 pub mod collections;
 #[cfg(all(test, feature = "fault-injection"))]
 mod doors;

@@ -130,7 +130,7 @@ pub(crate) fn shown(args: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// The arguments with keys as the client sent them, without the mark of their database.
-fn as_sent<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+pub(crate) fn as_sent<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let mut sent = args.to_vec();
     let Some(mut spec) = command::lookup(args[0]) else { return sent };
     if let Some(sub) = args.get(1).and_then(|name| spec.subcommand(name)) {
@@ -155,7 +155,7 @@ fn trimmed(arg: &[u8]) -> Vec<u8> {
 }
 
 /// Which arguments are passwords, or user names that belong to them.
-fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
+pub(crate) fn secrets(args: &[&[u8]]) -> impl Fn(usize) -> bool {
     let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let (mut from, mut shows_names) = (usize::MAX, false);
     if is(0, "auth") {

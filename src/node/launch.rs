@@ -42,6 +42,7 @@ use crate::data::waiters::Waiters;
 use crate::error::StartError;
 use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
+use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
 use crate::metrics::latency::Monitor;
 use crate::metrics::seldom::Seldom;
@@ -215,6 +216,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         id: start.id,
         state: RefCell::new(CoreState {
             store,
+            messages: CoreMessages::new(start.id.0, start.topology.post_office.clone(), start.mesh.budget().clone()),
             mesh: start.mesh,
             gate: if kept.is_some() { Gate::default() } else { Gate::open() },
             kept,

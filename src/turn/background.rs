@@ -64,7 +64,7 @@ pub(crate) fn start(core: &CoreRc) {
                     let sweeping = active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
                     let tidying = !freeing && state.store.tidy(SLICE_ENTRIES);
                     let evicting = state.free_room();
-                    if state.store.has_changes() {
+                    if state.store.has_changes() || state.store.has_events() {
                         // The replicated log makes records of them in a turn.
                         core.kick();
                     }

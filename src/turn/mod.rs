@@ -21,6 +21,7 @@ pub(crate) mod background;
 mod blocked;
 mod control;
 mod inbox;
+mod messages;
 pub(crate) mod peers;
 pub(crate) mod snapshots;
 mod spin;
@@ -101,6 +102,7 @@ impl Core {
         self.pass_questions_on();
         work |= self.state.borrow_mut().free_room();
         self.keep();
+        work |= self.pass_messages();
         self.hand_over(clock_due, work)
     }
 

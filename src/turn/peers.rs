@@ -73,6 +73,7 @@ impl Peers for PeerEvents<'_> {
         };
         if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
             part.on_link(&mut self.core.state.borrow_mut(), link, up);
+            part.follow_brokers(&mut self.core.state.borrow_mut(), links, Some(link).filter(|_| !up));
         }
     }
 
@@ -138,6 +139,10 @@ fn apply_news(core: &Core, news: ControlNews) {
                     .fail("its store cannot be rebuilt with the cluster's hash seed; the log has the error");
             }
         }
+        let state = &mut *core.state.borrow_mut();
+        part.follow_brokers(state, links, None);
+        // The store may be a new one, or have another mode.
+        state.messages.on_settings();
     }
     core.update_for_threads();
 }
@@ -181,9 +186,10 @@ pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clo
     let now = {
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return };
-        let state = core.state.borrow();
+        let mut state = core.state.borrow_mut();
         part.take_reports(&state).for_each(|report| core.topology.tell_control(report));
         part.send(links, &state.gate);
+        part.send_letters(&mut state, links);
         if let Some(control) = &mut *core.control.borrow_mut() {
             control.send(links);
         }

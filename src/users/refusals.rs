@@ -47,11 +47,7 @@ impl RefusalEntry {
 
     /// Writes the entry as in `ACL LOG`.
     pub(crate) fn write(&self, now: Millis, out: &mut dyn Reply) {
-        let reason = match self.kind {
-            RefusalKind::Command => "command",
-            RefusalKind::Key => "key",
-            RefusalKind::Login => "auth",
-        };
+        let reason = reason_of(self.kind);
         out.map(10);
         out.bulk(b"count");
         out.integer(self.count as i64);
@@ -81,6 +77,15 @@ impl RefusalEntry {
     fn join(&mut self, earlier: &RefusalEntry) {
         (self.id, self.first_at) = (earlier.id, earlier.first_at);
         self.count += earlier.count;
+    }
+}
+
+fn reason_of(kind: RefusalKind) -> &'static str {
+    match kind {
+        RefusalKind::Command => "command",
+        RefusalKind::Key => "key",
+        RefusalKind::Channel => "channel",
+        RefusalKind::Login => "auth",
     }
 }
 
@@ -117,7 +122,7 @@ impl Refusals {
                 tracing::warn!(target: "gridkv::audit", user = ?by, %from, left_out, "refused a login");
             }
         } else if let Some(left_out) = self.lines[0].due(now) {
-            let kind = if kind == RefusalKind::Key { "key" } else { "command" };
+            let kind = reason_of(kind);
             tracing::warn!(target: "gridkv::audit", user = ?by, %from, kind, ?what, left_out, "refused a command");
         }
         let client = format!("id={id} addr={from} name={name} user={by}");

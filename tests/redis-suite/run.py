@@ -59,6 +59,8 @@ UNITS = {
     "unit/latency-monitor": 60,
     "unit/other": 120,
     "unit/pause": 60,
+    "unit/pubsub": 60,
+    "unit/tracking": 60,
     # They leave users behind.
     "unit/acl": 120,
     "unit/acl-v2": 60,

@@ -27,9 +27,6 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
     ] },
-    Absence { why: "there is no publish/subscribe", names: &[
-        "psubscribe", "publish", "pubsub", "punsubscribe", "spublish", "ssubscribe", "subscribe", "sunsubscribe", "unsubscribe",
-    ] },
     Absence { why: "there are no scripts; DELIFEQ key value releases a lock, SET with IFEQ extends it, INCREX limits a rate, and MULTI groups commands", names: &[
         "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script",
     ] },
@@ -42,7 +39,7 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "nodes do not connect to Redis; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
         "migrate", "restore-asking",
     ] },
-    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["monitor", "commandlog"] },
+    Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["commandlog"] },
     Absence { why: "`gridkv-node admin hotkeys` and CLUSTER GRIDKV HOTKEYS list the hot keys", names: &["hotkeys"] },
     Absence { why: "nodes replicate data by themselves; start them with a seed, and see `gridkv-node admin`", names: &[
         "failover", "psync", "replconf", "sync",
@@ -55,9 +52,6 @@ pub(super) static ABSENT: &[Absence] = &[
         "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "trimslots",
     ] },
     Absence { why: "the backend `file` keeps data on disk by itself; BGSAVE takes a snapshot", names: &["save"] },
-    Absence { why: "the node does not remember which keys a client has read; give cached values a time to live", names: &[
-        "client|caching", "client|getredir", "client|tracking", "client|trackinginfo",
-    ] },
     Absence { why: "MEMORY STATS and INFO memory show how memory is used", names: &["memory|malloc-stats"] },
     Absence { why: "it is a joke of Redis", names: &["lolwut"] },
 ];
@@ -91,11 +85,7 @@ mod tests {
     fn who_calls_an_absent_command_reads_why() {
         for (line, said) in [
             ("EVAL return 0", "ERR 'eval' is not supported: there are no scripts; DELIFEQ key value releases a lock"),
-            ("SUBSCRIBE news", "ERR 'subscribe' is not supported: there is no publish/subscribe"),
-            ("publish news x", "ERR 'publish' is not supported: there is no publish/subscribe"),
-            ("MONITOR", "ERR 'monitor' is not supported: SLOWLOG"),
             ("JSON.SET k $ 1", "ERR 'json.set' is not supported: there are no modules"),
-            ("CLIENT Tracking on", "ERR 'client tracking' is not supported: the node does not remember"),
             ("nonsense k", "ERR unknown command 'nonsense', with args beginning with: 'k' "),
             ("CLIENT nonsense", "ERR unknown subcommand 'nonsense'. Try CLIENT HELP."),
         ] {

@@ -27,6 +27,9 @@ const AS_IN_REDIS: &str = "\
 /// Commands, and how they differ on every node.
 #[rustfmt::skip]
 const DIFFERENCES: &[(&str, &str)] = &[
+    ("publish spublish pubsub", "Count the subscribers of the whole cluster. A sharded channel is no key, and every node serves it. See [MESSAGES](MESSAGES.md)."),
+    ("subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe monitor", "Refused in a transaction. `MONITOR` shows the commands of one when they are queued."),
+    ("client|tracking client|caching client|getredir client|trackinginfo", "May invalidate [more keys](MESSAGES.md#client-side-caching). `CLIENT TRACKING` is refused in a transaction."),
     (ONE_SHARD, "All keys must be in one shard, even on a standalone node; otherwise `-CROSSSLOT`. Give them one hash tag: `{user:7}:name`, `{user:7}:mail`."),
     ("mget mset msetex del unlink exists touch", "Take any keys, but are not one atomic step. `MSETEX` with `NX` or `XX` is, and needs one shard."),
     ("exec watch", "Atomic if all keys are in one shard, and no command needs all shards, as `DBSIZE` does. Otherwise the commands run in order, each on its own; with `WATCH` such a transaction is refused. `-OOM` comes at `EXEC`, not when a command is queued."),
@@ -148,7 +151,7 @@ Each of these commands gets an error with the reason.
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 14] = [
+const GROUPS: [(&str, &str); 15] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
     ("hash", "hashes"),
@@ -156,6 +159,7 @@ const GROUPS: [(&str, &str); 14] = [
     ("set", "sets"),
     ("sorted-set", "sorted sets"),
     ("stream", "streams"),
+    ("pubsub", "publish and subscribe"),
     ("geo", "geo"),
     ("hyperloglog", "HyperLogLog"),
     ("generic", "keys"),

@@ -15,6 +15,7 @@ const FLAG_NAMES: [&str; 14] = [
     "denyoom",
     "readonly",
     "admin",
+    "pubsub",
     "noscript",
     "blocking",
     "loading",

@@ -25,6 +25,7 @@ mod differences;
 mod double;
 mod dump;
 mod elements;
+mod events;
 mod expire;
 mod failure;
 mod find;

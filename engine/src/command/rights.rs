@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Rules about commands that Redis has and GridKV lacks are accepted: they are kept and shown, and have no effect
-//! here. So are rules about channels. [`Rights::describe`] writes rules that make the same rights again.
+//! here. [`Rights::describe`] writes rules that make the same rights again.
 //!
 //! Keys are those that the client named, without their database: as in Redis, a pattern holds for all databases.
 //! Valkey's rules `db=0,1`, `resetdbs` and `alldbs` say in which databases a selector holds.
@@ -43,7 +43,7 @@ pub struct Rights {
 pub enum RightsDenial {
     /// The user may not run the command.
     Command,
-    /// The user may run it, but not on the key at this place among the arguments.
+    /// The user may run it, but not on the key or channel at this place among the arguments.
     Key(usize),
 }
 
@@ -386,6 +386,15 @@ impl RightsSelector {
         self.all_keys || self.keys.iter().any(|pattern| pattern.admits(key, word, access))
     }
 
+    /// A pattern is admitted only by the same pattern, because it may match more than any other.
+    fn admits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        let admits = |rule: &[u8]| match is_pattern {
+            true => rule == name,
+            false => name.starts_with(glob::literal_prefix(rule)) && glob::matches(rule, name),
+        };
+        self.all_channels || self.channels.iter().any(|rule| admits(rule))
+    }
+
     fn check(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
         let may_run = self.commands.has(spec.id)
             || spec.flags.contains(Flags::NO_AUTH)
@@ -396,6 +405,14 @@ impl RightsSelector {
             || only_shows_cluster(spec, args) && find(b"cluster|info").is_some_and(|info| self.commands.has(info.id));
         if !may_run {
             return Err(RightsDenial::Command);
+        }
+        let mut channels = match spec.name {
+            "publish" | "spublish" => 1..args.len().min(2),
+            "subscribe" | "ssubscribe" | "psubscribe" => 1..args.len(),
+            _ => 0..0,
+        };
+        if let Some(at) = channels.find(|at| !self.admits_channel(args[*at], spec.name == "psubscribe")) {
+            return Err(RightsDenial::Key(at));
         }
         if self.all_keys {
             return Ok(());
@@ -625,6 +642,18 @@ impl Rights {
     pub fn has_on_all_keys(&self, commands: &[CommandId]) -> bool {
         let has = |selector: &RightsSelector| selector.all_keys && commands.iter().all(|id| selector.commands.has(*id));
         self.everywhere().any(has)
+    }
+
+    /// Whether the user may stay subscribed to a channel or a pattern.
+    #[doc(hidden)]
+    pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().any(|selector| selector.admits_channel(name, is_pattern))
+    }
+
+    /// Whether no command line can be refused: it [is unlimited](Rights::is_unlimited), and so are its channels.
+    #[doc(hidden)]
+    pub fn needs_no_check(&self) -> bool {
+        self.is_unlimited() && self.selectors.iter().all(|selector| selector.all_channels)
     }
 
     /// Whether the user may run every command on every key.

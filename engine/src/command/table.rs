@@ -446,6 +446,28 @@ const ROWS: &[Spec] = &commands! {
     "client|unblock" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "5.0.0" "O(N) with N blocked clients" "Ends the wait of a client's blocking command."
     "client|pause" -3 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "3.0.0" "O(1)" "Holds back the writes of clients, or all their commands, for a time."
     "client|unpause" 2 "admin noscript loading stale" (0 0 0) "connection" Node, None; "connection" "6.2.0" "O(N) with N paused clients" "Ends a pause."
+
+    // Messages.
+    "subscribe" -2 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "2.0.0" "O(log N) for each name" "Listens to channels."
+    "unsubscribe" -1 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "2.0.0" "O(log N) for each name" "Stops listening to some channels, or to all."
+    "psubscribe" -2 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "2.0.0" "O(log N) for each name" "Listens to patterns of channels."
+    "punsubscribe" -1 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "2.0.0" "O(log N) for each name" "Stops listening to some patterns of channels, or to all."
+    "ssubscribe" -2 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "7.0.0" "O(log N) for each name" "Listens to sharded channels."
+    "sunsubscribe" -1 "pubsub noscript loading stale no_multi" (0 0 0) "pubsub" Session, None; "pubsub" "7.0.0" "O(log N) for each name" "Stops listening to some sharded channels, or to all."
+    "publish" 3 "pubsub loading stale fast" (0 0 0) "pubsub" Node, None; "pubsub" "2.0.0" "O(N + M) with N receivers and M patterns" "Sends a message to the subscribers of a channel."
+    "spublish" 3 "pubsub loading stale fast" (0 0 0) "pubsub" Node, None; "pubsub" "7.0.0" "O(N) with N receivers" "Sends a message to the subscribers of a sharded channel."
+    "pubsub" -2 "" (0 0 0) "" Session, None; "pubsub" "2.8.0" "Depends on the subcommand." "Container of the commands that describe subscriptions."
+    "pubsub|channels" -2 "pubsub loading stale" (0 0 0) "pubsub" Node, None; "pubsub" "2.8.0" "O(N) with N channels" "The channels that have subscribers."
+    "pubsub|numsub" -2 "pubsub loading stale" (0 0 0) "pubsub" Node, None; "pubsub" "2.8.0" "O(log N) for each channel" "How many subscribers some channels have."
+    "pubsub|numpat" 2 "pubsub loading stale" (0 0 0) "pubsub" Node, None; "pubsub" "2.8.0" "O(1)" "How many patterns have subscribers."
+    "pubsub|shardchannels" -2 "pubsub loading stale" (0 0 0) "pubsub" Node, None; "pubsub" "7.0.0" "O(N) with N channels" "The sharded channels that have subscribers."
+    "pubsub|shardnumsub" -2 "pubsub loading stale" (0 0 0) "pubsub" Node, None; "pubsub" "7.0.0" "O(log N) for each channel" "How many subscribers some sharded channels have."
+    "pubsub|help" 2 "loading stale" (0 0 0) "" Session, None; "pubsub" "6.2.0" "O(1)" "Prints this help."
+    "monitor" 1 "admin noscript loading stale no_multi" (0 0 0) "" Session, None; "server" "1.0.0" "O(1)" "Shows the commands that clients send to this node."
+    "client|tracking" -3 "noscript loading stale no_multi" (0 0 0) "connection" Node, None; "connection" "6.0.0" "O(1)" "Tells this connection when keys change that it may have cached."
+    "client|caching" 3 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.0.0" "O(1)" "Says whether the keys of the next command are tracked."
+    "client|getredir" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.0.0" "O(1)" "The client that gets the invalidations of this connection."
+    "client|trackinginfo" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.2.0" "O(1)" "How this connection tracks keys."
 };
 
 #[cfg(test)]

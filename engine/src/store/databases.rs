@@ -87,6 +87,7 @@ impl Store {
     /// As [`Store::account`], for the databases.
     #[inline]
     pub(super) fn account_key(&mut self, shard: ShardId, key: &[u8], old: Option<Meta>, new: Option<Meta>) {
+        self.note_event(shard, key, old.is_none(), new);
         if is_marked(key) {
             self.shard(shard).databases.account(key, old, new);
         }

@@ -436,6 +436,7 @@ impl Store {
         let Ok(old) = self.remove_recorded(RemovalCause::Evicted, shard, hash, key) else { return false };
         if let Some(old) = old {
             self.forget(shard, hash, key, old.meta);
+            self.name_event(key, ["evicted", ""]);
         }
         if self.config.eviction.counts_reads() {
             if self.stats.evicted.is_multiple_of(FITTED_EVERY) {

@@ -94,6 +94,7 @@ impl Store {
             shard.live -= 1;
             shard.expiring -= 1;
         }
+        self.name_event(key, ["expired", ""]);
         self.stats.expired += 1;
         Ok(())
     }

@@ -27,6 +27,7 @@
 //! | `walk.rs` | how many entries are visited in bounded steps |
 //! | `stamps.rs` | how other threads know that what they have read is still current |
 //! | `awaited.rs` | which keys that blocking commands wait for have changed |
+//! | `events.rs` | which changes of keys are reported to listeners, and when |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
 //! | `backlog.rs`, `present.rs` | what the change feed gets: the recent changes of a solo core; copies of entries |
 //! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
@@ -41,6 +42,7 @@ mod backlog;
 mod books;
 mod collections;
 mod databases;
+mod events;
 mod eviction;
 mod expiry;
 mod groups;
@@ -93,6 +95,7 @@ pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
 };
 pub use databases::KeyCount;
+pub use events::{EventMark, TakenEvents};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
@@ -280,6 +283,8 @@ pub struct Store {
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
     recordings: Recordings,
+    /// Set while somebody listens to changes of keys.
+    events: Option<Box<events::NotedEvents>>,
     /// Its memory serves one edit of a collection after the other.
     draft: Option<Box<CollectionDraft>>,
     /// See [`Store::set_leaderless`].
@@ -342,6 +347,7 @@ impl Store {
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
             recordings: Recordings::default(),
+            events: None,
             draft: None,
             is_leaderless: false,
             rehearsed: Vec::new(),
@@ -584,6 +590,9 @@ impl Store {
         self.admit(hash, key, value.len(), now)?;
         let version = self.clock.tick(now);
         if self.may_record() {
+            if self.notes_events() {
+                self.expire_before_write(hash, key, now);
+            }
             return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
         }
         if expires_at == 0
@@ -610,12 +619,14 @@ impl Store {
             && let Some(old) = tables.overwrite(hash, key, value, meta.version)
         {
             self.account_overwrite(hash, old, meta.version);
+            self.note_event(shard, key, false, Some(meta));
         } else {
             self.write(hash, key, value, meta)?;
         }
         if is_recorded {
             self.note_change(shard, JournalChange::Put { key, value, meta });
         }
+        self.name_event(key, ["set", if meta.expires_at == 0 { "" } else { "expire" }]);
         Ok(meta.version)
     }
 
@@ -682,6 +693,7 @@ impl Store {
             }
             let edited = ValuePart { whole, from: part.start, to: part.end };
             if let Some(old) = self.backend.edit(shard, hash, key, edited, meta, change) {
+                self.note_event(shard, key, false, Some(meta));
                 self.account(shard, hash, Some(old), Some(meta));
                 if self.is_recorded(shard) {
                     self.note_part(shard, hash, key, part);
@@ -709,6 +721,7 @@ impl Store {
         };
         if lives(entry.meta, now) {
             self.bury(shard, hash, key, now)?;
+            self.name_event(key, ["del", ""]);
             return Ok(true);
         }
         self.expire(shard, hash, key, now)?;
@@ -839,6 +852,7 @@ impl Store {
         let state = self.state(shard);
         if state.digest.count > 0 || state.floor > Version::ZERO {
             self.changed_all();
+            self.note_clearing();
             self.backend.clear(shard)?;
             self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
             let state = self.shard(shard);
@@ -861,6 +875,7 @@ impl Store {
         self.admit_clearing()?;
         self.reads.doomed = None;
         self.changed_all();
+        self.note_clearing();
         let all_at_once = !self.config.keep_tombstones && self.backend.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {

@@ -171,7 +171,7 @@ pub(super) struct Recordings {
     pub(super) copied: Vec<super::collections::CopiedCollection>,
     /// By shard; empty until a shard gets a role.
     shards: Vec<Recording>,
-    /// How many shards have a role, and one more if there is a backlog.
+    /// How many shards have a role, and one more each for a backlog and for events.
     pub(super) logged: usize,
     /// Shards whose `redo` may have changes.
     changed: Vec<ShardId>,
@@ -368,6 +368,7 @@ impl Store {
     /// Says that [`Store::untaken_changes`] are now in the record with this index.
     #[inline]
     pub fn seal_changes(&mut self, shard: ShardId, index: u64) {
+        self.events.iter_mut().for_each(|events| events.on_seal(shard, index));
         let Some(recording) = self.recording_mut(shard) else { return };
         empty(&mut recording.redo);
         recording.entries.iter_mut().rev().take_while(|e| e.index == UNSEALED).for_each(|entry| entry.index = index);
@@ -376,6 +377,7 @@ impl Store {
     /// Drops the undo of the records up to this index.
     #[inline]
     pub fn commit(&mut self, shard: ShardId, index: u64) {
+        self.events.iter_mut().for_each(|events| events.on_commit(shard, index));
         let Recordings { shards, frozen, .. } = &mut self.recordings;
         let Some(recording) = shards.get_mut(usize::from(shard.0 - self.config.owned.start)) else { return };
         while let Some(entry) = recording.entries.front().filter(|entry| entry.index <= index) {
@@ -396,6 +398,7 @@ impl Store {
         let Some(recording) = self.recording_mut(shard) else { return Ok(()) };
         // Its place stays `Unlogged` meanwhile, so nothing is recorded.
         let mut recording = std::mem::take(recording);
+        let events = self.events.take();
         let (mut result, mut undone, mut bytes) = (Ok(()), 0, 0);
         for (entry, inverse) in recording.inverses().take_while(|(entry, _)| entry.index > index) {
             match entry.frozen().map(|place| self.recordings.frozen.remove(place)).zip(CollectionChange::of(&inverse)) {
@@ -409,6 +412,8 @@ impl Store {
         recording.compact();
         empty(&mut recording.redo);
         *self.recording_mut(shard).expect("taken above") = recording;
+        self.events = events;
+        self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
         result
     }
 

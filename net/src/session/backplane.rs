@@ -8,8 +8,9 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::together::TogetherRules;
+use gridkv_engine::store::EventMark;
 
-use super::{AccessRefusal, Blame, Client, ClientAccess, MemoryVerdict, PausedCommands, SessionLimits, SessionUser};
+use super::{AccessRefusal, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits, SessionUser};
 use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
 use crate::request::Request;
@@ -186,6 +187,39 @@ pub trait Backplane {
     fn access(&self) -> ClientAccess {
         ClientAccess::Full
     }
+    /// Runs a command about what the client listens to, writes the reply, and returns the new state.
+    ///
+    /// # Errors
+    /// The error for the client. Nothing was changed.
+    fn listen(&mut self, _: &Client, _: &Spec, _args: &[&[u8]], _out: &mut Vec<u8>) -> Result<Listening, String> {
+        Err("ERR this core carries no messages".to_owned())
+    }
+    /// Answers a slot with nothing, when all cores and nodes in reach know that state.
+    fn confirm_later(&mut self, _slot: u32) {}
+    /// Ends all that the client listens to.
+    fn stop_listening(&mut self) {}
+    /// Runs PUBLISH or SPUBLISH. Returns the number of receivers, or `None` if the command has to wait.
+    ///
+    /// # Errors
+    /// The error for the client.
+    fn publish(&mut self, _spec: &Spec, _args: &[&[u8]]) -> Result<Option<usize>, String> {
+        Ok(Some(0))
+    }
+    /// Called before a command of a client that tracks keys.
+    fn track(&mut self, _spec: &Spec, _args: &[impl AsRef<[u8]>]) {}
+    /// The present moment among the events of this core's keys.
+    fn event_mark(&self) -> EventMark {
+        EventMark::default()
+    }
+    /// Called after such a command, which has caused the events `since` then. `keeps_caching`: CLIENT CACHING holds on.
+    fn end_tracked(&mut self, _since: EventMark, _keeps_caching: bool) {}
+    /// Whether a client of the node has sent MONITOR.
+    #[inline]
+    fn is_monitored(&self) -> bool {
+        false
+    }
+    /// Shows a command to those clients.
+    fn show_to_monitors(&mut self, _client: &Client, _args: &[&[u8]]) {}
     /// Notes that the order of a Sentinel was refused.
     fn refused_sentinel(&mut self, _why: &'static str) {}
     /// The user with that name, if the password is right and the user may log in.

@@ -93,6 +93,11 @@ impl Session {
         match spec.name {
             "watch" | "exec" => {}
             "ping" => match args {
+                [_] | [_, _] if self.only_listens() => self.say(loudness, out, |w| {
+                    w.array(2);
+                    w.bulk(b"pong");
+                    w.bulk(args.get(1).copied().unwrap_or_default());
+                }),
                 [_] => self.say(loudness, out, |w| w.simple("PONG")),
                 [_, text] => self.say(loudness, out, |w| w.bulk(text)),
                 _ => self.refuse("ERR wrong number of arguments for 'ping' command", loudness, back, out),
@@ -162,6 +167,7 @@ impl Session {
                 }
                 self.ok(loudness, out);
             }
+            _ if super::listening::is_about_listening(spec) => self.listen(spec, args, loudness, back, out),
             name if name.ends_with("|help") => {
                 let container = name.trim_end_matches("|help");
                 self.say(loudness, out, |w| introspect::help(container, w));

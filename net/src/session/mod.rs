@@ -35,6 +35,7 @@ mod claims;
 mod commands;
 mod databases;
 mod exec;
+mod listening;
 mod lookahead;
 mod memory;
 mod reads;
@@ -67,6 +68,7 @@ use crate::resp::{
 pub use backplane::Backplane;
 pub use databases::{InnerArguments, inner_arguments};
 pub use blocking::PausedCommands;
+pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
 pub use user::{AccessRefusal, RefusalKind, SessionUser};
@@ -277,6 +279,7 @@ pub struct Session {
     /// What must be checked for the user.
     checks: UserChecks,
     reply_mode: ReplyMode,
+    listening: Listening,
     /// The command that the next error is counted for.
     blame: Blame,
     multi: Option<Multi>,
@@ -325,6 +328,7 @@ impl Session {
             certified: None,
             checks: UserChecks::default(),
             reply_mode: ReplyMode::On,
+            listening: Listening::default(),
             blame: Blame::Counted,
             multi: None,
             watched: Vec::new(),
@@ -530,7 +534,7 @@ impl Session {
         let (mut at, mut fetched_to) = (0, 0);
         (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
-        let is_open = back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary;
+        let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary) & !back.is_monitored();
         loop {
             if self.closing {
                 break;
@@ -541,10 +545,12 @@ impl Session {
                     break;
                 }
                 if !self.running.is_empty() {
+                    let mark = back.event_mark();
                     if self.run_queued(back, out) == CommandOutcome::Later {
                         self.stalled = true;
                         break;
                     }
+                    self.after_queued(mark, back, out);
                     continue;
                 }
             }
@@ -928,9 +934,25 @@ impl Session {
         self.allowed(spec, &args, loudness, back, out)
     }
 
-    /// Queues a command inside MULTI; otherwise routes it. Its keys are inner keys.
+    /// Handles a command that has passed all checks. Its keys are inner keys.
     #[inline]
     fn allowed(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        match self.listening.is_any() | back.is_monitored() {
+            true => self.observed(spec, args, loudness, back, out),
+            false => self.queue_or_route(spec, args, loudness, back, out),
+        }
+    }
+
+    /// Queues a command inside MULTI; otherwise routes it.
+    #[inline]
+    fn queue_or_route(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
@@ -1002,6 +1024,7 @@ impl Session {
 
     fn update_plain(&mut self) {
         self.plain = self.authenticated && self.multi.is_none() && self.reply_mode == ReplyMode::On;
+        self.plain &= !self.listening.is_any();
     }
 }
 

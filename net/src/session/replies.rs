@@ -205,6 +205,8 @@ pub(super) struct ReplyQueue {
     /// Bytes that are reserved for the reply of the front slot.
     promised: usize,
     scratch: Vec<u8>,
+    /// Pushes that wait until all parts of the reply to an EXEC have their places.
+    pub(super) deferred: Vec<u8>,
 }
 
 /// The largest capacity that is kept while no reply is parked.
@@ -229,7 +231,7 @@ impl ReplyQueue {
     #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         let bytes = self.bytes.len().max(self.bytes.capacity().min(KEPT_BYTES));
-        bytes + self.slots.capacity() * size_of::<ReplySlot>() + self.gathered + self.promised
+        bytes + self.slots.capacity() * size_of::<ReplySlot>() + self.gathered + self.promised + self.deferred.len()
     }
 
     /// Frees empty buffers.

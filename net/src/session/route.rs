@@ -56,6 +56,9 @@ impl Session {
                 if self.replies.open() > 0 {
                     return CommandOutcome::Later;
                 }
+                if matches!(spec.name, "publish" | "spublish") {
+                    return self.publish(spec, args, loudness, back, out);
+                }
                 let need = back.need_of_node(spec, args);
                 if let Some(step) = self.lacks(need, loudness, back, out) {
                     return step;

@@ -12,6 +12,8 @@ use gridkv_engine::database::Database;
 use super::replies::Loudness;
 use super::{Backplane, Client, Queued, Session};
 
+const NO_CHANNEL: &str = "NOPERM No permissions to access a channel; the rule &pattern allows channels";
+
 /// A user, as sessions see one.
 #[derive(Debug)]
 pub struct SessionUser {
@@ -43,6 +45,8 @@ pub enum RefusalKind {
     Command,
     /// A key of a command.
     Key,
+    /// A channel of a command.
+    Channel,
     /// A login.
     Login,
 }
@@ -107,7 +111,7 @@ impl Session {
         let hot = [self.hot.get, self.hot.set];
         self.checks = UserChecks {
             seen: back.users_version(),
-            commands: !user.rights.is_unlimited(),
+            commands: !user.rights.needs_no_check(),
             short: !user.rights.has_on_all_keys(&hot),
         };
         self.client.user = Some(user);
@@ -142,6 +146,7 @@ impl Session {
         let denial = user.rights.check_in(database, spec, args).err()?;
         let (kind, object) = match denial {
             RightsDenial::Command => (RefusalKind::Command, spec.name.as_bytes()),
+            RightsDenial::Key(at) if spec.group == "pubsub" => (RefusalKind::Channel, args[at]),
             RightsDenial::Key(at) => (RefusalKind::Key, args[at]),
         };
         back.refused(&self.client, AccessRefusal { kind, in_transaction, object, user: user.name.as_bytes() });
@@ -168,6 +173,7 @@ impl Session {
                 let option = String::from_utf8_lossy(args[at - 1]).to_ascii_uppercase();
                 &*format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
             }
+            RightsDenial::Key(_) if spec.group == "pubsub" => NO_CHANNEL,
             RightsDenial::Key(_) => "NOPERM No permissions to access a key",
         };
         self.refuse(text, loudness, back, out);
@@ -193,6 +199,7 @@ impl Session {
                  command is no longer allowed for the following reason: no permission to execute the command or \
                  subcommand"
             }
+            RightsDenial::Key(_) if step.spec.group == "pubsub" => NO_CHANNEL,
             RightsDenial::Key(_) => {
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
                  command is no longer allowed for the following reason: no permission to touch the specified keys"

@@ -144,6 +144,8 @@ impl Connections {
                     if patience.is_some_and(|most| silent > most)
                         && !session.is_waiting()
                         && !session.is_paused()
+                        && !session.listening().is_subscribed
+                        && !session.listening().is_monitor
                         && !session.client().is_primary =>
                 {
                     session.close();

@@ -230,7 +230,7 @@ impl ConnectionTable {
     }
 
     /// What each client may hold of a tight budget without being in the way of others.
-    fn share(&self) -> usize {
+    pub(super) fn share(&self) -> usize {
         let (limit, open) = (self.budget.limit(), self.clients.open.load(Ordering::Relaxed) as usize);
         (limit / 2 / open.max(8)).max(2 * FREE_BYTES)
     }

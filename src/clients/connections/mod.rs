@@ -23,6 +23,7 @@ mod admission;
 mod blocked;
 mod limits;
 mod long;
+mod pushes;
 mod returned;
 
 use std::collections::VecDeque;
@@ -49,6 +50,7 @@ use crate::clients::http::{
     self,
     connection::{Http, next_page},
 };
+use crate::clients::listening::ListeningView;
 use crate::clients::memory::ConnectionMemory;
 use crate::clients::revocation::Revocation;
 use crate::clients::strangers::Strangers;
@@ -141,6 +143,8 @@ struct ClientConnection {
     /// Set while the connection is in the list of those at their limit: how far the client had come at the last
     /// progress, and when that was seen.
     full: Option<(u64, Millis)>,
+    /// Since when many of its messages are unread.
+    slow_since: Option<Millis>,
     /// When the socket was last read.
     read_at: Instant,
     /// Waiting replies, grouped by when their requests were read, oldest first.
@@ -606,6 +610,7 @@ impl Connections {
                 core,
                 multi: session.queued().map_or(-1, |queued| queued as i64),
                 watching: session.watched(),
+                listening: ListeningView::new(conn.id.to_bits(), session.listening()),
                 input_bytes: session.input_bytes(),
                 output_bytes: conn.out.len() + session.parked_bytes(),
                 last_command: client.last,
@@ -707,6 +712,7 @@ impl ConnectionTable {
             }
             RingEvent::Certified { conn, certificate } => self.on_certificate(core, port, conn, certificate),
             RingEvent::Eof { conn } => {
+                pushes::forget(core, conn);
                 let Some(conn) = live(&mut self.conns, conn) else { return };
                 conn.eof = true;
                 mark(&mut self.marked, conn);
@@ -717,6 +723,7 @@ impl ConnectionTable {
                     self.clients.note_names(&mut conn.names, 0);
                 }
                 core.state.borrow_mut().blocked.on_closing(conn);
+                pushes::forget(core, conn);
                 self.on_closed(core, conn, error);
             }
             RingEvent::FileRead { tag, bytes } => {
@@ -731,6 +738,7 @@ impl ConnectionTable {
 
     #[inline]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
+        self.collect_messages(core, port);
         let limits = if self.budget.is_tight() { &self.tight } else { &self.limits };
         let Some(conn) = live(&mut self.conns, id) else { return };
         let state = &mut *core.state.borrow_mut();
@@ -1046,6 +1054,7 @@ impl ConnectionTable {
             eof: false,
             taken: 0,
             full: None,
+            slow_since: None,
             read_at: Instant::now(),
             asked: VecDeque::new(),
             open: 0,

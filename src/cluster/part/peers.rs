@@ -1,17 +1,20 @@
 //! A core's links to other nodes: who may have one, who is in reach, and the messages in both directions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
 use gridkv_cluster::log::is_log_message;
+use gridkv_cluster::map::LOG_VERSION;
 use gridkv_cluster::outbox::{Class, Send};
+use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
 
 use super::ClusterPart;
 use crate::data::CoreState;
 use crate::data::gate::Gate;
+use crate::messages::letter::FRAME_HEAD;
 
 impl ClusterPart {
     /// Checks whether a node that dials may have a link.
@@ -37,6 +40,9 @@ impl ClusterPart {
 
     /// Handles a message of a peer.
     pub(crate) fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
+        if let Some(letters) = bytes.strip_prefix(FRAME_HEAD) {
+            return state.messages.on_frame(from.0, letters);
+        }
         // Until both nodes have the same map, their modes may differ. The sender repeats what matters.
         if is_log_message(bytes) != self.is_logged() {
             return;
@@ -115,6 +121,35 @@ impl ClusterPart {
         if self.routes.on_link(link, up) {
             self.tell_alive(state);
         }
+    }
+
+    /// On the first core: tells the broker which nodes it reaches, after a change of the map or of a link. The program
+    /// of a release knows no letters, and gets none.
+    pub(crate) fn follow_brokers(&mut self, state: &mut CoreState, links: &Links, ended: Option<LinkId>) {
+        if state.mesh.here().0 != 0 {
+            return;
+        }
+        let carries = |link| {
+            Some(link) != ended && links.is_up(link) && links.peer(link).is_some_and(|it| it.highest >= LOG_VERSION)
+        };
+        let dialled =
+            self.shards.view().map.present().filter_map(|it| Some((it.no, self.routes.link(it.no, ShardId(0))?)));
+        let reached: BTreeMap<NodeNo, LinkId> = dialled.filter(|(_, link)| carries(*link)).collect();
+        for (these, others, is_up) in [(&self.routes.brokers, &reached, false), (&reached, &self.routes.brokers, true)]
+        {
+            let changed = these.iter().filter(|(node, link)| others.get(node) != Some(link));
+            changed.for_each(|(node, _)| state.messages.on_link(node.0, is_up));
+        }
+        self.routes.brokers = reached;
+    }
+
+    /// Passes the broker's letters to the links. They leave half of a link's queue to replication.
+    #[inline]
+    pub(crate) fn send_letters(&self, state: &mut CoreState, links: &mut Links) {
+        state.messages.send_frames(|node, frame| {
+            let link = self.routes.brokers.get(&NodeNo(node));
+            link.is_none_or(|link| !matches!(links.send(*link, Priority::Background, frame), Err(SendError::Full)))
+        });
     }
 
     /// Passes messages to the links; answers as far as the gate lets them pass.

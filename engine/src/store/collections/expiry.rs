@@ -69,12 +69,14 @@ impl Store {
             return if self.exists(hash, key, now) { Ok(0) } else { self.delete(hash, key, now).map(|_| 0) };
         };
         let names = view.expired_names(now, REMOVED_AT_ONCE);
-        if names.len() == view.len() {
+        let is_emptied = names.len() == view.len();
+        if is_emptied {
             self.expire(self.shard_of(hash), hash, key, now)?;
         } else {
             let mut fields = self.write_collection(key, CollectionKind::Hash, Growth::NONE, now)?;
             names.iter().for_each(|name| _ = fields.remove(name));
         }
+        self.name_event(key, ["hexpired", if is_emptied { "del" } else { "" }]);
         Ok(names.len())
     }
 

@@ -109,7 +109,7 @@ fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>>
     let longest = || words.iter().skip(2).map(|word| word.len() as u64).max().unwrap_or(0);
     let at = |unit: &[u8], amount| moment(unit, amount, now);
     Some(match (name.as_slice(), args) {
-        // Nobody here has subscribed to anything.
+        // Messages of the primary are not passed on.
         (b"ping" | b"multi" | b"exec" | b"publish" | b"spublish", _) => StreamChange::Nothing,
         (b"replconf", _) => StreamChange::Acknowledge,
         (b"select", [database]) => StreamChange::Select(number(database).unwrap_or(u64::MAX)),

@@ -1,0 +1,216 @@
+//! Notes which keys change while somebody listens, and keeps each event until its change cannot be undone.
+//!
+//! ```text
+//!   change ─▶ fresh ─┬─ the shard has no log ──────────────────┬─▶ take_events
+//!                    └─ seal_changes ─▶ sealed ─▶ commit ─▶ safe ┘
+//! ```
+//!
+//! Only the store that decides a change notes it: a replica and a leaderless store note nothing. A sealed change that
+//! is rolled back may still be committed by the next primary. So its event loses its names, and still outdates caches.
+//!
+//! Not here: waiting for the disk, and publishing (the crate `gridkv`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::{ShardRole, Store};
+use crate::Millis;
+use crate::events::KeyEvent;
+use crate::hash::{KeyHash, ShardId};
+use crate::record::Meta;
+
+/// A moment among the events of a store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventMark(u64);
+
+/// What [`Store::take_events`] finds.
+#[derive(Debug, Default)]
+pub struct TakenEvents {
+    /// In order for each shard.
+    pub events: Vec<KeyEvent>,
+    /// Whether a whole shard was emptied.
+    pub is_cleared: bool,
+    /// How many events found no room.
+    pub dropped: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NotedEvents {
+    fresh: Vec<KeyEvent>,
+    /// Each with the index of its record.
+    sealed: BTreeMap<ShardId, VecDeque<(u64, KeyEvent)>>,
+    safe: TakenEvents,
+    next_serial: u64,
+    /// Of all events above.
+    bytes: usize,
+    most_bytes: usize,
+    is_held: bool,
+}
+
+impl NotedEvents {
+    fn place_of(&self, mark: EventMark) -> usize {
+        self.fresh.partition_point(|event| event.serial < mark.0)
+    }
+
+    #[inline(never)]
+    pub(super) fn on_seal(&mut self, shard: ShardId, index: u64) {
+        let events = self.fresh.extract_if(.., |event| event.shard == shard);
+        self.sealed.entry(shard).or_default().extend(events.map(|event| (index, event)));
+    }
+
+    #[inline(never)]
+    pub(super) fn on_commit(&mut self, shard: ShardId, index: u64) {
+        let Some(sealed) = self.sealed.get_mut(&shard) else { return };
+        let committed = sealed.partition_point(|(at, _)| *at <= index);
+        self.safe.events.extend(sealed.drain(..committed).map(|(_, event)| event));
+        if sealed.is_empty() {
+            self.sealed.remove(&shard);
+        }
+    }
+
+    pub(super) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
+        let undone = self.fresh.extract_if(.., |event| event.shard == shard && event.is_recorded);
+        self.bytes -= undone.map(|event| event.bytes()).sum::<usize>();
+        let Some(sealed) = self.sealed.get_mut(&shard) else { return };
+        let kept = sealed.partition_point(|(at, _)| *at <= index);
+        self.safe.events.extend(sealed.drain(kept..).map(|(_, event)| KeyEvent { names: [""; 2], ..event }));
+    }
+}
+
+impl Store {
+    /// Notes events from now on, while they take less than `most_bytes`. `None` ends that.
+    pub fn note_events(&mut self, most_bytes: Option<usize>) {
+        // SET looks for events only where it looks for a log.
+        self.recordings.logged -= usize::from(self.events.is_some());
+        match most_bytes.filter(|_| !self.is_leaderless) {
+            Some(most_bytes) => self.events.get_or_insert_default().most_bytes = most_bytes,
+            None => self.events = None,
+        }
+        self.recordings.logged += usize::from(self.events.is_some());
+    }
+
+    /// Whether it notes events.
+    #[inline(always)]
+    pub fn notes_events(&self) -> bool {
+        self.events.is_some()
+    }
+
+    /// Bytes of the events that nobody has taken.
+    pub fn event_bytes(&self) -> usize {
+        self.events.as_ref().map_or(0, |noted| noted.bytes)
+    }
+
+    /// The present moment.
+    pub fn event_mark(&self) -> EventMark {
+        EventMark(self.events.as_ref().map_or(0, |noted| noted.next_serial))
+    }
+
+    /// Removes the events since a mark that are in no record yet. Call it after their changes were undone.
+    pub fn remove_events_since(&mut self, mark: EventMark) -> Vec<KeyEvent> {
+        let Some(noted) = &mut self.events else { return Vec::new() };
+        let removed = noted.fresh.split_off(noted.place_of(mark));
+        noted.bytes -= removed.iter().map(KeyEvent::bytes).sum::<usize>();
+        removed
+    }
+
+    /// Keeps all events back, for work that lasts several turns and may be undone.
+    pub fn hold_events(&mut self, is_held: bool) {
+        self.events.iter_mut().for_each(|noted| noted.is_held = is_held);
+    }
+
+    /// Adds an event about one of this store's keys, which a scratch store may have noted.
+    pub fn add_event(&mut self, event: KeyEvent) {
+        let is_recorded = self.is_open(event.shard);
+        let Some(noted) = &mut self.events else { return };
+        if noted.bytes >= noted.most_bytes {
+            noted.safe.dropped += 1;
+        } else {
+            noted.bytes += event.bytes();
+            noted.fresh.push(KeyEvent { is_recorded, serial: noted.next_serial, ..event });
+        }
+        noted.next_serial += 1;
+    }
+
+    /// Sets [`KeyEvent::writer`] for the changes of commands since a mark.
+    pub fn credit_events(&mut self, mark: EventMark, writer: (u16, u64)) {
+        let Some(noted) = &mut self.events else { return };
+        let first = noted.place_of(mark);
+        noted.fresh[first..].iter_mut().filter(|event| !event.is_upkeep()).for_each(|it| it.writer = Some(writer));
+    }
+
+    /// Whether [`Store::take_events`] would find anything.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        self.events.as_ref().filter(|noted| !noted.is_held).is_some_and(|noted| {
+            let TakenEvents { events, is_cleared, dropped } = &noted.safe;
+            !events.is_empty() || *is_cleared || *dropped > 0 || noted.fresh.iter().any(|event| self.is_final(event))
+        })
+    }
+
+    /// Takes the events whose changes stay.
+    pub fn take_events(&mut self) -> TakenEvents {
+        let Some(mut noted) = self.events.take_if(|noted| !noted.is_held) else { return TakenEvents::default() };
+        let mut taken = std::mem::take(&mut noted.safe);
+        for event in std::mem::take(&mut noted.fresh) {
+            if self.is_final(&event) { &mut taken.events } else { &mut noted.fresh }.push(event);
+        }
+        noted.bytes -= taken.events.iter().map(KeyEvent::bytes).sum::<usize>();
+        self.events = Some(noted);
+        taken
+    }
+
+    fn is_final(&self, fresh: &KeyEvent) -> bool {
+        !fresh.is_recorded || self.role(fresh.shard) == ShardRole::Unlogged
+    }
+
+    /// Notes a change, still without a name.
+    #[inline(always)]
+    pub(super) fn note_event(&mut self, shard: ShardId, key: &[u8], is_new: bool, new: Option<Meta>) {
+        if self.notes_events() {
+            self.note_unnamed(shard, key, is_new, new.map(|meta| meta.expires_at));
+        }
+    }
+
+    #[cold]
+    fn note_unnamed(&mut self, shard: ShardId, key: &[u8], is_new: bool, expires_at: Option<Millis>) {
+        if self.role(shard) != ShardRole::Closed {
+            let (is_gone, expires) = (expires_at.is_none(), expires_at.is_some_and(|at| at != 0));
+            let (key, writer, names) = (key.into(), None, [""; 2]);
+            self.add_event(KeyEvent {
+                key,
+                writer,
+                names,
+                is_new,
+                is_gone,
+                expires,
+                shard,
+                is_recorded: false,
+                serial: 0,
+            });
+        }
+    }
+
+    /// Names the change that was just made to a key.
+    #[inline]
+    pub(super) fn name_event(&mut self, key: &[u8], names: [&'static str; 2]) {
+        if let Some(noted) = &mut self.events
+            && let Some(last) = noted.fresh.last_mut()
+            && last.serial + 1 == noted.next_serial
+            && *last.key == *key
+        {
+            last.names = names;
+        }
+    }
+
+    pub(super) fn note_clearing(&mut self) {
+        self.events.iter_mut().for_each(|noted| noted.safe.is_cleared = true);
+    }
+
+    /// Removes an expired entry that a write would replace, so that its end is an event.
+    #[cold]
+    pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
+        if !self.keeps_expired && self.role(self.shard_of(hash)) != ShardRole::Closed && !self.exists(hash, key, now) {
+            // If that fails, so does the write.
+            let _ = self.delete(hash, key, now);
+        }
+    }
+}

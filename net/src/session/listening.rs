@@ -1,0 +1,228 @@
+//! A connection that listens: to channels, to changes of the keys that it has read, or to all commands.
+//!
+//! A [`Push`] takes its place behind the replies to all earlier requests. So no message comes before its subscription
+//! is confirmed, no invalidation before the reply to its read, and nothing inside the reply to an EXEC.
+//!
+//! Not here: who listens to what. The core keeps that, behind [`Backplane::listen`].
+
+use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::reply::Reply;
+use gridkv_engine::store::EventMark;
+
+use super::replies::Loudness;
+use super::{Backplane, CommandOutcome, Session};
+use crate::resp::{Protocol, Writer};
+
+/// What a client gets without a request.
+#[derive(Clone, Copy, Debug)]
+pub enum Push<'a> {
+    /// An encoded message of a channel, without the first byte, in which the protocols differ.
+    Message(&'a [u8]),
+    /// An encoded line of MONITOR.
+    Line(&'a [u8]),
+    /// An encoded array of outdated keys; empty for all keys.
+    Invalidation(&'a [u8]),
+    /// The client with this id, which should get the invalidations, is gone.
+    BrokenRedirect(u64),
+}
+
+impl Push<'_> {
+    /// About the bytes that it adds to the output.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Push::Message(bytes) | Push::Line(bytes) | Push::Invalidation(bytes) => bytes.len(),
+            Push::BrokenRedirect(_) => 0,
+        }
+    }
+
+    #[inline]
+    fn write(self, protocol: Protocol, is_subscribed: bool, out: &mut Vec<u8>) {
+        let is_resp3 = protocol == Protocol::Resp3;
+        match self {
+            Push::Message(rest) => {
+                out.push(if is_resp3 { b'>' } else { b'*' });
+                out.extend_from_slice(rest);
+            }
+            Push::Line(line) => out.extend_from_slice(line),
+            Push::Invalidation(keys) if is_resp3 || is_subscribed => {
+                let head: &[&[u8]] = if is_resp3 { &[b"invalidate"] } else { &[b"message", b"__redis__:invalidate"] };
+                let mut writer = Writer::new(protocol, out);
+                writer.push(head.len() + 1);
+                head.iter().for_each(|word| writer.bulk(word));
+                if keys.is_empty() { writer.null() } else { out.extend_from_slice(keys) }
+            }
+            Push::BrokenRedirect(id) if is_resp3 => {
+                let mut writer = Writer::new(protocol, out);
+                writer.push(2);
+                writer.bulk(b"tracking-redir-broken");
+                writer.integer(id as i64);
+            }
+            // The client would take it for a reply.
+            Push::Invalidation(_) | Push::BrokenRedirect(_) => {}
+        }
+    }
+}
+
+/// What a client listens to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Listening {
+    /// Channels or patterns.
+    pub is_subscribed: bool,
+    /// All commands.
+    pub is_monitor: bool,
+    /// Changes of keys.
+    pub is_tracking: bool,
+}
+
+impl Listening {
+    /// Whether it listens at all.
+    #[inline]
+    pub fn is_any(self) -> bool {
+        self.is_subscribed | self.is_monitor | self.is_tracking
+    }
+}
+
+/// Whether [`Session::listen`] runs a command of the session.
+pub(super) fn is_about_listening(spec: &Spec) -> bool {
+    changes_subscriptions(spec) || matches!(spec.name, "client|caching" | "client|getredir" | "client|trackinginfo")
+}
+
+fn changes_subscriptions(spec: &Spec) -> bool {
+    spec.name.ends_with("subscribe") || spec.name == "monitor"
+}
+
+impl Session {
+    /// What the client listens to.
+    #[inline]
+    pub fn listening(&self) -> Listening {
+        self.listening
+    }
+
+    /// Takes over a change that the core has made to that.
+    pub fn set_listening(&mut self, listening: Listening) {
+        self.listening = listening;
+        self.update_plain();
+    }
+
+    /// Sends the client something that it has not asked for, even if replies are off.
+    #[inline]
+    pub fn push(&mut self, push: Push<'_>, out: &mut Vec<u8>) {
+        let (protocol, is_subscribed) = (self.client.protocol, self.listening.is_subscribed);
+        match self.running.is_empty() {
+            _ if self.closing => {}
+            true => self.replies.write(out, |out| push.write(protocol, is_subscribed, out)),
+            false => push.write(protocol, is_subscribed, &mut self.replies.deferred),
+        }
+    }
+
+    /// Bytes of replies and pushes that wait for earlier replies.
+    #[inline]
+    pub fn backlog_bytes(&self) -> usize {
+        self.replies.parked() + self.replies.deferred.len()
+    }
+
+    /// Follows each command of an EXEC that runs them one by one. After the last, it writes the pushes that waited.
+    pub(super) fn after_queued(&mut self, since: EventMark, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        if self.listening.is_tracking {
+            back.end_tracked(since, false);
+        }
+        if self.running.is_empty() && !self.replies.deferred.is_empty() {
+            let pushes = std::mem::take(&mut self.replies.deferred);
+            self.replies.write(out, |out| out.extend_from_slice(&pushes));
+        }
+    }
+
+    /// Whether the client cannot tell replies from messages, and so may send few commands.
+    pub(super) fn only_listens(&self) -> bool {
+        self.listening.is_subscribed && self.client.protocol == Protocol::Resp2
+    }
+
+    /// Handles an allowed command while this client listens, or any client monitors.
+    #[inline(never)]
+    pub(super) fn observed(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        let ends = matches!(spec.name, "quit" | "reset");
+        if self.only_listens() && !ends && spec.name != "ping" && !spec.name.ends_with("subscribe") {
+            let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
+            self.refuse(&format!("ERR Can't execute '{}': {allowed}", spec.name), loudness, back, out);
+            return CommandOutcome::Done;
+        }
+        let is_tracking = self.listening.is_tracking;
+        match &self.multi {
+            None if is_tracking => back.track(spec, args),
+            Some(multi) if is_tracking && spec.name == "exec" && !multi.broken => {
+                multi.queue.iter().for_each(|step| back.track(step.spec, &step.args));
+            }
+            _ => {}
+        }
+        let mark = back.event_mark();
+        if self.queue_or_route(spec, args, loudness, back, out) == CommandOutcome::Later {
+            return CommandOutcome::Later;
+        }
+        if is_tracking {
+            back.end_tracked(mark, self.multi.is_some() || spec.name.starts_with("client|"));
+        }
+        if ends {
+            back.stop_listening();
+            self.set_listening(Listening::default());
+        }
+        if back.is_monitored() && !spec.flags.contains(Flags::ADMIN) {
+            back.show_to_monitors(&self.client, args);
+        }
+        CommandOutcome::Done
+    }
+
+    /// Runs a command that [`is_about_listening`].
+    pub(super) fn listen(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) {
+        let mut reply = Vec::new();
+        match back.listen(&self.client, spec, args, &mut reply) {
+            Ok(listening) => self.set_listening(listening),
+            Err(text) => return self.refuse(&text, loudness, back, out),
+        }
+        if changes_subscriptions(spec) {
+            let slot = self.replies.wait(self.client.protocol, Loudness::Quiet);
+            back.confirm_later(slot);
+            if !self.only_listens() {
+                self.barrier = Some(slot);
+            }
+        }
+        // A confirmation is a push.
+        let loudness = if spec.name.ends_with("subscribe") { Loudness::Heard } else { loudness };
+        self.reply(loudness, out, |out| out.extend_from_slice(&reply));
+    }
+
+    /// Runs PUBLISH or SPUBLISH without a task. All earlier requests are answered.
+    pub(super) fn publish(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        back.begin(spec);
+        match back.publish(spec, args) {
+            Ok(None) => return CommandOutcome::Later,
+            Ok(Some(receivers)) => {
+                self.reply(loudness, out, |out| Writer::new(Protocol::Resp2, out).integer(receivers as i64));
+                back.count(spec, args);
+            }
+            Err(text) => self.refuse(&text, loudness, back, out),
+        }
+        CommandOutcome::Done
+    }
+}

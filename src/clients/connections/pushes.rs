@@ -1,0 +1,124 @@
+//! Writes messages to connections, and closes those that do not read them: no publisher waits for a subscriber.
+//!
+//! A subscriber is closed at Redis's limits. While the clients' memory is tight, its limit is its share of that.
+
+use gridkv_engine::Millis;
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
+use gridkv_net::ring::{ConnId, RingPort};
+use gridkv_net::session::{Push, Session};
+
+use super::limits::settle;
+use super::{ConnectionKind, ConnectionTable, Connections, MadeAnswer, end, live, mark};
+use crate::clients::CoreParts;
+use crate::messages::room::{MOST_BACKLOG, SLOW_BACKLOG, SLOW_MS};
+use crate::messages::topics::{Subscriber, TopicKind};
+use crate::messages::{CoreMessages, PushSink};
+use crate::users::NodeUsers;
+
+/// The connections of a core, if it has any, while messages are delivered.
+struct ConnectionSink<'a> {
+    table: Option<&'a mut ConnectionTable>,
+    now: Millis,
+    /// To be closed.
+    slow: Vec<ConnId>,
+}
+
+impl PushSink for ConnectionSink<'_> {
+    #[inline]
+    fn push(&mut self, conn: u64, push: Push<'_>) {
+        let (Some(table), id) = (&mut self.table, ConnId::from_bits(conn)) else { return };
+        let most = if table.budget.ease() == 0 { table.share() } else { MOST_BACKLOG };
+        let Some(conn) = live(&mut table.conns, id) else { return };
+        let ConnectionKind::Resp(session) = &mut conn.kind else { return };
+        let backlog = conn.out.len() + conn.sending + session.backlog_bytes();
+        conn.slow_since = (backlog > SLOW_BACKLOG).then(|| conn.slow_since.unwrap_or(self.now));
+        if backlog > most.min(MOST_BACKLOG)
+            || conn.slow_since.is_some_and(|since| self.now > since + SLOW_MS)
+            || push.bytes() > FREE_BYTES && !conn.memory.take(MemoryNeed::of(push.bytes()), Urgency::Arrived)
+        {
+            if let Some(left_out) = table.greedy.due(self.now) {
+                let (client, hint) = (&conn.client.addr, "let it read faster; below 8 MiB, raise maxmemory_clients");
+                tracing::warn!(%client, backlog, hint, left_out, "closed a subscriber whose messages have no room");
+            }
+            (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);
+            (conn.out, conn.gated) = Default::default();
+            self.slow.push(id);
+        } else {
+            session.push(push, &mut conn.out);
+            mark(&mut table.marked, conn);
+        }
+        settle(&mut table.held, conn);
+    }
+
+    fn confirm(&mut self, conn: u64, slot: u32) {
+        if let Some(table) = &mut self.table {
+            let conn = ConnId::from_bits(conn);
+            table.made.push_back(MadeAnswer { conn, slot, bytes: Vec::new(), _counted: Reservation::default() });
+        }
+    }
+}
+
+impl ConnectionSink<'_> {
+    fn close_slow(self, port: &mut RingPort<'_>, messages: &mut CoreMessages) {
+        for id in self.slow {
+            messages.leave(Subscriber::Connection(id.to_bits()));
+            messages.closed += 1;
+            port.close(id);
+        }
+    }
+}
+
+impl ConnectionTable {
+    /// Delivers what siblings have sent before a request arrived, so that it comes before the reply.
+    #[inline]
+    pub(super) fn collect_messages(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>) {
+        let state = &mut *core.state.borrow_mut();
+        if state.messages.has_mail() {
+            let mut sink = ConnectionSink { table: Some(self), now: state.now, slow: Vec::new() };
+            state.messages.collect(state.now, &mut sink);
+            sink.close_slow(port, &mut state.messages);
+        }
+    }
+}
+
+/// Ends the subscriptions of a connection.
+pub(super) fn forget(core: &CoreParts<'_>, conn: ConnId) {
+    core.state.borrow_mut().messages.leave(Subscriber::Connection(conn.to_bits()));
+}
+
+impl Connections {
+    /// Runs [`CoreMessages::turn`].
+    pub(crate) fn deliver(all: Option<&mut Self>, messages: &mut CoreMessages, now: Millis, gate: (u64, u64)) -> bool {
+        let (ring, table) = all.map(|all| (&mut all.ring, &mut all.table)).unzip();
+        let mut sink = ConnectionSink { table, now, slow: Vec::new() };
+        let has_worked = messages.turn(now, gate, &mut sink);
+        if let Some(ring) = ring {
+            sink.close_slow(&mut ring.port(), messages);
+        }
+        has_worked
+    }
+
+    /// The connection and the session of the client with this id.
+    pub(crate) fn session_of(&mut self, client: u64) -> Option<(u64, &mut Session)> {
+        self.table.conns.iter_mut().flatten().find_map(|conn| match &mut conn.kind {
+            ConnectionKind::Resp(session) if session.client().id == client => Some((conn.id.to_bits(), &mut **session)),
+            _ => None,
+        })
+    }
+
+    /// Closes the subscribers whose users have lost the right to one of their channels.
+    pub(crate) fn close_forbidden(&mut self, users: &NodeUsers, messages: &CoreMessages) {
+        for conn in self.table.conns.iter_mut().flatten() {
+            let ConnectionKind::Resp(session) = &mut conn.kind else { continue };
+            let Some(user) = users.present(session.client().user.as_deref()) else { continue };
+            let is_allowed = |kind| {
+                let mut names = messages.topics().of(Subscriber::Connection(conn.id.to_bits()), kind);
+                names.all(|name| user.rights.has_channel(name, kind == TopicKind::Pattern))
+            };
+            if !TopicKind::OF_CHANNELS.into_iter().all(is_allowed) {
+                session.close();
+                end(&mut self.ring, &mut self.table.marked, conn);
+            }
+        }
+    }
+}

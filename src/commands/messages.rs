@@ -1,0 +1,199 @@
+//! The commands about messages that a task answers: `PUBLISH`, `PUBSUB`, `CLIENT TRACKING`; and the fields of `INFO`.
+//!
+//! Not here: `SUBSCRIBE` and the usual way of `PUBLISH`, which need no task (`clients/listening.rs`).
+
+use std::time::Duration;
+
+use futures_channel::oneshot;
+use gridkv_engine::command::{Spec, glob};
+use gridkv_engine::events::KeyspaceEvents;
+use gridkv_engine::reply::Reply;
+
+use crate::clients::Caller;
+use crate::commands::{Answered, Refused, SYNTAX, integer, word};
+use crate::config::settings::SettingChange;
+use crate::config::table::SETTINGS;
+use crate::cores::CoreRc;
+use crate::cores::gather::each_core;
+use crate::executor;
+use crate::messages::Confirmation;
+use crate::messages::topics::{Subscriber, TopicKind};
+use crate::messages::tracking::{Tracker, TrackingMode};
+
+/// The pause of a publisher that finds no room.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// `PUBLISH`, `SPUBLISH` and `PUBSUB`.
+pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let kind = TopicKind::of_command(spec.name);
+    if spec.name.ends_with("publish") {
+        out.integer(publish(core, kind, args[1], args[2]).await? as i64);
+        return Ok(());
+    }
+    let state = core.state.borrow();
+    let topics = state.messages.topics();
+    match (spec.last_name(), &args[2..]) {
+        ("numpat", _) => out.integer(topics.names(TopicKind::Pattern).len() as i64),
+        ("numsub" | "shardnumsub", channels) => {
+            out.array(2 * channels.len());
+            for channel in channels {
+                out.bulk(channel);
+                out.integer(topics.count(kind, channel) as i64);
+            }
+        }
+        (_, [_, _, ..]) => return Err(SYNTAX.into()),
+        (_, pattern) => {
+            let pattern = pattern.first().copied().unwrap_or(b"*");
+            glob::check(pattern)?;
+            let pattern = glob::GlobPattern::new(pattern);
+            let channels: Vec<&[u8]> = topics.names(kind).filter(|channel| pattern.matches(channel)).collect();
+            out.array(channels.len());
+            channels.iter().for_each(|channel| out.bulk(channel));
+        }
+    }
+    Ok(())
+}
+
+/// Publishes as soon as there is room. Returns the number of receivers.
+pub(crate) async fn publish(core: &CoreRc, kind: TopicKind, channel: &[u8], body: &[u8]) -> Result<usize, String> {
+    loop {
+        let sent = core.state.borrow_mut().messages.publish(kind, channel, body)?;
+        core.kick();
+        match sent {
+            Some(receivers) => return Ok(receivers),
+            None => executor::sleep(PAUSE).await,
+        }
+    }
+}
+
+/// Ends when all cores and nodes in reach know what this core has told them so far.
+pub(crate) fn confirmed(core: &CoreRc) -> impl Future<Output = ()> + Send + use<> {
+    let (tell, told) = oneshot::channel();
+    core.state.borrow_mut().messages.confirm(Confirmation::Task(tell));
+    core.kick();
+    async move { told.await.unwrap_or(()) }
+}
+
+fn check_events(core: &CoreRc) -> Answered {
+    if core.clustered && !core.state.borrow().settings.has_log {
+        let text = "ERR a leaderless cluster does not report changes of keys, because no node sees them all; run \
+                    `gridkv-node admin upgrade`, then `gridkv-node admin replication log`";
+        return Err(text.into());
+    }
+    Ok(())
+}
+
+/// Gives all nodes the `notify-keyspace-events` of a checked `CONFIG SET`, if it has that.
+pub(super) async fn share_settings(core: &CoreRc, changes: &[SettingChange]) -> Answered {
+    let change = changes.iter().find(|(place, _)| SETTINGS[*place].name == "notify_keyspace_events");
+    let Some((_, letters)) = change else { return Ok(()) };
+    let chosen: KeyspaceEvents = gridkv_net::text::bare(letters).parse().map_err(|why| format!("ERR {why}"))?;
+    if chosen.is_on() {
+        check_events(core)?;
+    }
+    let now = core.state.borrow().now;
+    core.state.borrow_mut().messages.choose_events(now, chosen);
+    confirmed(core).await;
+    Ok(())
+}
+
+/// Invalidates all tracked keys at once, before `FLUSHDB` would do so one by one.
+pub(super) async fn before_flush(core: &CoreRc) {
+    if core.state.borrow().messages.receivers(TopicKind::Changes, b"") > 0 {
+        core.state.borrow_mut().messages.outdate_all();
+        confirmed(core).await;
+    }
+}
+
+/// `CLIENT TRACKING`.
+pub(super) async fn tracking(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let (tracker, prefixes) = tracking_options(&args[3..])?;
+    let is_on = word(args[2], "on");
+    if is_on {
+        check_events(core)?;
+        open_redirect(core, tracker.redirect).await?;
+    } else if !word(args[2], "off") {
+        return Err(SYNTAX.into());
+    }
+    {
+        let (mut connections, messages) = (core.connections.borrow_mut(), &mut core.state.borrow_mut().messages);
+        let found = connections.as_mut().and_then(|all| all.session_of(caller.client));
+        let (conn, session) =
+            found.ok_or("ERR 'client tracking' is about a connection, and an application has none")?;
+        match is_on {
+            true => messages.start_tracking(conn, tracker, &prefixes)?,
+            false => messages.stop_tracking(conn),
+        }
+        session.set_listening(messages.listening(conn));
+    }
+    confirmed(core).await;
+    out.ok();
+    Ok(())
+}
+
+/// Lets the client with this id, unless it is 0, get the invalidations of others.
+async fn open_redirect(core: &CoreRc, id: u64) -> Answered {
+    if id == 0 {
+        return Ok(());
+    }
+    let opened = each_core(core, move |core| {
+        let (conn, _) = core.connections.borrow_mut().as_mut()?.session_of(id)?;
+        core.state.borrow_mut().messages.join(Subscriber::Connection(conn), TopicKind::Redirect, &id.to_le_bytes());
+        Some(confirmed(core))
+    });
+    let opened = opened.await.into_iter().flatten().next();
+    opened.ok_or("ERR no client of this node has the id to redirect to: open both connections to one node")?.await;
+    Ok(())
+}
+
+fn tracking_options<'a>(options: &[&'a [u8]]) -> Result<(Tracker, Vec<&'a [u8]>), Refused> {
+    let modes = [("bcast", TrackingMode::Broadcast), ("optin", TrackingMode::OptIn), ("optout", TrackingMode::OptOut)];
+    let (mut tracker, mut prefixes, mut options) = (Tracker::default(), Vec::new(), options.iter().copied());
+    while let Some(option) = options.next() {
+        if let Some((_, mode)) = modes.into_iter().find(|(name, _)| word(option, name)) {
+            if ![TrackingMode::Reads, mode].contains(&std::mem::replace(&mut tracker.mode, mode)) {
+                return Err("ERR give only one of BCAST, OPTIN and OPTOUT".into());
+            }
+        } else if word(option, "noloop") {
+            tracker.is_noloop = true;
+        } else if word(option, "prefix") {
+            prefixes.push(options.next().ok_or(SYNTAX)?);
+        } else if word(option, "redirect") && tracker.redirect == 0 {
+            let id = u64::try_from(integer(options.next().ok_or(SYNTAX)?)?).ok().filter(|id| *id > 0);
+            tracker.redirect = id.ok_or("ERR client-id should be greater than 0")?;
+        } else {
+            return Err(SYNTAX.into());
+        }
+    }
+    match (tracker.mode == TrackingMode::Broadcast, prefixes.is_empty()) {
+        (true, true) => prefixes.push(b""),
+        (false, false) => return Err("ERR PREFIX needs BCAST".into()),
+        _ => {}
+    }
+    Ok((tracker, prefixes))
+}
+
+/// The fields of `INFO`: two of the section `Clients`, then those of `Stats`.
+pub(super) const INFO_FIELDS: [&str; 10] = [
+    "pubsub_clients",
+    "tracking_clients",
+    "pubsub_channels",
+    "pubsub_patterns",
+    "pubsubshard_channels",
+    "tracking_total_keys",
+    "tracking_total_items",
+    "tracking_total_prefixes",
+    "pubsub_dropped_messages",
+    "pubsub_closed_clients",
+];
+
+/// One core's part of each.
+pub(super) fn info_counts(core: &CoreRc) -> [usize; INFO_FIELDS.len()] {
+    let messages = &core.state.borrow().messages;
+    // Each core knows all channels.
+    let [channels, patterns, sharded] =
+        TopicKind::OF_CHANNELS.map(|kind| if core.id.0 == 0 { messages.topics().names(kind).len() } else { 0 });
+    let [trackers, keys, pairs, prefixes] = messages.tracking_counts();
+    let (dropped, closed) = (messages.dropped as usize, messages.closed as usize);
+    [messages.subscribers(), trackers, channels, patterns, sharded, keys, pairs, prefixes, dropped, closed]
+}

@@ -1,0 +1,227 @@
+//! Routes messages between cores and nodes. Pure: letters in, letters out.
+//!
+//! ```text
+//!   core 1 ──┐                      ┌── core 1        The cores of a node are all neighbours, and so are the first
+//!     │    core 0 ═══ link ═══ core 0     │           cores of all nodes. A first core passes letters from one of
+//!   core 2 ──┘                      └── core 2        these groups to the other, never within one.
+//! ```
+//!
+//! So there is one way between any two cores: a message arrives at most once, and in its publisher's order. Each broker
+//! tells its neighbours how many subscribers they reach through it, and sends a message only where there are any.
+//!
+//! A *round* of `Ask` and `Answer` shows that all cores in reach have the earlier letters. When a link comes up, both
+//! ends send all their counts, so nothing that was lost with the last link matters.
+//!
+//! Not here: carrying letters (`post`, and the links), and giving a message to a subscriber (`delivery`).
+
+use std::collections::{BTreeMap, VecDeque};
+
+use gridkv_engine::Millis;
+use gridkv_engine::events::KeyspaceEvents;
+
+use super::letter::{FRAME_HEAD, Letter};
+use super::topics::{Neighbour, Subscriber, Topic, TopicKind, Topics};
+
+/// A parcel takes no further letter from this size on.
+const PARCEL_BYTES: usize = 64 << 10;
+/// How long a round waits for a neighbour. The link to a silent node ends sooner.
+const ROUND_MS: Millis = 5000;
+
+#[derive(Debug, Default)]
+struct NeighbourState {
+    parcels: VecDeque<Vec<u8>>,
+    /// The last round that it has answered. A node has none until it has greeted, and no round waits for it.
+    answered: Option<u64>,
+    /// The round behind this core's last greeting, until it is answered.
+    greeting: Option<u64>,
+}
+
+impl NeighbourState {
+    fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
+        if to.is_node() && !letter.crosses_nodes() {
+            return;
+        }
+        if self.parcels.back().is_none_or(|last| last.len() >= PARCEL_BYTES) {
+            self.parcels.push_back(if to.is_node() { FRAME_HEAD.to_vec() } else { Vec::new() });
+        }
+        letter.write(self.parcels.back_mut().expect("one was added"));
+    }
+}
+
+#[derive(Debug)]
+struct BrokerRound {
+    number: u64,
+    ends_at: Millis,
+    /// The neighbour for which it is made, and that one's number for it.
+    asker: Option<(Neighbour, u64)>,
+}
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct Broker {
+    pub(super) topics: Topics,
+    neighbours: BTreeMap<Neighbour, NeighbourState>,
+    rounds: Vec<BrokerRound>,
+    last_round: u64,
+    /// The last round of this core's own that has ended.
+    pub(super) confirmed: u64,
+    /// The last `CONFIG SET notify-keyspace-events` in the cluster, with its stamp.
+    pub(super) notify: Option<(u64, KeyspaceEvents)>,
+    /// Set when messages of another node may have been missed.
+    pub(super) has_gap: bool,
+    /// Where the present message goes; kept for its memory.
+    targets: Vec<Neighbour>,
+}
+
+fn want<'a>(to: Neighbour, kind: TopicKind, name: &'a [u8], topic: Option<&Topic>) -> Letter<'a> {
+    let count = topic.map_or(0, |topic| topic.count(|behind| to.hears(Some(behind))));
+    Letter::Want { kind, name, count: count.try_into().unwrap_or(u32::MAX) }
+}
+
+impl Broker {
+    pub(super) fn new(here: u16, cores: u16) -> Broker {
+        let sibling = |core| (Neighbour::Core(core), NeighbourState { answered: Some(0), ..Default::default() });
+        Broker { neighbours: (0..cores).filter(|core| *core != here).map(sibling).collect(), ..Broker::default() }
+    }
+
+    pub(super) fn knows(&self, neighbour: Neighbour) -> bool {
+        self.neighbours.contains_key(&neighbour)
+    }
+
+    /// The parcels that wait for each neighbour.
+    pub(super) fn outgoing(&mut self) -> impl Iterator<Item = (Neighbour, &mut VecDeque<Vec<u8>>)> {
+        self.neighbours.iter_mut().map(|(to, state)| (*to, &mut state.parcels))
+    }
+
+    /// Begins or ends a subscription.
+    pub(super) fn set(&mut self, subscriber: Subscriber, kind: TopicKind, name: &[u8], is_on: bool) {
+        if self.topics.set(subscriber, kind, name, is_on) && kind.crosses_cores() {
+            self.tell_count(None, kind, name);
+        }
+    }
+
+    /// Ends all subscriptions of these kinds.
+    pub(super) fn leave(&mut self, subscriber: Subscriber, kinds: &[TopicKind]) {
+        for &kind in kinds {
+            let names: Vec<_> = self.topics.of(subscriber, kind).cloned().collect();
+            names.iter().for_each(|name| self.set(subscriber, kind, name, false));
+        }
+    }
+
+    /// Handles a letter of a neighbour, or of this core.
+    pub(super) fn on_letter(&mut self, now: Millis, from: Option<Neighbour>, letter: Letter<'_>) {
+        match (letter, from) {
+            (Letter::Publish { kind, name, .. }, _) => self.pass_on(from, kind, name, letter),
+            (Letter::Notify { stamp, letters }, _) => {
+                let notify = str::from_utf8(letters).ok().and_then(|text| Some((stamp, text.parse().ok()?)));
+                if notify > self.notify {
+                    self.notify = notify;
+                    self.tell(from, letter);
+                }
+            }
+            (Letter::Want { kind, name, count }, Some(behind)) => {
+                self.topics.set_count(behind, kind, name, count);
+                self.tell_count(from, kind, name);
+            }
+            (Letter::Ask(round), Some(asker)) => _ = self.begin_round(now, Some((asker, round))),
+            (Letter::Answer(round), Some(from)) => {
+                let Some(state) = self.neighbours.get_mut(&from) else { return };
+                state.answered = state.answered.max(Some(round));
+                // Only now do all its cores know what this node wants.
+                self.has_gap |= state.greeting.take_if(|asked| *asked <= round).is_some();
+            }
+            (Letter::Greet { wants_yours }, Some(node)) => {
+                self.forget_counts(node);
+                self.neighbours.entry(node).and_modify(|state| state.answered = state.answered.max(Some(0)));
+                if wants_yours {
+                    self.greet(node, false);
+                }
+            }
+            (Letter::EndStream(_), _) | (_, None) => {}
+        }
+    }
+
+    /// The link to a node has come up or gone down.
+    pub(super) fn on_link(&mut self, node: Neighbour, is_up: bool) {
+        if is_up {
+            self.greet(node, true);
+        } else {
+            self.neighbours.remove(&node);
+            self.forget_counts(node);
+            self.has_gap = true;
+        }
+    }
+
+    /// Returns the number of the round.
+    pub(super) fn begin_round(&mut self, now: Millis, asker: Option<(Neighbour, u64)>) -> u64 {
+        self.last_round += 1;
+        self.tell(asker.map(|(asker, _)| asker), Letter::Ask(self.last_round));
+        self.rounds.push(BrokerRound { number: self.last_round, ends_at: now + ROUND_MS, asker });
+        self.last_round
+    }
+
+    /// Ends the rounds that are answered or overdue. Returns whether others remain.
+    pub(super) fn end_rounds(&mut self, now: Millis) -> bool {
+        self.rounds.retain(|round| {
+            let mut asked = self.neighbours.iter().filter(|(to, _)| to.hears(round.asker.map(|(asker, _)| asker)));
+            if now < round.ends_at && asked.any(|(_, state)| state.answered.is_some_and(|last| last < round.number)) {
+                return true;
+            }
+            match round.asker {
+                Some((to, number)) => {
+                    _ = self.neighbours.entry(to).and_modify(|it| it.send(to, Letter::Answer(number)))
+                }
+                None => self.confirmed = self.confirmed.max(round.number),
+            }
+            false
+        });
+        !self.rounds.is_empty()
+    }
+
+    fn pass_on(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8], letter: Letter<'_>) {
+        let counts = self.topics.matching(kind, name).flat_map(|(_, topic)| &topic.counts);
+        self.targets.extend(counts.map(|(to, _)| *to).filter(|to| to.hears(from)));
+        self.targets.sort_unstable();
+        self.targets.dedup();
+        for to in self.targets.drain(..) {
+            self.neighbours.entry(to).and_modify(|state| state.send(to, letter));
+        }
+    }
+
+    fn tell(&mut self, from: Option<Neighbour>, letter: Letter<'_>) {
+        self.neighbours.iter_mut().filter(|(to, _)| to.hears(from)).for_each(|(to, state)| state.send(*to, letter));
+    }
+
+    fn tell_count(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8]) {
+        let topic = self.topics.of_kind(kind).get(name);
+        for (&to, state) in self.neighbours.iter_mut().filter(|(to, _)| to.hears(from)) {
+            state.send(to, want(to, kind, name, topic));
+        }
+    }
+
+    fn greet(&mut self, node: Neighbour, wants_yours: bool) {
+        let state = self.neighbours.entry(node).or_default();
+        state.send(node, Letter::Greet { wants_yours });
+        for kind in TopicKind::ALL.into_iter().filter(|kind| kind.crosses_nodes()) {
+            let own = self.topics.of_kind(kind).iter().filter(|(_, topic)| topic.count(|it| !it.is_node()) > 0);
+            own.for_each(|(name, topic)| state.send(node, want(node, kind, name, Some(topic))));
+        }
+        if let Some((stamp, events)) = self.notify {
+            state.send(node, Letter::Notify { stamp, letters: events.to_string().as_bytes() });
+        }
+        self.last_round += 1;
+        state.greeting = Some(self.last_round);
+        state.send(node, Letter::Ask(self.last_round));
+    }
+
+    fn forget_counts(&mut self, node: Neighbour) {
+        for kind in TopicKind::ALL.into_iter().filter(|kind| kind.crosses_nodes()) {
+            let wanted =
+                self.topics.of_kind(kind).iter().filter(|(_, topic)| topic.counts.iter().any(|it| it.0 == node));
+            for name in wanted.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+                self.topics.set_count(node, kind, &name, 0);
+                self.tell_count(Some(node), kind, &name);
+            }
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! What brokers say to each other. The bytes are the same between cores and between nodes.
+//!
+//! ```text
+//!   a letter:   tag: 1 │ kind of topic: 1 │ number: 8 │ length: 4, name │ length: 4, body        little-endian
+//!   a frame:    22 zeros │ 0xB0 │ letters                  the replication modes have their kind in that byte, too
+//! ```
+
+use super::topics::TopicKind;
+
+/// What stands before the letters on a link.
+pub(crate) const FRAME_HEAD: &[u8; 23] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\xB0";
+
+/// See the file's head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Letter<'a> {
+    /// A message for the subscribers of a topic.
+    Publish {
+        kind: TopicKind,
+        name: &'a [u8],
+        body: &'a [u8],
+    },
+    /// So many subscribers are reached through the sender.
+    Want {
+        kind: TopicKind,
+        name: &'a [u8],
+        count: u32,
+    },
+    /// Answer when all cores behind you have my earlier letters.
+    Ask(u64),
+    Answer(u64),
+    /// Forget my counts: all of them follow.
+    Greet {
+        wants_yours: bool,
+    },
+    /// The value of `notify-keyspace-events`. The highest stamp wins.
+    Notify {
+        stamp: u64,
+        letters: &'a [u8],
+    },
+    /// The application has dropped this stream.
+    EndStream(u64),
+}
+
+impl<'a> Letter<'a> {
+    pub(super) fn write(self, out: &mut Vec<u8>) {
+        let (tag, kind, number, name, body): (u8, u8, u64, &[u8], &[u8]) = match self {
+            Letter::Publish { kind, name, body } => (0, kind as u8, 0, name, body),
+            Letter::Want { kind, name, count } => (1, kind as u8, count.into(), name, b""),
+            Letter::Ask(round) => (2, 0, round, b"", b""),
+            Letter::Answer(round) => (3, 0, round, b"", b""),
+            Letter::Greet { wants_yours } => (4, 0, wants_yours.into(), b"", b""),
+            Letter::Notify { stamp, letters } => (5, 0, stamp, b"", letters),
+            Letter::EndStream(id) => (6, 0, id, b"", b""),
+        };
+        out.extend_from_slice(&[tag, kind]);
+        out.extend_from_slice(&number.to_le_bytes());
+        put_bytes(name, out);
+        put_bytes(body, out);
+    }
+
+    /// Takes the first letter. `None` at the end, or if it is malformed.
+    pub(super) fn take(bytes: &mut &'a [u8]) -> Option<Letter<'a>> {
+        let [tag, kind] = take_array(bytes)?;
+        let kind = *TopicKind::ALL.get(usize::from(kind))?;
+        let (number, name, body) = (u64::from_le_bytes(take_array(bytes)?), take_bytes(bytes)?, take_bytes(bytes)?);
+        Some(match tag {
+            0 => Letter::Publish { kind, name, body },
+            1 => Letter::Want { kind, name, count: number.try_into().ok()? },
+            2 => Letter::Ask(number),
+            3 => Letter::Answer(number),
+            4 => Letter::Greet { wants_yours: number != 0 },
+            5 => Letter::Notify { stamp: number, letters: body },
+            6 => Letter::EndStream(number),
+            _ => return None,
+        })
+    }
+
+    /// Whether another node may send or get it.
+    pub(super) fn crosses_nodes(self) -> bool {
+        match self {
+            Letter::Publish { kind, .. } | Letter::Want { kind, .. } => kind.crosses_nodes(),
+            letter => !matches!(letter, Letter::EndStream(_)),
+        }
+    }
+}
+
+pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+pub(super) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let len = u32::from_le_bytes(take_array(bytes)?);
+    bytes.split_off(..len as usize)
+}
+
+pub(super) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_letter_is_read_whole_or_not_at_all() {
+        let (letter, mut bytes) = (Letter::Publish { kind: TopicKind::Sharded, name: b"a", body: b"bc" }, Vec::new());
+        letter.write(&mut bytes);
+        assert_eq!(bytes, b"\0\x02\0\0\0\0\0\0\0\0\x01\0\0\0a\x02\0\0\0bc");
+        assert_eq!(Letter::take(&mut &bytes[..]), Some(letter));
+        assert!((0..bytes.len()).all(|len| Letter::take(&mut &bytes[..len]).is_none()));
+    }
+}

@@ -1,0 +1,344 @@
+//! Messages: publish and subscribe, keyspace notifications, `MONITOR` and `CLIENT TRACKING`, all on one path.
+//!
+//! ```text
+//!   PUBLISH, events of keys, ─▶ staged ─▶ the core's gate ─▶ broker ─┬─▶ delivery ─▶ connections, streams
+//!   lines for monitors                     siblings, nodes ─▶        └─▶ siblings, nodes
+//! ```
+//!
+//! [`CoreMessages`] is the hub of one core. Its calls only leave work for [`CoreMessages::turn`], so a task must wake
+//! its core afterwards.
+//!
+//! Not here: commands, sockets and links. They are above this folder.
+
+mod broker;
+mod delivery;
+pub(crate) mod letter;
+mod monitor;
+mod notifications;
+pub(crate) mod post;
+pub(crate) mod room;
+pub(crate) mod stream;
+mod subscriptions;
+pub(crate) mod topics;
+pub(crate) mod tracking;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use futures_channel::oneshot;
+use gridkv_engine::Millis;
+use gridkv_engine::command::glob;
+use gridkv_net::budget::{ClientBudget, Reservation};
+
+use broker::Broker;
+pub(crate) use delivery::PushSink;
+use letter::Letter;
+use post::{Parcel, PostOffice};
+use room::MessageRoom;
+use stream::StreamSender;
+use topics::{Neighbour, Subscriber, TopicKind, Topics};
+use tracking::Trackers;
+
+/// What a message takes in a subscriber's output besides its channel and its body.
+const PER_MESSAGE: usize = 40;
+
+/// Waits until all cores and nodes in reach know the subscriptions of this core.
+pub(crate) enum Confirmation {
+    /// A connection, and the slot of its session.
+    Slot(u64, u32),
+    Task(oneshot::Sender<()>),
+}
+
+/// See the file's head.
+pub(crate) struct CoreMessages {
+    here: u16,
+    post: Arc<PostOffice>,
+    budget: Arc<ClientBudget>,
+    counted: Reservation,
+    broker: Broker,
+    trackers: Trackers,
+    streams: BTreeMap<u64, StreamSender>,
+    last_stream: u64,
+    /// Letters of this turn, and the output that its publishers cause.
+    staged: Vec<u8>,
+    staged_output: usize,
+    /// Letters that wait until the log is safe up to a position.
+    gated: VecDeque<(u64, Vec<u8>)>,
+    /// Letters of other nodes that have come in this turn.
+    arrived: Vec<(Neighbour, Vec<u8>)>,
+    /// Bytes in `gated` and `arrived`.
+    queued_bytes: usize,
+    /// Bytes that wait for room on links.
+    unsent_bytes: usize,
+    /// Those of this turn, and the others by their round.
+    unasked: Vec<Confirmation>,
+    asked: VecDeque<(u64, Vec<Confirmation>)>,
+    /// The next turn has work; or it may have, because something waits for the disk, a link or a round.
+    is_due: bool,
+    is_waiting: bool,
+    /// Changes of keys were dropped, and the clients that track keys do not know yet.
+    has_lost_changes: bool,
+    /// Messages, events and subscriptions of other nodes that found no room.
+    pub(crate) dropped: u64,
+    /// Connections that were closed because they did not read their messages.
+    pub(crate) closed: u64,
+}
+
+impl CoreMessages {
+    pub(crate) fn new(here: u16, post: Arc<PostOffice>, budget: Arc<ClientBudget>) -> CoreMessages {
+        CoreMessages {
+            here,
+            broker: Broker::new(here, post.cores() as u16),
+            post,
+            budget,
+            counted: Reservation::default(),
+            trackers: Trackers::default(),
+            streams: BTreeMap::new(),
+            last_stream: 0,
+            staged: Vec::new(),
+            staged_output: 0,
+            gated: VecDeque::new(),
+            arrived: Vec::new(),
+            queued_bytes: 0,
+            unsent_bytes: 0,
+            unasked: Vec::new(),
+            asked: VecDeque::new(),
+            is_due: true,
+            is_waiting: false,
+            has_lost_changes: false,
+            dropped: 0,
+            closed: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn topics(&self) -> &Topics {
+        &self.broker.topics
+    }
+
+    #[inline]
+    fn room(&self) -> MessageRoom {
+        MessageRoom::of(&self.budget, self.post.cores())
+    }
+
+    /// How many subscriptions of the cluster a message would reach, as far as this core knows.
+    pub(crate) fn receivers(&self, kind: TopicKind, channel: &[u8]) -> usize {
+        self.topics().matching(kind, channel).map(|(_, topic)| topic.count(|_| true)).sum()
+    }
+
+    /// Publishes a message, and returns its [`CoreMessages::receivers`]. `None`: try again in a later turn.
+    ///
+    /// # Errors
+    /// The message is too long.
+    pub(crate) fn publish(&mut self, kind: TopicKind, channel: &[u8], body: &[u8]) -> Result<Option<usize>, String> {
+        let (room, bytes) = (self.room(), channel.len() + body.len());
+        if bytes > room.message {
+            return Err(format!(
+                "ERR a message with its channel may have {} bytes; store the value under a key, and publish the key",
+                room.message
+            ));
+        }
+        let receivers = self.receivers(kind, channel);
+        if receivers > 0 {
+            let stays = || self.topics().matching(kind, channel).all(|(_, topic)| topic.counts.is_empty());
+            let own = self.staged_output + self.gated.front().map_or(0, |_| self.queued_bytes);
+            if own > room.turn || !self.post.has_room(self.here, room.wait_at) && !stays() {
+                return Ok(None);
+            }
+            self.staged_output += (bytes + PER_MESSAGE) * receivers;
+            self.stage(kind, channel, body);
+        }
+        Ok(Some(receivers))
+    }
+
+    fn stage(&mut self, kind: TopicKind, name: &[u8], body: &[u8]) {
+        Letter::Publish { kind, name, body }.write(&mut self.staged);
+        self.is_due = true;
+    }
+
+    /// Publishes a message whose source cannot wait.
+    fn offer(&mut self, kind: TopicKind, name: &[u8], body: &[u8]) {
+        if self.receivers(kind, name) > 0 && self.admits(kind) {
+            self.stage(kind, name, body);
+        }
+    }
+
+    fn is_flooded(&self) -> bool {
+        let room = self.room();
+        self.post.bytes() > room.drop_at || self.staged.len() + self.queued_bytes > room.events + room.message
+    }
+
+    /// Whether there is room for such a message. Counts it as dropped otherwise.
+    fn admits(&mut self, kind: TopicKind) -> bool {
+        let is_flooded = self.is_flooded();
+        if is_flooded {
+            (self.dropped, self.is_due) = (self.dropped + 1, true);
+            self.has_lost_changes |= matches!(kind, TopicKind::Changes | TopicKind::Redirect);
+        }
+        !is_flooded
+    }
+
+    pub(crate) fn confirm(&mut self, confirmation: Confirmation) {
+        self.unasked.push(confirmation);
+        self.is_due = true;
+    }
+
+    /// The link to the first core of a node has come up or gone down.
+    pub(crate) fn on_link(&mut self, node: u16, is_up: bool) {
+        self.broker.on_link(Neighbour::Node(node), is_up);
+        self.is_due = true;
+    }
+
+    /// Letters of a node have come.
+    pub(crate) fn on_frame(&mut self, node: u16, letters: &[u8]) {
+        self.arrived.push((Neighbour::Node(node), letters.to_vec()));
+        (self.queued_bytes, self.is_due) = (self.queued_bytes + letters.len(), true);
+    }
+
+    /// Passes frames to `send` until that returns false for their node.
+    #[inline]
+    pub(crate) fn send_frames(&mut self, mut send: impl FnMut(u16, &[u8]) -> bool) {
+        if self.unsent_bytes == 0 {
+            return;
+        }
+        for (to, frames) in self.broker.outgoing() {
+            while let Neighbour::Node(node) = to
+                && frames.front().is_some_and(|frame| send(node, frame))
+            {
+                frames.pop_front();
+            }
+        }
+        self.hand_over();
+    }
+
+    /// Makes the next turn look at the settings.
+    pub(crate) fn on_settings(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Whether a turn has work for certain.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        self.is_due || self.has_mail()
+    }
+
+    /// Whether it may have.
+    #[inline]
+    pub(crate) fn needs_turn(&self) -> bool {
+        self.is_waiting || self.has_work()
+    }
+
+    #[inline]
+    pub(crate) fn has_mail(&self) -> bool {
+        self.post.has_mail(self.here)
+    }
+
+    /// Handles the letters that siblings have sent so far.
+    pub(crate) fn collect(&mut self, now: Millis, sink: &mut impl PushSink) {
+        for parcel in self.post.collect(self.here) {
+            self.is_due = true;
+            self.on_letters(now, parcel.from.map(Neighbour::Core), &parcel.letters, sink);
+        }
+    }
+
+    /// Routes and delivers. New messages wait for the log's `position`, of which `safe` is reached. Call it before the
+    /// replies of the turn leave. Returns whether there was work.
+    pub(crate) fn turn(&mut self, now: Millis, (position, safe): (u64, u64), sink: &mut impl PushSink) -> bool {
+        self.collect(now, sink);
+        for (from, letters) in std::mem::take(&mut self.arrived) {
+            self.queued_bytes -= letters.len();
+            self.on_letters(now, Some(from), &letters, sink);
+        }
+        self.attend_trackers(now, sink);
+        let mut has_worked = false;
+        loop {
+            if !self.staged.is_empty() {
+                (self.queued_bytes, self.staged_output) = (self.queued_bytes + self.staged.len(), 0);
+                self.gated.push_back((position, std::mem::take(&mut self.staged)));
+            }
+            let passes = self.gated.front().is_some_and(|(position, _)| *position <= safe);
+            let Some((_, letters)) = passes.then(|| self.gated.pop_front()).flatten() else { break };
+            (self.queued_bytes, has_worked) = (self.queued_bytes - letters.len(), true);
+            self.on_letters(now, None, &letters, sink);
+        }
+        let has_rounds = self.attend_rounds(now, sink);
+        self.hand_over();
+        self.is_waiting = has_rounds || self.queued_bytes + self.unsent_bytes > 0 || self.has_lost_changes;
+        std::mem::take(&mut self.is_due) || has_worked
+    }
+
+    /// Charges the clients' memory for all that this core holds, with so many bytes of events in its store.
+    pub(crate) fn count(&mut self, event_bytes: usize) {
+        let tables = self.topics().subscription_bytes() + self.topics().key_bytes();
+        let bytes = tables + self.queued_bytes + self.unsent_bytes + event_bytes;
+        if bytes != self.counted.bytes() {
+            self.budget.count(&mut self.counted, bytes);
+        }
+    }
+
+    fn on_letters(&mut self, now: Millis, from: Option<Neighbour>, mut letters: &[u8], sink: &mut impl PushSink) {
+        let (is_foreign, mut buffer) = (from.is_some_and(Neighbour::is_node), Vec::new());
+        let is_known = from.is_none_or(|from| self.broker.knows(from));
+        while let Some(letter) = Letter::take(&mut letters) {
+            if is_foreign && !self.accepts(letter, is_known) {
+                continue;
+            }
+            self.broker.on_letter(now, from, letter);
+            match letter {
+                Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
+                Letter::Publish { kind, name, body } => self.deliver((kind, name, body), &mut buffer, sink),
+                Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks a letter of another node. One to which this node has no link repeats its counts when there is one.
+    fn accepts(&mut self, letter: Letter<'_>, is_known: bool) -> bool {
+        match letter {
+            _ if !letter.crosses_nodes() => false,
+            Letter::Publish { kind, .. } => self.admits(kind),
+            Letter::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
+                // Its node has checked the same table against its own limit, which may be higher.
+                let fits = self.topics().subscription_bytes() + kind.bytes_of(name) <= 2 * self.room().subscriptions;
+                self.dropped += u64::from(!fits);
+                kind == TopicKind::Changes && name.is_empty()
+                    || fits && (kind != TopicKind::Pattern || glob::check(name).is_ok())
+            }
+            _ => is_known,
+        }
+    }
+
+    /// Returns whether rounds are open.
+    fn attend_rounds(&mut self, now: Millis, sink: &mut impl PushSink) -> bool {
+        if !self.unasked.is_empty() {
+            self.asked.push_back((self.broker.begin_round(now, None), std::mem::take(&mut self.unasked)));
+        }
+        let has_rounds = self.broker.end_rounds(now);
+        let ended = self.asked.partition_point(|(round, _)| *round <= self.broker.confirmed);
+        for confirmation in self.asked.drain(..ended).flat_map(|(_, waiting)| waiting) {
+            match confirmation {
+                Confirmation::Slot(conn, slot) => sink.confirm(conn, slot),
+                Confirmation::Task(task) => _ = task.send(()),
+            }
+        }
+        has_rounds
+    }
+
+    /// Posts the parcels for siblings, and counts those for nodes.
+    fn hand_over(&mut self) {
+        let before = std::mem::take(&mut self.unsent_bytes);
+        for (to, parcels) in self.broker.outgoing() {
+            let Neighbour::Core(core) = to else {
+                self.unsent_bytes += parcels.iter().map(Vec::len).sum::<usize>();
+                continue;
+            };
+            for letters in parcels.drain(..) {
+                let mut counted = Reservation::default();
+                self.budget.count(&mut counted, letters.len() + size_of::<Parcel>());
+                self.post.send(core, Parcel { from: Some(self.here), letters, _counted: counted });
+            }
+        }
+        self.post.recount(before, self.unsent_bytes);
+    }
+}

@@ -1,0 +1,31 @@
+//! The step of a turn that moves messages. It comes after the log has the turn's changes, and before replies leave.
+
+use crate::clients::connections::Connections;
+use crate::cores::Core;
+use crate::data::CoreState;
+
+impl Core {
+    /// Returns whether there was work.
+    #[inline]
+    pub(super) fn pass_messages(&self) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        (state.messages.needs_turn() || state.store.has_events()) && self.route_messages(state)
+    }
+
+    #[inline(never)]
+    fn route_messages(&self, state: &mut CoreState) -> bool {
+        let CoreState { messages, store, settings, gate, now, mesh, .. } = state;
+        let (config, mut connections) = (&mut settings.config, self.connections.borrow_mut());
+        if connections.is_none() {
+            // Otherwise the connections set it.
+            mesh.budget().set_limit(config.limits.maxmemory_clients, 0);
+        }
+        messages.limit_tracked_keys(config.tracking_table_max_keys);
+        messages.on_events(&store.take_events(), config.notify_keyspace_events);
+        let has_worked = Connections::deliver(connections.as_mut(), messages, *now, (gate.position(), gate.safe()));
+        config.notify_keyspace_events = messages.chosen_events().unwrap_or(config.notify_keyspace_events);
+        store.note_events(messages.room_for_events(config.notify_keyspace_events));
+        messages.count(store.event_bytes());
+        has_worked
+    }
+}
