@@ -88,9 +88,12 @@ pub enum Error {
     /// The key holds another type. Nothing was changed; use another key, or delete this one.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
-    /// The two collections of a call are in different shards. Nothing was changed.
-    #[error("the keys are in several shards; give them a common hash tag, as in {{jobs}}:new and {{jobs}}:done")]
+    /// The keys of a call or a transaction are in several shards of a cluster. Nothing was changed.
+    #[error("the keys are in several shards; keep them in one with `together`, or with a hash tag: {{jobs}}:new")]
     CrossShard,
+    /// A key that a transaction watches has changed. Nothing was done.
+    #[error("a watched key has changed; read it again, and repeat the transaction")]
+    Conflict,
     /// The value in a typed map does not match the type. Nothing was changed.
     #[error("the value of {key:?} does not match its type: {problem}")]
     Json {

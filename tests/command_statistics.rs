@@ -111,10 +111,10 @@ fn rejected_and_failed_calls_are_told_apart_and_forgotten_by_resetstat() {
     assert_eq!((c.fates("select"), c.fates("auth")), ((1, 0, 1), (1, 0, 1)), "the session's own");
     assert_eq!(c.fates("nosuch"), (0, 0, 0));
 
-    assert!(c.ask("MGET a b c d e f")[0].starts_with("-CROSSSLOT") || c.fates("mget") == (1, 0, 0));
-    let apart = (0..64).position(|number| c.ask(&format!("RENAME a b{number}"))[0].starts_with("-CROSSSLOT"));
-    let together = apart.expect("64 keys are in more than one shard") as u64;
-    assert_eq!(c.fates("rename"), (together, 1, together), "a key that is not there; keys that lie apart");
+    c.ask("MGET a b c d e f");
+    assert_eq!(c.fates("mget"), (1, 0, 0));
+    (0..8).for_each(|number| _ = c.ask(&format!("RENAME a b{number}")));
+    assert_eq!(c.fates("rename"), (8, 0, 8), "a key that is not there");
     assert_eq!(c.ask("CONFIG SET port 1")[0].split(' ').next(), Some("-ERR"));
     assert_eq!(c.fates("config|set"), (1, 0, 1), "a command of the node");
 

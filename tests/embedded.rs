@@ -334,9 +334,7 @@ fn any_command_goes_to_all_cores_that_it_concerns() {
         let told = run(line).unwrap_err().to_string();
         assert!(told.starts_with(error), "{line}: {told}");
     }
-    assert!((0..10).any(
-        |key| matches!(run(&format!("RENAME k50 other{key}")), Err(Error::Reply(text)) if text.starts_with("CROSSSLOT"))
-    ));
+    (0..10).for_each(|key| assert_eq!(run(&format!("MSETNX one{key} 1 other{key} 2")), Ok(CommandReply::Integer(1))));
     assert_eq!(run("FLUSHALL"), Ok(CommandReply::Status("OK".into())));
     assert_eq!(run("DBSIZE"), Ok(CommandReply::Integer(0)));
 }

@@ -78,5 +78,4 @@ fn mistakes_have_errors_of_their_own() {
     assert_eq!(db.get("l"), Err(Error::WrongType));
     assert_eq!(db.hash("l").iter().blocking().collect::<Vec<_>>(), [Err(Error::WrongType)]);
     assert!(matches!(db.list("l").json::<u32>().get(0).wait(), Err(Error::Json { .. })));
-    assert!((0..20).any(|n| db.list("l").move_front_to(n.to_string()).wait() == Err(Error::CrossShard)));
 }

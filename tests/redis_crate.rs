@@ -159,11 +159,8 @@ fn errors_keep_their_kind() -> RedisResult<()> {
     let error = c.incr::<_, _, i64>("word", 1).expect_err("abc is no number");
     assert_eq!(error.code(), Some("ERR"));
     assert_eq!(error.detail(), Some("value is not an integer or out of range"));
-    let error = redis::cmd("MSETNX")
-        .arg(&["a", "1", "b", "2", "c", "3", "d", "4"])
-        .query::<i64>(&mut c)
-        .expect_err("four shards");
-    assert_eq!(error.code(), Some("CROSSSLOT"));
+    let error = redis::cmd("EVALSHA").arg(&["0", "0"]).query::<i64>(&mut c).expect_err("no such script");
+    assert_eq!(error.code(), Some("NOSCRIPT"));
     Ok(())
 }
 

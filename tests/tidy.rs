@@ -8,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
-const SOURCE: [&str; 10] =
-    ["src", "engine", "net", "cluster", "judge", "simulator", "bin", "bench", "examples", "tests"];
+const SOURCE: [&str; 11] =
+    ["src", "engine", "net", "cluster", "lua", "judge", "simulator", "bin", "bench", "examples", "tests"];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
@@ -190,7 +190,7 @@ fn only_the_seam_and_the_switch_import_from_a_replication_mode() {
 #[test]
 fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
     let mut circles = Vec::new();
-    let crates = ["src", "engine/src", "net/src", "cluster/src", "simulator/src", "bench/src", "bin/src"];
+    let crates = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "simulator/src", "bench/src", "bin/src"];
     let folders = crates.map(|folder| (folder, "crate::")).into_iter().chain([(LEADERLESS, "crate::leaderless::")]);
     for (folder, module) in folders {
         let imports = imports_of_parts(folder, module);
@@ -309,7 +309,7 @@ fn a_name_stands_for_one_type() {
         ["struct", "enum", "trait", "type"].contains(&kind).then(|| name.to_owned())
     };
     let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for folder in ["src", "engine/src", "net/src", "cluster/src"] {
+    for folder in ["src", "engine/src", "net/src", "cluster/src", "lua/src"] {
         // Types that only tests use may have short names.
         let product = files(&root().join(folder))
             .into_iter()

@@ -13,7 +13,7 @@
 //!            after  7 0 0:u16 length:u64             begins a log: the one before was that long
 //!            cold   9 as put, place:u64 instead of the value: it is there, `value_len` bytes long; in snapshots only.
 //!                     The high three bits of `value_len` are the kind of a packed collection, or 0
-//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log; in logs only
+//!            note  10 0 shard:u16 len:u32 bytes      of the shard's replicated log, or of a joint change; in logs only
 //!            edits 11 as put; the value is a change of a collection (`collection/change.rs`)
 //!   frame    "GKVF" len:u32 check:u64 position:u64 synced:u64 hlc:u64, then `len` bytes of records
 //! ```
@@ -51,6 +51,8 @@ pub const FRAME_HEAD: usize = 40;
 pub const FRAME_MAGIC: [u8; 4] = *b"GKVF";
 /// Bytes that a journal collects before it calls `spill`.
 const MUCH: usize = 4 << 20;
+/// The same for changes that belong into one frame.
+const MOST_UNSPLIT: usize = 1 << 30;
 
 const EXPIRES: u8 = 1;
 const TOMBSTONE: u8 = 2;
@@ -172,6 +174,15 @@ impl JournalChange<'_> {
             }
         }
     }
+}
+
+/// Appends a note that consists of these parts.
+#[inline]
+pub(crate) fn write_note(shard: ShardId, parts: &[&[u8]], to: &mut Vec<u8>) {
+    let len = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a tail is bounded");
+    short(to, NOTE, shard.0);
+    to.extend_from_slice(&len.to_le_bytes());
+    parts.iter().for_each(|part| to.extend_from_slice(part));
 }
 
 fn key_len(key: &[u8]) -> u16 {
@@ -415,6 +426,8 @@ pub struct Journal {
     on: bool,
     /// See [`Journal::follow_log`].
     follows_log: bool,
+    /// See [`Journal::keep_unsplit`].
+    is_unsplit: bool,
     records: Vec<u8>,
     spill: Option<Spill>,
     /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
@@ -503,18 +516,27 @@ impl Journal {
         if self.spill.is_none() {
             return;
         }
-        let len = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a tail is bounded");
-        short(&mut self.records, NOTE, shard.0);
-        self.records.extend_from_slice(&len.to_le_bytes());
-        parts.iter().for_each(|part| self.records.extend_from_slice(part));
+        write_note(shard, parts, &mut self.records);
         self.records.extend_from_slice(changes);
         if self.records.len() >= MUCH {
             self.spill();
         }
     }
 
+    /// Sets whether the next changes must stay in one frame, so that a crash leaves all of them or none.
+    #[doc(hidden)]
+    pub fn keep_unsplit(&mut self, is_unsplit: bool) {
+        if is_unsplit && self.records.len() >= MUCH && !self.follows_log {
+            self.spill();
+        }
+        self.is_unsplit = is_unsplit;
+    }
+
     #[cold]
     fn spill(&mut self) {
+        if self.is_unsplit && self.records.len() < MOST_UNSPLIT {
+            return;
+        }
         if let Some(mut spill) = self.spill.take() {
             self.take(&mut spill);
             self.spill = Some(spill);

@@ -11,8 +11,8 @@ use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::together::TogetherRules;
 use gridkv_engine::store::EventMark;
+use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
@@ -20,7 +20,8 @@ use gridkv_net::request::Request;
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    AccessRefusal, Backplane, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits, SessionUser,
+    AccessRefusal, Backplane, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits,
+    SessionUser,
 };
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
@@ -138,6 +139,25 @@ impl Backplane for CoreBackplane<'_> {
     #[inline]
     fn orders_writes(&self) -> bool {
         !self.state.solo && self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged)
+    }
+
+    fn holds_cores(&self) -> bool {
+        !self.core.flushes.is_shared()
+    }
+
+    fn is_loose(&self) -> bool {
+        self.together().is_loose()
+    }
+
+    fn count_split_transaction(&mut self) {
+        self.state.metrics.split_transactions += 1;
+        if !self.is_loose()
+            && let Some(left_out) = self.state.split_lines.due(self.state.now)
+        {
+            tracing::warn!(from = %self.client.addr, left_out,
+hint = "keep its keys in one shard with `together`, and send commands about the node apart",
+"a transaction runs in parts: other clients may see some of its writes before the rest");
+        }
     }
 
     fn in_cluster(&self) -> bool {
@@ -286,6 +306,7 @@ impl Backplane for CoreBackplane<'_> {
                 // The other cores' logs are taken to be as long as this one.
                 count.unwrap_or(usize::MAX).min(self.state.slowlog.len() + 1) * self.cores() * PER_SLOW_COMMAND
             }
+            "script|show" => 1 << 20,
             "acl|list" | "acl|users" => self.state.users.all().map(User::shown_bytes).sum::<usize>() * COPIES_IN_TASK,
             "acl|getuser" => {
                 args.get(2).and_then(|name| self.state.users.get(name)).map_or(0, User::shown_bytes) * COPIES_IN_TASK

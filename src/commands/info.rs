@@ -410,6 +410,8 @@ fn stats(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetr
     to.line("total_error_replies", total.errors().map(|(_, count)| count).sum::<u64>());
     to.line("total_writes", total.store.writes);
     to.line("panics", total.panics);
+    to.line("holds", total.holds);
+    to.line("split_transactions", total.split_transactions);
     to.line("feed_readers", host.readers.iter().map(|core| core.of_feed).sum::<usize>());
     to.line("feed_changes", total.feed_changes);
     to.line("feed_resets", total.feed_resets);

@@ -17,6 +17,7 @@
 //! | `config` | `CONFIG` |
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
+//! | `atomic`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
 //! | `blocked` | `CLIENT UNBLOCK`, `PAUSE`, `UNPAUSE` |
@@ -46,6 +47,7 @@
 pub(crate) mod acl;
 pub(crate) mod admin;
 mod advice;
+pub(crate) mod atomic;
 mod audit;
 pub(crate) mod backup_part;
 mod blocked;
@@ -73,6 +75,7 @@ mod replication;
 mod restart;
 pub(crate) mod saving;
 pub(crate) mod scans;
+mod scripts;
 pub(crate) mod shutdown;
 pub(crate) mod slow;
 mod switch;
@@ -85,8 +88,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use gridkv_engine::command::Spec;
 use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::resp::Writer;
 
@@ -131,7 +134,11 @@ type Answered = Result<(), Refused>;
 
 /// Runs a command about the node. Returns exactly one reply in the caller's protocol. The command is counted here
 /// when it ends, because only then is it known whether it counts as a call. Slow ones are recorded.
-pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>>) -> Vec<u8> {
+pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mut args: Vec<Vec<u8>>) -> Vec<u8> {
+    if spec.name == "exec" {
+        // Its session has counted it.
+        return atomic::exec(&core, &caller, args.swap_remove(1)).await;
+    }
     let mut out = Vec::new();
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     let started = Instant::now();
@@ -155,6 +162,10 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, ar
 }
 
 async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Answered {
+    if matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script) {
+        *out = atomic::command(core, caller, spec, args).await;
+        return Ok(());
+    }
     if spec.name == "debug" {
         return debug::debug(core, caller, args, out).await;
     }
@@ -212,6 +223,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
         "client|tracking" => messages::tracking(core, caller, args, out).await,
         _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
+        name if name.starts_with("script|") => scripts::answer(core, spec, args, out),
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {
             cluster::answer(core, caller.database, &name["cluster|".len()..], args, out).await

@@ -164,6 +164,8 @@ pub struct Config {
     pub notify_keyspace_events: gridkv_engine::events::KeyspaceEvents,
     /// Most keys that each core remembers for `CLIENT TRACKING`; 0 = as many as fit.
     pub tracking_table_max_keys: usize,
+    /// The CPU time after which a script is undone; in a cluster 200 ms at most. Default: 5 s.
+    pub script_time_limit: Duration,
     /// Limits on requests.
     pub limits: RequestLimits,
     /// How long an idle core polls before it sleeps, unless its last pauses were all far longer. Longer means lower
@@ -450,6 +452,7 @@ impl Default for Config {
             acllog_len: 128,
             notify_keyspace_events: Default::default(),
             tracking_table_max_keys: 1_000_000,
+            script_time_limit: Duration::from_secs(5),
             limits: RequestLimits::default(),
             spin: Duration::from_micros(50),
             slowlog_threshold: Some(Duration::from_millis(10)),

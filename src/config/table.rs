@@ -545,6 +545,13 @@ pub static SETTINGS: &[Setting] = &[
         more: "",
     },
     Setting {
+        name: "script_time_limit",
+        group: LIMITS,
+        at: Running("lua-time-limit", |c| Millis(&mut c.script_time_limit)),
+        help: "A script that takes more CPU time is undone, and gets an error; in a cluster 200 ms at most; 0 is a minute",
+        more: "See [SCRIPTS](SCRIPTS.md).",
+    },
+    Setting {
         name: "max_connections",
         group: LIMITS,
         at: Running("maxclients", |c| Count(&mut c.limits.max_connections)),

@@ -8,6 +8,7 @@ use crate::clients::http::shared::WebShared;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::permits::TaskPermits;
+use crate::data::atomic::sources::KnownScripts;
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
@@ -24,6 +25,9 @@ pub(crate) struct Topology {
     pub(crate) flushes: Arc<Flushes>,
     /// Lets one order about following run at a time, whichever cores they come to.
     pub(crate) following_orders: TaskPermits,
+    /// Lets one core at a time hold others.
+    pub(crate) holding: TaskPermits,
+    pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
     pub(crate) web: Box<WebShared>,
@@ -42,6 +46,8 @@ impl Topology {
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),
+            holding: TaskPermits::new(1),
+            scripts: Arc::default(),
             read_cache: None,
         }
     }

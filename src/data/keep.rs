@@ -116,6 +116,16 @@ impl WantedCut {
     }
 }
 
+/// When several cores have made one change. Backups and restores take all its parts or none, so they have one time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JointMoment(Instant, Hlc);
+
+impl JointMoment {
+    pub(crate) fn now() -> JointMoment {
+        JointMoment(Instant::now(), Hlc::at(unix_ms()))
+    }
+}
+
 impl CoreLog {
     /// Reads the core's data into its empty store, and starts to record changes. For `room` see
     /// [`Log::open_within`].
@@ -200,10 +210,10 @@ impl CoreLog {
         self.hold.take_if(|(_, until)| *until <= Instant::now());
         let held = self.hold.map_or(u64::MAX, |(length, _)| length);
         if self.fsync == Fsync::Always || log.synced() < self.sync_upto {
-            gate.release(log.synced().min(held));
+            gate.release(log.safe(true).min(held));
             log.sync();
         } else {
-            gate.release(log.appended().min(held));
+            gate.release(log.safe(false).min(held));
         }
         store.set_log_behind(gate.is_congested());
         if let Some(why) = log.failure() {
@@ -213,6 +223,16 @@ impl CoreLog {
         if self.is_low || log.is_short_of_room() {
             drop(log);
             self.limit_changes(store);
+        }
+    }
+
+    /// Appends the changes since the last call as this core's part of a joint change.
+    pub(crate) fn keep_joint(&mut self, store: &mut Store, JointMoment(at, hlc): JointMoment) {
+        let (log, mut part) = (&mut *self.log.borrow_mut(), Vec::new());
+        store.journal().into_iter().for_each(|journal| journal.take(|records| part.append(records)));
+        log.append_joint(&mut part, hlc.max(store.last_hlc()));
+        if let Some(cut) = self.cut.as_mut().filter(|cut| at < cut.after) {
+            cut.last = log.cut();
         }
     }
 
@@ -298,7 +318,7 @@ impl CoreLog {
     pub(crate) fn finish(&mut self, hlc: Hlc, gate: &mut Gate, node: &Lifecycle) {
         let log = &mut *self.log.borrow_mut();
         match log.close(hlc) {
-            Ok(()) => gate.release(log.written()),
+            Ok(()) => gate.release(log.safe(true)),
             Err(why) => {
                 tracing::error!(why, "the last writes may not be on disk");
                 node.fail(NOT_KEPT);

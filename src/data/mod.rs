@@ -1,5 +1,6 @@
 //! Runs requests on this core's own shards, and keeps their log.
 
+pub(crate) mod atomic;
 pub(crate) mod blocked;
 pub(crate) mod buffers;
 pub(crate) mod choice;
@@ -44,7 +45,7 @@ use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::frame::{Batch, FrameHead, Mark};
 use gridkv_net::mesh::{CoreId, Mesh};
 use gridkv_net::request::Request;
-use keep::CoreLog;
+use keep::{CoreLog, JointMoment};
 use read_cache::CachedReads;
 use room::ReplyRoom;
 use run::{OwnShards, Runner, ShortRunner, SlowRequest, Way};
@@ -113,6 +114,8 @@ pub(crate) struct CoreState {
     pub(crate) flush_lines: Seldom,
     /// The same for refused orders of Sentinels.
     pub(crate) sentinel_lines: Seldom,
+    /// The same for transactions that run in parts.
+    pub(crate) split_lines: Seldom,
     /// Whether no other node holds a copy of this core's shards, so that requests are function calls.
     pub(crate) solo: bool,
     /// Shared by the node; here for code without access to the topology.
@@ -167,6 +170,13 @@ impl CoreState {
         self.cold.keep_all(&mut self.store, kept, ReplyWay::Core(self.mesh.here()));
     }
 
+    /// Ends this core's part of a joint change, if there is one.
+    pub(crate) fn keep_joint(&mut self, moment: Option<JointMoment>) {
+        if let Some((kept, moment)) = self.kept.as_mut().zip(moment) {
+            kept.keep_joint(&mut self.store, moment);
+        }
+    }
+
     /// Ages the hot keys, and moves their count of reads in place to the metrics.
     pub(crate) fn attend_heat(&mut self) {
         self.store.heat().age(self.now);
@@ -188,6 +198,13 @@ impl CoreState {
     #[inline]
     pub(crate) fn runner(&mut self) -> Runner<'_> {
         self.serving(None).runner
+    }
+
+    /// The same, beside the subscriptions that it knows.
+    pub(crate) fn runner_and_messages(&mut self) -> (Runner<'_>, &CoreMessages) {
+        let CoreState { store, metrics, now, settings, slowlog, latency, slow, solo, flushes, messages, .. } = self;
+        let notes = Notes { settings, now: *now, slowlog, latency };
+        (Runner { store, metrics, now: *now, own: Some(OwnShards { flushes, solo: *solo, notes, slow }) }, messages)
     }
 
     /// The parts of this core that serving a batch needs; `from` is the sibling that sent the batch.

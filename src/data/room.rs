@@ -105,7 +105,7 @@ pub(super) fn longest_range(args: &[&[u8]]) -> Option<usize> {
     usize::try_from(span).ok()?.checked_add(1)
 }
 
-fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
+pub(super) fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
     // A malformed transaction gets its error when it runs.
     let (mut transaction, mut args, mut need) = (Transaction::new(packed), Vec::new(), MemoryNeed::default());
     for _ in 0..transaction.watched(|_, _, _| true).and_then(|_| transaction.steps()).unwrap_or(0) {

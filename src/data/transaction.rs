@@ -33,7 +33,12 @@ impl ShardPast<'_> {
 }
 
 /// Whether a watched key, which has this version now, is known not to have changed.
-fn is_unchanged(past: Option<ShardPast<'_>>, key: &[u8], watched: WatchedState, version: Option<Version>) -> bool {
+pub(super) fn is_unchanged(
+    past: Option<ShardPast<'_>>,
+    key: &[u8],
+    watched: WatchedState,
+    version: Option<Version>,
+) -> bool {
     match (watched, past) {
         (WatchedState::Present(watched), _) => version == Some(watched),
         (WatchedState::Absent, None) => version.is_none(),
@@ -81,9 +86,9 @@ pub(crate) fn run(
         return Ok(());
     }
     // A later command must still find what an earlier one has written or read.
-    on.store.hold_eviction(true);
+    on.store.hold_together(true);
     let ran = run_steps(on, room, transaction, protocol, asker, out);
-    on.store.hold_eviction(false);
+    on.store.hold_together(false);
     ran
 }
 

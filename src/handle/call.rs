@@ -92,7 +92,7 @@ impl CommandReply {
 
 /// Reads the reply at `at` and moves `at` behind it; `None` if it is cut short. An error inside a list becomes the
 /// error of the whole list.
-fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply, Error>> {
+pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply, Error>> {
     let line = bytes.get(*at..)?;
     let line = &line[..line.iter().position(|byte| *byte == b'\r')?];
     let (kind, text) = line.split_first()?;
@@ -112,15 +112,30 @@ fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply, Error>> {
             (_, Ok(len)) => {
                 let mut replies = Vec::new();
                 for _ in 0..len {
-                    match next(bytes, at)? {
-                        Ok(reply) => replies.push(reply),
-                        error => return Some(error),
-                    }
+                    replies.push(next(bytes, at)?);
                 }
-                CommandReply::List(replies)
+                return Some(replies.into_iter().collect::<Result<_, _>>().map(CommandReply::List));
             }
         },
     }))
+}
+
+/// The command that an application names, if it may send it.
+pub(super) fn checked_command(words: &[&[u8]]) -> Result<&'static Spec, Error> {
+    let spec = command::resolve(words).map_err(|refusal| Error::Reply(refusal.text().to_owned()))?;
+    spec.keys(words).try_for_each(|at| check_key(words[at]))?;
+    words.iter().try_for_each(|word| check_value(word))?;
+    let names_database = spec.name == "copy" && words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
+    if spec.name == "move" || names_database {
+        return Err(Error::Reply("ERR an application has one database; give its keys prefixes instead".into()));
+    }
+    Ok(spec)
+}
+
+/// An application as the sender of a command.
+pub(super) fn application(level: Level) -> Caller {
+    let (level, database) = (level_word(level), Database::FIRST);
+    Caller { client: 0, protocol: PROTOCOL, level, database, is_at_core: false, scans_cluster: false, user: None }
 }
 
 /// A command under construction; made by [`GridKv::command`]. It runs when it is awaited, or by [`CommandCall::wait`].
@@ -187,13 +202,7 @@ impl<'a> CommandCall<'a> {
 
     async fn run(self) -> Result<CommandReply, Error> {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
-        let spec = command::resolve(&words).map_err(|refusal| Error::Reply(refusal.text().to_owned()))?;
-        spec.keys(&words).try_for_each(|at| check_key(words[at]))?;
-        words.iter().try_for_each(|word| check_value(word))?;
-        let names_database = spec.name == "copy" && words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
-        if spec.name == "move" || names_database {
-            return Err(Error::Reply("ERR an application has one database; give its keys prefixes instead".into()));
-        }
+        let spec = checked_command(&words)?;
         let mut names: Vec<Cow<'_, [u8]>> = words.iter().map(|word| Cow::Borrowed(*word)).collect();
         spec.keys(&words).for_each(|at| names[at] = self.db.names().inner(words[at]));
         let words: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
@@ -224,7 +233,7 @@ impl<'a> CommandCall<'a> {
         Ok(self.db.topology().flushes.is_shared() && (empties(spec) || self.db.call(0, covers_cluster).await?))
     }
 
-    /// Runs a command whose keys are in one shard.
+    /// Runs a command that is one step, whatever its keys.
     async fn one(&self, spec: &'static Spec, words: &[&[u8]]) -> Result<CommandReply, Error> {
         let keyspace = self.db.topology().owners.keyspace();
         let mut keys = spec.keys(words).map(|at| words[at]);
@@ -232,7 +241,13 @@ impl<'a> CommandCall<'a> {
             || command::CommandRefusal::keyless(spec, words).unwrap_or_else(|| command::CommandRefusal::arity(spec));
         let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
         let shard = keyspace.shard(keyspace.locate(first));
-        if let Some(other) = keys.find(|key| keyspace.shard(keyspace.locate(key)) != shard) {
+        if !self.db.topology().flushes.is_shared() {
+            if keys.any(|key| self.db.locate(key).0 != self.db.locate(first).0) {
+                return CommandCall { words: words.iter().map(|word| word.to_vec()).collect(), ..*self }
+                    .node(spec)
+                    .await;
+            }
+        } else if let Some(other) = keys.find(|key| keyspace.shard(keyspace.locate(key)) != shard) {
             return Err(Error::Reply(apart(first, other)));
         }
         let request = Request::Command(spec, words, Some(PROTOCOL));
@@ -311,17 +326,7 @@ impl<'a> CommandCall<'a> {
 
     /// Runs a command about the node.
     async fn node(self, spec: &'static Spec) -> Result<CommandReply, Error> {
-        let level = level_word(self.level);
-        let caller = Caller {
-            client: 0,
-            protocol: PROTOCOL,
-            level,
-            database: Database::FIRST,
-            is_at_core: false,
-            scans_cluster: false,
-            user: None,
-        };
-        let words = self.words;
+        let (caller, words) = (application(self.level), self.words);
         let answer = self
             .db
             .on_core(0, move |core| async move { commands::answer(core.core().clone(), caller, spec, words).await });

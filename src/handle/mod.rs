@@ -23,10 +23,12 @@ pub mod collections;
 mod doors;
 mod hop;
 pub(crate) mod load;
+pub(crate) mod lock;
 pub(crate) mod map;
 mod names;
 pub(crate) mod on_core;
 pub(crate) mod scan;
+pub(crate) mod transaction;
 mod waiting;
 
 use std::future::{Future, poll_fn};
@@ -41,7 +43,7 @@ use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::resp::Protocol;
-use gridkv_net::session::transaction;
+use gridkv_net::session::transaction::packed;
 
 use crate::cluster::requests::level_word;
 use crate::cluster::{ClusterEvent, ClusterView, Level};
@@ -760,7 +762,7 @@ fn counting(inner: &[u8], by: i64, ttl: Duration) -> Vec<u8> {
     let (by, ttl) = (by.to_string(), milliseconds(ttl));
     let make: [&[u8]; 6] = [b"SET", inner, b"0", b"PX", ttl.as_bytes(), b"NX"];
     let add: [&[u8]; 3] = [b"INCRBY", inner, by.as_bytes()];
-    transaction::packed(&[(spec_of(&make), &make), (spec_of(&add), &add)])
+    packed(&[(spec_of(&make), &make), (spec_of(&add), &add)])
 }
 
 /// The sum from the reply to `counting`.

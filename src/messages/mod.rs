@@ -132,12 +132,7 @@ impl CoreMessages {
     /// The message is too long.
     pub(crate) fn publish(&mut self, kind: TopicKind, channel: &[u8], body: &[u8]) -> Result<Option<usize>, String> {
         let (room, bytes) = (self.room(), channel.len() + body.len());
-        if bytes > room.message {
-            return Err(format!(
-                "ERR a message with its channel may have {} bytes; store the value under a key, and publish the key",
-                room.message
-            ));
-        }
+        self.check_size(bytes)?;
         let receivers = self.receivers(kind, channel);
         if receivers > 0 {
             let stays = || self.topics().matching(kind, channel).all(|(_, topic)| topic.counts.is_empty());
@@ -149,6 +144,17 @@ impl CoreMessages {
             self.stage(kind, channel, body);
         }
         Ok(Some(receivers))
+    }
+
+    /// Whether a message with its channel may have so many bytes.
+    pub(crate) fn check_size(&self, bytes: usize) -> Result<(), String> {
+        let most = self.room().message;
+        if bytes <= most {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR a message with its channel may have {most} bytes; store the value under a key, and publish the key"
+        ))
     }
 
     fn stage(&mut self, kind: TopicKind, name: &[u8], body: &[u8]) {

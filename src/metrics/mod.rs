@@ -143,6 +143,10 @@ pub struct CoreMetrics {
     pub sleeps: u64,
     /// Requests that panicked.
     pub panics: u64,
+    /// Commands, transactions and scripts for which this core could hold others.
+    pub holds: u64,
+    /// Transactions that ran in parts.
+    pub split_transactions: u64,
     /// Changes given to readers of the change feed.
     pub feed_changes: u64,
     /// Of these, resets.
@@ -210,6 +214,8 @@ impl CoreMetrics {
             long_turns: 0,
             sleeps: 0,
             panics: 0,
+            holds: 0,
+            split_transactions: 0,
             feed_changes: 0,
             feed_resets: 0,
             connections: 0,
@@ -634,7 +640,7 @@ macro_rules! number {
 pub(crate) use number;
 
 /// Every plain metric. The sum and the page both use this table, so they cannot differ.
-static NUMBERS: [Number<CoreMetrics>; 50] = [
+static NUMBERS: [Number<CoreMetrics>; 52] = [
     number!(Gauge "keys" "Keys that can be read.", store.keys),
     number!(Gauge "expiring_keys" "Keys with an expiry.", store.expiring),
     number!(Gauge "tombstones" "Tombstones: deletes remembered for replicas.", store.tombstones),
@@ -648,6 +654,8 @@ static NUMBERS: [Number<CoreMetrics>; 50] = [
     number!(Counter "expired_keys_total" "Entries that expired.", store.expired),
     number!(Counter "evicted_keys_total" "Entries evicted to make room.", store.evicted),
     number!(Counter "panics_total" "Requests that panicked and were answered with an error.", panics),
+    number!(Counter "holds_total" "Commands, transactions and scripts that ran over several cores.", holds),
+    number!(Counter "split_transactions_total" "Transactions that ran in parts, and so were not atomic.", split_transactions),
     number!(Counter "feed_changes_total" "Changes given to readers of the change feed.", feed_changes),
     number!(Counter "feed_resets_total" "Resets given to readers of the change feed; a copy follows each.", feed_resets),
     number!(Gauge "connections" "Client connections open.", connections),

@@ -242,6 +242,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             copy_mark: start.topology.lifecycle.copy.clone(),
             flush_lines: Seldom::default(),
             sentinel_lines: Seldom::default(),
+            split_lines: Seldom::default(),
             solo: !clustered,
             told_eviction: false,
             flushes: start.topology.flushes.clone(),

@@ -87,8 +87,10 @@ fn start(
                 work(executor, ring);
             }
         };
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
-        let thread = thread.map_err(|error| Error::os("starting a thread", error))?;
+        let thread = thread::Builder::new().name(name.to_owned());
+        #[cfg(feature = "lua")]
+        let thread = thread.stack_size(gridkv_lua::STACK_BYTES);
+        let thread = thread.spawn(run).map_err(|error| Error::os("starting a thread", error))?;
         match is_made.recv_timeout(patience * 2u32.pow(attempt)) {
             Ok(Ok(())) => return Ok(ExecutorThread { thread, pulse, work }),
             Ok(Err(error)) => return Err(error),

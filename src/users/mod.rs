@@ -220,7 +220,7 @@ impl User {
 }
 
 /// Joins the words of a selector that came as several arguments: `(+get`, `~a)`.
-fn whole_rules<'a>(rules: &[&'a [u8]]) -> Result<Vec<Cow<'a, [u8]>>, UserError> {
+pub(crate) fn whole_rules<'a>(rules: &[&'a [u8]]) -> Result<Vec<Cow<'a, [u8]>>, UserError> {
     let mut whole: Vec<Cow<'a, [u8]>> = Vec::new();
     let mut open: Option<Vec<u8>> = None;
     for &rule in rules {

@@ -27,9 +27,8 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
     ] },
-    Absence { why: "there are no scripts; DELIFEQ key value releases a lock, SET with IFEQ extends it, INCREX limits a rate, and MULTI groups commands", names: &[
-        "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro", "function", "script",
-    ] },
+    Absence { why: "there are no stored functions; send the code with EVAL or SCRIPT LOAD", names: &["fcall", "fcall_ro", "function"] },
+    Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
     Absence { why: "there are no modules", names: &[
         "module", "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
         "vadd", "vcard", "vdim", "vemb", "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange",
@@ -84,7 +83,7 @@ mod tests {
     #[test]
     fn who_calls_an_absent_command_reads_why() {
         for (line, said) in [
-            ("EVAL return 0", "ERR 'eval' is not supported: there are no scripts; DELIFEQ key value releases a lock"),
+            ("SCRIPT DEBUG yes", "ERR 'script debug' is not supported: there is no debugger"),
             ("JSON.SET k $ 1", "ERR 'json.set' is not supported: there are no modules"),
             ("nonsense k", "ERR unknown command 'nonsense', with args beginning with: 'k' "),
             ("CLIENT nonsense", "ERR unknown subcommand 'nonsense'. Try CLIENT HELP."),

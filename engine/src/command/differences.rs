@@ -30,9 +30,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("publish spublish pubsub", "Count the subscribers of the whole cluster. A sharded channel is no key, and every node serves it. See [MESSAGES](MESSAGES.md)."),
     ("subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe monitor", "Refused in a transaction. `MONITOR` shows the commands of one when they are queued."),
     ("client|tracking client|caching client|getredir client|trackinginfo", "May invalidate [more keys](MESSAGES.md#client-side-caching). `CLIENT TRACKING` is refused in a transaction."),
-    (ONE_SHARD, "All keys must be in one shard, even on a standalone node; otherwise `-CROSSSLOT`. Give them one hash tag: `{user:7}:name`, `{user:7}:mail`."),
-    ("mget mset msetex del unlink exists touch", "Take any keys, but are not one atomic step. `MSETEX` with `NX` or `XX` is, and needs one shard."),
-    ("exec watch", "Atomic if all keys are in one shard, and no command needs all shards, as `DBSIZE` does. Otherwise the commands run in order, each on its own; with `WATCH` such a transaction is refused. `-OOM` comes at `EXEC`, not when a command is queued."),
+    (ONE_SHARD, "Atomic over any keys on one node. In a cluster they must be in [one shard](TRANSACTIONS.md); otherwise `-CROSSSLOT`."),
+    ("mget mset msetex del unlink exists touch", "Outside transactions and scripts they are split by core, and so are not one atomic step. `MSETEX` with `NX` or `XX` is, like `MSETNX`."),
+    ("exec watch", "Atomic over any keys on one node, and within a shard in a cluster; [TRANSACTIONS](TRANSACTIONS.md) has the exceptions. `-OOM` comes at `EXEC`, not when a command is queued."),
+    ("eval evalsha eval_ro evalsha_ro script", "Run on Luau, with budgets for time and memory instead of `-BUSY`. [SCRIPTS](SCRIPTS.md#differences-from-rediss-lua) lists each difference from Redis's Lua; above all, `..` prints numbers in full."),
     ("auth hello client|reply", "Refused inside `MULTI`; `CLIENT REPLY` only if it would turn replies off or on."),
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
     ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),
@@ -94,7 +95,7 @@ const SHARD_BY_SHARD: &str = "blpop brpop blmpop bzpopmin bzpopmax bzmpop xread 
 const IN_A_CLUSTER: &[(&str, &str)] = &[
     ("scan keys dbsize randomkey", "Cover the whole cluster; in one that is leaderless or has `--replicas 1`, the copies on this node. `--scan-scope` [chooses](CONSISTENCY.md#scans). On a core's own port (`--core-ports`) all but `RANDOMKEY` cover that port's slots."),
     ("flushall flushdb", "Empty the whole cluster, shard by shard; after `-UNKNOWN` some keys may be left. A leaderless cluster refuses them, or with `--replicas 1` empties only the node that gets them."),
-    ("exec", "The keys are written one by one: a reader may see some before the others."),
+    ("exec", "On leaderless replicas the keys are written one by one: a reader may see some before the others."),
     ("rename renamenx", "On leaderless replicas, `-OOM` at the memory limit."),
     ("select move", "Work, unlike in Redis Cluster."),
     ("wait", "Returns at once if the connection's present consistency level writes to enough replicas. Otherwise it waits for all writes through this node, under the replicated log; a leaderless cluster returns the level's number after the timeout."),
@@ -133,7 +134,7 @@ also has `HELP`.
 {cluster}
 ## Locks and rate limits
 
-Libraries that need scripts do not work, such as redis-py's `lock()`, redlock and flask-limiter. Use these commands:
+These need no script, and also work in a leaderless cluster:
 
 | to | send |
 |---|---|
@@ -151,7 +152,7 @@ Each of these commands gets an error with the reason.
 {absent}";
 
 /// Redis's groups of commands, with their titles.
-const GROUPS: [(&str, &str); 15] = [
+const GROUPS: [(&str, &str); 16] = [
     ("string", "strings"),
     ("bitmap", "bitmaps"),
     ("hash", "hashes"),
@@ -164,6 +165,7 @@ const GROUPS: [(&str, &str); 15] = [
     ("hyperloglog", "HyperLogLog"),
     ("generic", "keys"),
     ("transactions", "transactions"),
+    ("scripting", "scripts"),
     ("connection", "connection"),
     ("server", "server"),
     ("cluster", "cluster"),

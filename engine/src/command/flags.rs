@@ -10,7 +10,7 @@ pub struct Flags(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Categories(u32);
 
-const FLAG_NAMES: [&str; 14] = [
+const FLAG_NAMES: [&str; 15] = [
     "write",
     "denyoom",
     "readonly",
@@ -71,6 +71,8 @@ impl Flags {
     pub const FAST: Flags = Flags::of("fast");
     /// Allowed before authentication.
     pub const NO_AUTH: Flags = Flags::of("no_auth");
+    /// Not allowed in a script.
+    pub const NO_SCRIPT: Flags = Flags::of("noscript");
     /// Not allowed in a transaction.
     pub const NO_MULTI: Flags = Flags::of("no_multi");
 

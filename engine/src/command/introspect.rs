@@ -251,6 +251,7 @@ fn key_specs(spec: &Spec) -> Vec<(KeySpec, &'static str)> {
     let ((first, last, step), accesses) = (places(spec), accesses(spec));
     let (one, others) = ((KeySpec::Range { first, last: 0, step }, accesses[0]), accesses[accesses.len() - 1]);
     match spec.layout {
+        KeyLayout::Script => vec![(KeySpec::Counted { count: 2, step: 1 }, others)],
         _ if spec.first_key == 0 => Vec::new(),
         KeyLayout::Fixed if accesses.len() == 1 => {
             vec![(KeySpec::Range { first, last: if last < 0 { last } else { last - first }, step }, others)]
@@ -304,6 +305,7 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
         "hexists" | "hlen" | "hstrlen" | "llen" | "scard" | "sismember" | "xlen" | "zcard" => &["RO"],
         "hsetnx" | "hsetex" | "linsert" | "lpush" | "lpushx" | "pfadd" | "rpush" | "rpushx" | "sadd" => &["RW insert"],
         "xgroup|create" | "xgroup|createconsumer" => &["RW insert"],
+        "eval" | "evalsha" => &["RW access update"],
         "pfmerge" => &["RW access insert", "RO access"],
         name if name.contains('|') => &["RO"],
         _ if spec.flags.contains(Flags::WRITE) => &["RW access update"],
@@ -345,13 +347,14 @@ fn keys(line: &[&[u8]], flags: bool, out: &mut dyn Reply) {
         found => found,
     };
     let Some(spec) = spec else { return out.error("ERR Invalid command specified") };
-    if spec.first_key == 0 {
+    let is_script = spec.layout == KeyLayout::Script;
+    if spec.first_key == 0 && !is_script {
         return out.error("ERR The command has no key arguments");
     }
     if !spec.accepts(line.len()) {
         return out.error("ERR Invalid number of arguments specified for command");
     }
-    if spec.keys(line).next().is_none() {
+    if spec.keys(line).next().is_none() && !is_script {
         return out.error("ERR Invalid arguments specified for command");
     }
     let accesses = accesses_of(spec, line);

@@ -46,6 +46,7 @@ mod parts;
 mod ranking;
 pub mod rights;
 pub mod scan;
+mod script;
 mod set;
 mod sort;
 mod sorted_set;
@@ -70,6 +71,8 @@ pub use find::lookup;
 pub use flags::{Categories, Flags};
 pub use hyperloglog::test_hyperloglog;
 pub use keys::accepts_flush;
+#[doc(hidden)]
+pub use script::{AtomicRole, script_keys};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]

@@ -4,6 +4,7 @@
 //!   Counted         ZUNION 2 a b …                 its row says (2 0 1): the count is before the first key
 //!   StoreCounted    ZUNIONSTORE target 2 a b …     (1 1 1)
 //!   Streams         XREAD … STREAMS a b id id      (1 0 1)
+//!   Script          EVAL text 2 a b …              (0 0 0): they may be none, and stay as the client named them
 //!   Sort, Radius    SORT a … STORE target          (1 1 1)
 //! ```
 //!
@@ -24,6 +25,7 @@ pub(super) enum KeyLayout {
     StoreCounted,
     Streams,
     Sort,
+    Script,
     /// With the place of the first option.
     Radius(u8),
 }
@@ -34,6 +36,7 @@ impl KeyLayout {
         match name.as_bytes() {
             b"zunionstore" | b"zinterstore" | b"zdiffstore" => KeyLayout::StoreCounted,
             b"xread" | b"xreadgroup" => KeyLayout::Streams,
+            b"eval" | b"evalsha" | b"eval_ro" | b"evalsha_ro" => KeyLayout::Script,
             b"sort" | b"sort_ro" => KeyLayout::Sort,
             b"georadius" => KeyLayout::Radius(6),
             b"georadiusbymember" => KeyLayout::Radius(5),
@@ -100,6 +103,7 @@ pub(super) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces,
             return counted(spec.name, args, spec.first_key as usize, step).map(|keys| KeyPlaces::every(step, keys));
         }
         KeyLayout::StoreCounted => return counted(spec.name, args, 3, 1).map(KeyPlaces::first_and),
+        KeyLayout::Script => return Ok(KeyPlaces::every(1, super::script_keys(args).map_err(CommandFailure::Text)?)),
         KeyLayout::Streams => return streams(spec.name, args).map(|keys| KeyPlaces::every(1, keys)),
         KeyLayout::Sort if spec.name == "sort" => sort_options(args).filter(|(word, _)| *word == "store").last(),
         KeyLayout::Radius(from) => options(args, from.into(), &[("store", 1), ("storedist", 1)]).last(),

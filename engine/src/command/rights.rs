@@ -417,7 +417,7 @@ impl RightsSelector {
         if self.all_keys {
             return Ok(());
         }
-        if spec.first_key == 0 {
+        if spec.first_key == 0 && spec.layout != super::KeyLayout::Script {
             let Some(prefix) = args.get(1).filter(|_| spec.name == "delprefix") else { return Ok(()) };
             // A pattern with a beginning admits all keys that begin so.
             let admits_all = |it: &KeyPattern| it.begin.is_some() && it.admits(prefix, first_word(prefix), WRITES);

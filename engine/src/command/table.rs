@@ -468,6 +468,19 @@ const ROWS: &[Spec] = &commands! {
     "client|caching" 3 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.0.0" "O(1)" "Says whether the keys of the next command are tracked."
     "client|getredir" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.0.0" "O(1)" "The client that gets the invalidations of this connection."
     "client|trackinginfo" 2 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "6.2.0" "O(1)" "How this connection tracks keys."
+
+    // Scripts.
+    "eval" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "Depends on the script." "Runs a Lua script."
+    "evalsha" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "Depends on the script." "Runs a Lua script that the node knows."
+    "eval_ro" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "Depends on the script." "Runs a Lua script that may only read."
+    "evalsha_ro" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "Depends on the script." "Runs a known Lua script that may only read."
+    "script" -2 "" (0 0 0) "" Session, None; "scripting" "2.6.0" "Depends on the subcommand." "Container of the commands about scripts."
+    "script|load" 3 "noscript stale" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "O(N) with N bytes" "Has this node keep a script, and answers its hash."
+    "script|exists" -3 "noscript" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "O(N) with N hashes" "Whether this node knows scripts."
+    "script|flush" -2 "noscript" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "O(N) with N scripts" "Has this node forget all scripts."
+    "script|kill" 2 "noscript allow_busy" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "O(1)" "Ends the scripts that run on other cores, and undoes their changes."
+    "script|show" 3 "noscript" (0 0 0) "scripting" Node, None; "scripting" "7.2.0" "O(N) with N bytes" "The text of a known script."
+    "script|help" 2 "loading stale" (0 0 0) "scripting" Session, None; "scripting" "5.0.0" "O(1)" "Prints this help."
 };
 
 #[cfg(test)]

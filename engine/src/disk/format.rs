@@ -10,6 +10,8 @@
 //!
 //! Rules of the setting `together` add 4; a directory that never had a key may lose them again.
 //!
+//! Joint changes add 8.
+//!
 //! The headers of the files say 1 in all of them.
 
 use std::fs;
@@ -18,7 +20,7 @@ use std::sync::PoisonError;
 
 use super::{DataDirectory, DiskError, number_in, write_whole};
 
-pub(super) const LAST_FORMAT: u64 = 8;
+pub(super) const LAST_FORMAT: u64 = 16;
 
 /// Records that format 1 lacks. The number is what they add to the format.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +28,7 @@ pub(super) enum FormatFeature {
     Notes = 1,
     Collections = 2,
     Rules = 4,
+    JointChanges = 8,
 }
 
 impl FormatFeature {
@@ -57,6 +60,10 @@ impl DataDirectory {
         let format = feature.format_of(&text, true);
         let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
         write_whole(&path, &format!("format = {format}\n{}", others.collect::<String>()))
+    }
+
+    pub(super) fn allows(&self, feature: FormatFeature) -> bool {
+        feature.is_in(&layout_of(&self.dir))
     }
 
     /// Whether a node of a cluster with the replicated log has used the directory.

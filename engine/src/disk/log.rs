@@ -15,6 +15,7 @@ use std::time::Duration;
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
 use super::format::FormatFeature;
+use super::joint::JointParts;
 use super::names::{FileKind, Name};
 use super::read::{self, NoteReader, Restored};
 use super::space::{LogSpace, is_full};
@@ -56,7 +57,8 @@ pub struct Log {
     /// The previous file, whose end may not be on disk while another thread has it. The last owner of a removed file
     /// waits until the disk has freed it, so that must not be the core.
     last: Weak<LogFile>,
-    writers: LogWriters,
+    pub(super) writers: LogWriters,
+    pub(super) joint: JointParts,
     /// How far a sync was requested.
     asked: u64,
     most_queued: u64,
@@ -129,6 +131,7 @@ impl Log {
         notes: &mut NoteReader<'_>,
     ) -> Result<(Log, Restored), DiskError> {
         let (owned, wake): (_, Wake) = (store.owned(), Arc::new(wake));
+        place.joint.add(&owned, wake.clone());
         let space = LogSpace::new(place, owned.len());
         let cores = space.cores;
         let writers = LogWriters::start(space, owned.start, &wake)
@@ -152,6 +155,7 @@ impl Log {
             file,
             last: Weak::new(),
             writers,
+            joint: JointParts::default(),
             asked: 0,
             most_queued: MOST_QUEUED,
             latest: Hlc::ZERO,
@@ -354,6 +358,7 @@ impl Log {
         let old = std::mem::replace(&mut self.file, next);
         let mut records = Vec::new();
         JournalChange::After { length: old.position }.write(&mut records);
+        self.joint.write_last(&mut records);
         self.asked = self.stats.written;
         // Sync the old file first, then the new one that follows it. A sync that is already running knows only the
         // old file, and ends before.

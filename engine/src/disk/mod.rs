@@ -44,6 +44,7 @@ mod durable;
 mod entries;
 mod format;
 mod history;
+mod joint;
 mod list;
 mod log;
 mod manifest;
@@ -99,6 +100,7 @@ use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
 use self::format::{FormatFeature, LAST_FORMAT};
 use self::history::FileHistory;
+use self::joint::JointProgress;
 use self::list::FileList;
 use self::names::{FileKind, Name, Newest};
 use self::space::DiskReserve;
@@ -221,6 +223,7 @@ pub struct DataDirectory {
     cold: ColdNumbers,
     history: FileHistory,
     reserve: DiskReserve,
+    joint: JointProgress,
     /// Whether its files are removed at the end.
     is_scratch: bool,
     /// The CPUs of the thread that opened it.
@@ -247,6 +250,7 @@ impl DataDirectory {
         place.remove_unfinished()?;
         space::trim_logs(dir);
         (place.history, place.reserve) = (FileHistory::found_in(dir), DiskReserve::found_in(dir));
+        place.cut_unfinished_joints()?;
         Ok(place)
     }
 
@@ -287,6 +291,7 @@ impl DataDirectory {
             cold,
             history: FileHistory::default(),
             reserve: DiskReserve::default(),
+            joint: JointProgress::new(shards.get()),
             is_scratch: false,
             cpus: Cpus::of_thread(),
             _lock: lock,

@@ -94,7 +94,10 @@ pub(super) fn replay(
     let (names, path) = (place.names()?, place.dir.join(backup::LIST));
     // The last logs of a backup have grown since.
     let list = fs::read_to_string(&path).unwrap_or_default();
-    let ends = listed_files(&path, &list)?;
+    let mut ends = listed_files(&path, &list)?;
+    let chains = if ends.is_empty() { place.unclosed_chains()? } else { Vec::new() };
+    let cuts: Vec<_> = place.joint_cuts(&chains)?.iter().map(|(name, end)| (name.to_string(), *end)).collect();
+    ends.extend(cuts.iter().map(|(name, end)| (name.as_str(), *end)));
     let all = 0..place.keyspace.shards.get();
     let mut reading = DiskReading::new(place, &names, all, &|_| Ok(()), ReadingEffect::Looks { ends: &ends });
     reading.files(&mut |_| Ok(()), &mut look)?;

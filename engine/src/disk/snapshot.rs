@@ -58,6 +58,8 @@ pub struct Snapshot {
     covers: u64,
     /// [`Log::written`] at its last slice of entries.
     needs: u64,
+    /// The last joint change at that time.
+    needs_joint: u64,
     /// A slice for which the queue had no room.
     waiting: Option<Slice>,
     /// The last slice that was as large as half of a usual queue. No further one is made until it is written.
@@ -127,6 +129,7 @@ impl Snapshot {
             pending: PendingCollections::default(),
             covers: 0,
             needs: 0,
+            needs_joint: 0,
             waiting: None,
             large: Weak::new(),
             census: ColdCensus::default(),
@@ -173,7 +176,7 @@ impl Snapshot {
         let (Some((shard, from)), Some(_)) = (self.at, &self.slices) else { return Ok(SnapshotStep::Wait) };
         if shard.0 == store.owned().end && self.pending.is_empty() {
             // The sync at the end covers only what the files have. It fails if the log has.
-            if log.appended() < self.needs && !log.has_failed() {
+            if (log.appended() < self.needs || !log.place.joint.require_synced(self.needs_joint)) && !log.has_failed() {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
@@ -198,7 +201,7 @@ impl Snapshot {
                 self.entries += 1;
             }),
         }
-        self.needs = log.written();
+        (self.needs, self.needs_joint) = (log.written(), log.joint.last);
         if records.is_empty() {
             return Ok(SnapshotStep::More);
         }

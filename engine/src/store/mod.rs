@@ -29,6 +29,7 @@
 //! | `awaited.rs` | which keys that blocking commands wait for have changed |
 //! | `events.rs` | which changes of keys are reported to listeners, and when |
 //! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
+//! | `attempts.rs` | which changes are kept or taken back together |
 //! | `backlog.rs`, `present.rs` | what the change feed gets: the recent changes of a solo core; copies of entries |
 //! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
 //! | `restore.rs` | how a store is restored from the changes on disk |
@@ -37,6 +38,7 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
+mod attempts;
 mod awaited;
 mod backlog;
 mod books;
@@ -92,7 +94,7 @@ pub use awaited::KeyListener;
 pub use backlog::ShardBacklog;
 pub use books::StoreStats;
 pub use collections::{
-    ChangeRehearsal, CollectionWriter, Growth, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
+    ChangeRehearsal, CollectionWriter, Growth, LentEntry, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
 };
 pub use databases::KeyCount;
 pub use events::{EventMark, TakenEvents};

@@ -110,11 +110,11 @@ impl UndoEntry {
 #[derive(Debug, Default)]
 pub(super) struct Recording {
     pub(super) role: ShardRole,
-    redo: Vec<u8>,
+    pub(super) redo: Vec<u8>,
     /// The inverse changes of `entries`, from `undo_start` on.
     undo: Vec<u8>,
     undo_start: usize,
-    entries: VecDeque<UndoEntry>,
+    pub(super) entries: VecDeque<UndoEntry>,
 }
 
 impl Recording {
@@ -170,11 +170,13 @@ pub(super) struct Recordings {
     /// The collections that readers of the feed are copying; the one that was read last is last.
     pub(super) copied: Vec<super::collections::CopiedCollection>,
     /// By shard; empty until a shard gets a role.
-    shards: Vec<Recording>,
+    pub(super) shards: Vec<Recording>,
     /// How many shards have a role, and one more each for a backlog and for events.
     pub(super) logged: usize,
     /// Shards whose `redo` may have changes.
-    changed: Vec<ShardId>,
+    pub(super) changed: Vec<ShardId>,
+    /// The innermost is last.
+    pub(super) attempts: Vec<super::attempts::Attempt>,
     pub(super) backlog: Option<Box<SoloBacklog>>,
     pub(super) backlog_limit: usize,
     /// Collections as they were before uncommitted changes.
@@ -195,7 +197,7 @@ impl Store {
     }
 
     #[inline]
-    fn recording_mut(&mut self, shard: ShardId) -> Option<&mut Recording> {
+    pub(super) fn recording_mut(&mut self, shard: ShardId) -> Option<&mut Recording> {
         self.recordings.shards.get_mut(usize::from(shard.0 - self.config.owned.start))
     }
 
@@ -395,12 +397,19 @@ impl Store {
     /// # Errors
     /// [`StoreError::Backend`]: the shard is in no state that it ever had.
     pub fn roll_back(&mut self, shard: ShardId, index: u64) -> Result<(), StoreError> {
+        self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
+        let Some(Recording { entries, .. }) = self.recording(shard) else { return Ok(()) };
+        self.roll_back_to(shard, entries.len() - entries.iter().rev().take_while(|it| it.index > index).count(), 0)
+    }
+
+    /// Takes back all but so many changes of a shard. So many bytes of its untaken changes stay.
+    pub(super) fn roll_back_to(&mut self, shard: ShardId, entries: usize, redo: usize) -> Result<(), StoreError> {
         let Some(recording) = self.recording_mut(shard) else { return Ok(()) };
         // Its place stays `Unlogged` meanwhile, so nothing is recorded.
         let mut recording = std::mem::take(recording);
         let events = self.events.take();
         let (mut result, mut undone, mut bytes) = (Ok(()), 0, 0);
-        for (entry, inverse) in recording.inverses().take_while(|(entry, _)| entry.index > index) {
+        for (entry, inverse) in recording.inverses().take(recording.entries.len() - entries) {
             match entry.frozen().map(|place| self.recordings.frozen.remove(place)).zip(CollectionChange::of(&inverse)) {
                 Some((frozen, inverse)) => self.undo_from(frozen, entry.hash, inverse),
                 None => result = result.and(self.undo(shard, entry, inverse)),
@@ -410,10 +419,10 @@ impl Store {
         recording.entries.truncate(recording.entries.len() - undone);
         recording.undo.truncate(recording.undo.len() - bytes);
         recording.compact();
-        empty(&mut recording.redo);
+        recording.redo.truncate(redo);
+        recording.redo.shrink_to(KEPT_BYTES);
         *self.recording_mut(shard).expect("taken above") = recording;
         self.events = events;
-        self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
         result
     }
 

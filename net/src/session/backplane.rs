@@ -7,10 +7,12 @@ use std::sync::Arc;
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
-use gridkv_engine::together::TogetherRules;
 use gridkv_engine::store::EventMark;
+use gridkv_engine::together::TogetherRules;
 
-use super::{AccessRefusal, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits, SessionUser};
+use super::{
+    AccessRefusal, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits, SessionUser,
+};
 use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
 use crate::request::Request;
@@ -54,6 +56,17 @@ pub trait Backplane {
     fn orders_writes(&self) -> bool {
         false
     }
+    /// Whether work is atomic over any keys, because no other node has data. A core then takes keys of several shards
+    /// in one request, and [`Backplane::node`] those of several cores.
+    fn holds_cores(&self) -> bool {
+        false
+    }
+    /// Whether a transaction without WATCH should run in parts rather than hold cores or be refused.
+    fn is_loose(&self) -> bool {
+        true
+    }
+    /// Notes that a transaction runs in parts.
+    fn count_split_transaction(&mut self) {}
     /// Whether a command for all cores is passed to [`Backplane::node`] at present.
     fn runs_as_task(&self, _client: &Client, _spec: &Spec) -> bool {
         false
@@ -168,7 +181,8 @@ pub trait Backplane {
     fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
         self.send(to, hash, slot, 0, Request::Get(key));
     }
-    /// Starts a command of [`Route::Node`]. Pass its reply to [`Session::answer`].
+    /// Starts a command of [`Route::Node`]. Pass its reply to [`Session::answer`]. The one argument of an EXEC is a
+    /// [`transaction`].
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
     /// Whether [`Backplane::block`] is provided. Otherwise blocking commands answer at once.
     fn can_block(&self) -> bool {

@@ -1,24 +1,21 @@
 //! MULTI, EXEC and WATCH.
 //!
-//! A transaction whose keys, including watched ones, are in one shard runs on the shard's owner without
-//! interruption. One that spans several shards runs its commands in order, one by one. That is enough for client
-//! libraries that wrap their pipelines in MULTI. With watched keys it is refused, because the client then needs
-//! atomicity.
+//! Not here: where a transaction runs, and whether as a whole (`exec_plan`).
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{Route, Spec};
+use gridkv_engine::command::{self, Route, Spec};
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use super::claims::Touch;
 use super::databases::numbered;
+use super::exec_plan::{self, ExecPlan, ExecRunner};
 use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
 use super::replies::Loudness;
 use super::transaction::{self, Packer, Watched, WatchedState};
 use super::{
-    Backplane, Blame, CROSS_SLOT, Client, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel,
-    touch_of,
+    Backplane, Blame, Client, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel, touch_of,
 };
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
@@ -30,13 +27,6 @@ const MAX_ANSWERED: usize = 16 << 20;
 /// Most keys that a connection may watch. Each new key is compared with all others, so that none is watched twice.
 const MAX_WATCHED: usize = 4096;
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
-
-/// Where the keys of a transaction are.
-enum TransactionPlace {
-    /// In one shard; `None` if there are no keys.
-    One(Option<KeyHash>),
-    Several,
-}
 
 /// What the session's own commands in a transaction can change. They run before it is known whether EXEC is aborted.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,6 +64,19 @@ pub(super) fn has_run(answer: &[u8]) -> bool {
 /// Bytes that copies of these arguments take.
 fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
     args.iter().map(|arg| arg.as_ref().len() + PER_ARGUMENT).sum()
+}
+
+/// The arguments of a queued command. Nothing blocks in a transaction: it gets the number of replicas at once.
+fn without_waiting(step: &Queued) -> Vec<&[u8]> {
+    let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
+    if step.spec.name == "wait" && parse_i64(args[1]).is_some() {
+        args[1] = b"0";
+    } else if step.spec.name == "waitaof"
+        && matches!((parse_i64(args[1]), parse_i64(args[2])), (Some(0 | 1), Some(0..)))
+    {
+        args[1..3].fill(b"0");
+    }
+    args
 }
 
 impl Session {
@@ -146,14 +149,17 @@ impl Session {
     }
 
     /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
-    fn need_of_queue(&self, queue: &[Queued], owner: CoreId, back: &mut impl Backplane) -> MemoryNeed {
+    fn need_of_queue(&self, queue: &[Queued], owner: Option<CoreId>, back: &mut impl Backplane) -> MemoryNeed {
         let (mut need, mut args) = (MemoryNeed::default(), Vec::new());
         for step in queue {
             args.clear();
             args.extend(step.args.iter().map(Vec::as_slice));
-            need = need.and(match step.spec.route {
-                Route::Session => memory::of_own(step.spec, &args),
-                _ => back.need_of(owner, KeyHash::MIN, &Request::Command(step.spec, &args, None)),
+            need = need.and(match (step.spec.route, owner) {
+                (Route::Session, _) => memory::of_own(step.spec, &args),
+                (Route::Node, _) => back.need_of_node(step.spec, &args),
+                // A task asks for the others while they run.
+                (_, None) => MemoryNeed::default(),
+                (_, Some(owner)) => back.need_of(owner, KeyHash::MIN, &Request::Command(step.spec, &args, None)),
             });
         }
         need
@@ -246,79 +252,18 @@ impl Session {
             self.refuse(&transaction::discarded(why), loudness, back, out);
             return CommandOutcome::Done;
         }
-        let wide = multi.queue.iter().find(|step| matches!(step.spec.route, Route::Every(_) | Route::Node));
-        let watching = !self.watched.is_empty();
-        let protocol = self.client.protocol;
-        match (self.place(&multi.queue, back), wide) {
-            (TransactionPlace::Several, _) if watching => {
+        match exec_plan::plan(&multi.queue, &self.watched, back) {
+            ExecPlan::Refuse(text) => {
                 self.end_multi();
-                self.refuse(CROSS_SLOT, loudness, back, out);
-            }
-            (TransactionPlace::One(_), Some(step)) if watching => {
-                let name = step.spec.name;
-                self.end_multi();
-                let text = format!("ERR '{name}' works on all shards; a transaction with WATCH works within one");
                 self.refuse(&text, loudness, back, out);
             }
-            (TransactionPlace::One(hash), None) => {
-                let owner = hash.map_or(back.here(), |hash| back.owner(hash));
-                // Without a key it touches no data.
-                let own = hash.is_none() || back.runs(owner);
-                let keys: Vec<KeyHash> =
-                    if back.may_overtake() { self.keys(&multi.queue, back).collect() } else { Vec::new() };
-                let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
-                let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
-                if self.are_claimed(keys.iter().copied(), touch) || !own && !back.has_room(owner) {
-                    return CommandOutcome::Later;
+            ExecPlan::Whole(runner) => return self.exec_whole(runner, loudness, back, out),
+            ExecPlan::InParts { has_keys } => {
+                if has_keys {
+                    back.count_split_transaction();
                 }
-                let need = self.need_of_queue(&multi.queue, owner, back);
-                if need.bytes > FREE_BYTES {
-                    match back.reserve(need, self.is_ahead(out)) {
-                        MemoryVerdict::Granted => {}
-                        MemoryVerdict::Later => return CommandOutcome::Later,
-                        MemoryVerdict::Refused(why) => {
-                            self.end_multi();
-                            self.refuse(&transaction::discarded(&why), loudness, back, out);
-                            return CommandOutcome::Done;
-                        }
-                    }
-                }
-                let watched = std::mem::take(&mut self.watched);
-                let queue = self.end_multi().expect("seen above").queue;
-                let has_own = queue.iter().any(|step| step.spec.route == Route::Session);
-                let before = has_own.then(|| ClientChoices::of(&self.client));
-                let Some(packed) = self.pack(&watched, queue, back) else {
-                    if let Some(before) = before {
-                        before.restore(&mut self.client, back);
-                    }
-                    let text = "EXECABORT the replies of this transaction's own commands are too large; run them apart";
-                    self.refuse(text, loudness, back, out);
-                    return CommandOutcome::Done;
-                };
-                let own = own && !hash.is_some_and(|hash| back.waits(hash, &Request::Exec(&packed, protocol)));
-                if own {
-                    let ran = self.reply(loudness, out, |out| {
-                        let at = out.len();
-                        back.exec(&packed, protocol, out);
-                        has_run(&out[at..])
-                    });
-                    if let Some(before) = before.filter(|_| !ran) {
-                        before.restore(&mut self.client, back);
-                    }
-                } else {
-                    let slot = self.replies.wait(protocol, loudness);
-                    if let Some(before) = before.filter(|before| *before != ClientChoices::of(&self.client)) {
-                        // Later commands depend on whether this EXEC is aborted.
-                        (self.before_exec, self.barrier) = (Some(Box::new(before)), Some(slot));
-                    }
-                    self.claim(slot, keys, touch, back);
-                    let hash = hash.unwrap_or(KeyHash::MIN);
-                    back.send(owner, hash, slot, 0, Request::Exec(&packed, protocol));
-                }
-            }
-            _ => {
                 let Multi { queue, bytes, .. } = self.end_multi().expect("seen above");
-                let len = queue.len();
+                let (len, protocol) = (queue.len(), self.client.protocol);
                 self.running_bytes = bytes;
                 self.reply(loudness, out, |out| Writer::new(protocol, out).array(len));
                 self.running = queue.into();
@@ -327,25 +272,83 @@ impl Session {
         CommandOutcome::Done
     }
 
-    /// The keys of a transaction, including watched ones.
-    fn keys(&self, queue: &[Queued], back: &impl Backplane) -> impl Iterator<Item = KeyHash> {
-        let keyspace = back.keyspace();
-        let keys = queue.iter().flat_map(|step| step.spec.keys(&step.args).map(|at| step.args[at].as_slice()));
-        keys.map(move |key| keyspace.locate(key)).chain(self.watched.iter().map(|key| key.hash))
-    }
-
-    fn place(&self, queue: &[Queued], back: &impl Backplane) -> TransactionPlace {
-        let keyspace = back.keyspace();
-        let mut first: Option<(KeyHash, ShardId)> = None;
-        for hash in self.keys(queue, back) {
-            let shard = keyspace.shard(hash);
-            match first {
-                None => first = Some((hash, shard)),
-                Some((_, known)) if known != shard => return TransactionPlace::Several,
-                Some(_) => {}
+    /// Passes the transaction on in one piece.
+    fn exec_whole(
+        &mut self,
+        runner: ExecRunner,
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        let (multi, protocol) = (self.multi.as_ref().expect("it is planned"), self.client.protocol);
+        let (is_task, hash) = match runner {
+            ExecRunner::Owner(hash) => (false, hash),
+            ExecRunner::Task => (true, None),
+        };
+        let owner = hash.map_or(back.here(), |hash| back.owner(hash));
+        // Without a key it touches no data.
+        let own = hash.is_none() || back.runs(owner);
+        let mut keys = Vec::new();
+        if back.may_overtake() && !is_task {
+            keys.extend(exec_plan::keys(&multi.queue, &self.watched).map(|key| back.keyspace().locate(key)));
+        }
+        let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
+        let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
+        if self.are_claimed(keys.iter().copied(), touch)
+            || !own && !back.has_room(owner)
+            || is_task && self.is_waiting()
+        {
+            return CommandOutcome::Later;
+        }
+        let (need, queued_bytes) = (self.need_of_queue(&multi.queue, (!is_task).then_some(owner), back), multi.bytes);
+        if need.bytes > FREE_BYTES {
+            match back.reserve(need, self.is_ahead(out)) {
+                MemoryVerdict::Granted => {}
+                MemoryVerdict::Later => return CommandOutcome::Later,
+                MemoryVerdict::Refused(why) => {
+                    self.end_multi();
+                    self.refuse(&transaction::discarded(&why), loudness, back, out);
+                    return CommandOutcome::Done;
+                }
             }
         }
-        TransactionPlace::One(first.map(|(hash, _)| hash))
+        let watched = std::mem::take(&mut self.watched);
+        let queue = self.end_multi().expect("seen above").queue;
+        let has_own = queue.iter().any(|step| step.spec.route == Route::Session);
+        let before = has_own.then(|| ClientChoices::of(&self.client));
+        let Some(packed) = self.pack(&watched, queue, back) else {
+            if let Some(before) = before {
+                before.restore(&mut self.client, back);
+            }
+            let text = "EXECABORT the replies of this transaction's own commands are too large; run them apart";
+            self.refuse(text, loudness, back, out);
+            return CommandOutcome::Done;
+        };
+        if own && !is_task && !hash.is_some_and(|hash| back.waits(hash, &Request::Exec(&packed, protocol))) {
+            let ran = self.reply(loudness, out, |out| {
+                let at = out.len();
+                back.exec(&packed, protocol, out);
+                has_run(&out[at..])
+            });
+            if let Some(before) = before.filter(|_| !ran) {
+                before.restore(&mut self.client, back);
+            }
+            return CommandOutcome::Done;
+        }
+        let slot = self.replies.wait(protocol, loudness);
+        if let Some(before) = before.filter(|before| *before != ClientChoices::of(&self.client)) {
+            // Later commands depend on whether this EXEC is aborted.
+            (self.before_exec, self.barrier) = (Some(Box::new(before)), Some(slot));
+        }
+        if is_task {
+            self.promise(queued_bytes + need.bytes);
+            self.barrier = Some(slot);
+            back.node(slot, &self.client, command::lookup(b"exec").expect("it is in the table"), &[b"exec", &packed]);
+        } else {
+            self.claim(slot, keys, touch, back);
+            back.send(owner, hash.unwrap_or(KeyHash::MIN), slot, 0, Request::Exec(&packed, protocol));
+        }
+        CommandOutcome::Done
     }
 
     /// Runs the session's own commands now, and packs the others for the shard's owner. `None` if the replies are
@@ -369,6 +372,8 @@ impl Session {
                     return None;
                 }
                 packer.raw(&reply);
+            } else if step.spec.first_key == 0 {
+                packer.command_in(self.client.database, step.spec, &without_waiting(&step));
             } else {
                 packer.command(step.spec, &step.args);
             }
@@ -379,15 +384,7 @@ impl Session {
     /// Runs the next command of an EXEC whose commands run one by one.
     pub(super) fn run_queued(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
         let Some(step) = self.running.pop_front() else { return CommandOutcome::Done };
-        let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
-        if step.spec.name == "wait" && parse_i64(args[1]).is_some() {
-            // Nothing blocks in a transaction: it gets the number of replicas at once.
-            args[1] = b"0";
-        } else if step.spec.name == "waitaof"
-            && matches!((parse_i64(args[1]), parse_i64(args[2])), (Some(0 | 1), Some(0..)))
-        {
-            args[1..3].fill(b"0");
-        }
+        let args = without_waiting(&step);
         let loudness = if self.is_silent() { Loudness::Quiet } else { Loudness::Heard };
         self.blame = Blame::Refused(step.spec.id);
         let done = match self.forbids_queued(&step, back) {

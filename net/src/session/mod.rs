@@ -35,6 +35,7 @@ mod claims;
 mod commands;
 mod databases;
 mod exec;
+mod exec_plan;
 mod listening;
 mod lookahead;
 mod memory;
@@ -66,8 +67,8 @@ use crate::resp::{
 };
 
 pub use backplane::Backplane;
-pub use databases::{InnerArguments, inner_arguments};
 pub use blocking::PausedCommands;
+pub use databases::{InnerArguments, inner_arguments};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
@@ -534,7 +535,8 @@ impl Session {
         let (mut at, mut fetched_to) = (0, 0);
         (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
-        let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary) & !back.is_monitored();
+        let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
+            & !back.is_monitored();
         loop {
             if self.closing {
                 break;
@@ -1039,9 +1041,6 @@ const LOADING: &str = "LOADING GridKV is copying the data of its primary";
 const INCOMPLETE: &str = "LOADING the copy of the primary's data is incomplete (INFO replication says why): REPLICAOF \
                           host port copies again, REPLICAOF NO ONE empties this node";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-/// Redis Cluster's text, with advice.
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; \
-     give them a common hash tag, as in {user:7}:name and {user:7}:mail, to keep them in one shard";
 
 /// Whether a name of three letters is `name` (lower case), in any case.
 #[inline]

@@ -42,7 +42,11 @@ impl Session {
                 let keyspace = back.keyspace();
                 let mut keys = spec.keys(args).map(|at| (keyspace.locate(args[at]), args[at]));
                 let (first, key) = keys.next().expect("a command without its keys was refused");
-                if let Some((_, other)) = keys.find(|(hash, _)| keyspace.shard(*hash) != keyspace.shard(first)) {
+                if back.holds_cores() {
+                    if keys.any(|(hash, _)| back.owner(hash) != back.owner(first)) {
+                        return self.in_task(spec, args, loudness, back, out);
+                    }
+                } else if let Some((_, other)) = keys.find(|(hash, _)| keyspace.shard(*hash) != keyspace.shard(first)) {
                     self.refuse(&apart(key, other), loudness, back, out);
                     return CommandOutcome::Done;
                 }
@@ -52,27 +56,37 @@ impl Session {
             Route::Every(merge) if !back.runs_as_task(&self.client, spec) => {
                 self.every(spec, args, merge, loudness, back, out)
             }
-            Route::Every(_) | Route::Node => {
-                if self.replies.open() > 0 {
-                    return CommandOutcome::Later;
-                }
-                if matches!(spec.name, "publish" | "spublish") {
-                    return self.publish(spec, args, loudness, back, out);
-                }
-                let need = back.need_of_node(spec, args);
-                if let Some(step) = self.lacks(need, loudness, back, out) {
-                    return step;
-                }
-                let slot = self.replies.wait(self.client.protocol, loudness);
-                self.promise(need.bytes);
-                self.barrier = Some(slot);
-                back.node(slot, &self.client, spec, args);
-                CommandOutcome::Done
+            Route::Node if matches!(spec.name, "publish" | "spublish") && !self.is_waiting() => {
+                self.publish(spec, args, loudness, back, out)
             }
+            Route::Every(_) | Route::Node => self.in_task(spec, args, loudness, back, out),
         }
     }
 
-    /// Handles a command whose keys are all in one shard.
+    /// Leaves a command to a task of the node, between the commands before and behind it.
+    fn in_task(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        loudness: Loudness,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> CommandOutcome {
+        if self.replies.open() > 0 {
+            return CommandOutcome::Later;
+        }
+        let need = back.need_of_node(spec, args);
+        if let Some(step) = self.lacks(need, loudness, back, out) {
+            return step;
+        }
+        let slot = self.replies.wait(self.client.protocol, loudness);
+        self.promise(need.bytes);
+        self.barrier = Some(slot);
+        back.node(slot, &self.client, spec, args);
+        CommandOutcome::Done
+    }
+
+    /// Handles a command whose keys are all on one core.
     pub(super) fn one(
         &mut self,
         spec: &'static Spec,

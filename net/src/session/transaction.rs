@@ -10,6 +10,7 @@
 //! Reading checks every length, and reserves no memory for announced numbers.
 
 use gridkv_engine::command::{self, CommandId, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::{Hlc, Version};
 
@@ -51,7 +52,7 @@ impl WatchedState {
     }
 
     /// Reads [`WatchedState::to_bytes`], [`version_bytes`], or the empty reply for an absent key.
-    pub(super) fn from_bytes(bytes: &[u8]) -> WatchedState {
+    pub fn from_bytes(bytes: &[u8]) -> WatchedState {
         match (bytes.get(..10).and_then(version_of), bytes.get(10)) {
             (None, _) | (_, Some(0)) => WatchedState::Absent,
             (Some(at), Some(2)) => WatchedState::AbsentAt { index: at.hlc.0, losses: at.node },
@@ -62,10 +63,13 @@ impl WatchedState {
 
 /// A watched key.
 #[derive(Clone, Debug)]
-pub(super) struct Watched {
-    pub(super) key: Vec<u8>,
-    pub(super) hash: KeyHash,
-    pub(super) state: WatchedState,
+pub struct Watched {
+    /// Its inner key.
+    pub key: Vec<u8>,
+    /// The hash of that.
+    pub hash: KeyHash,
+    /// What it was at its WATCH.
+    pub state: WatchedState,
 }
 
 /// A version as bytes, for a reply.
@@ -89,12 +93,13 @@ pub fn discarded(why: &str) -> String {
 
 /// Writes a transaction.
 #[derive(Debug)]
-pub(super) struct Packer {
+pub struct Packer {
     bytes: Vec<u8>,
 }
 
 impl Packer {
-    pub(super) fn new(watched: &[Watched], steps: usize) -> Packer {
+    /// Begins one that will have so many steps.
+    pub fn new(watched: &[Watched], steps: usize) -> Packer {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&(watched.len() as u16).to_le_bytes());
         for key in watched {
@@ -106,7 +111,16 @@ impl Packer {
         Packer { bytes }
     }
 
-    pub(super) fn command(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
+    /// As [`Packer::command`]. One that has no inner keys gets the number of its database as a last argument.
+    pub fn command_in(&mut self, database: Database, spec: &Spec, args: &[&[u8]]) {
+        match spec.first_key {
+            0 => self.command(spec, &[args, &[&[database.index() as u8]]].concat()),
+            _ => self.command(spec, args),
+        }
+    }
+
+    /// Adds a command.
+    pub fn command(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
         self.bytes.extend_from_slice(&spec.id.0.to_le_bytes());
         self.bytes.extend_from_slice(&(args.len() as u32).to_le_bytes());
         for arg in args {
@@ -114,12 +128,14 @@ impl Packer {
         }
     }
 
-    pub(super) fn raw(&mut self, reply: &[u8]) {
+    /// Adds a reply.
+    pub fn raw(&mut self, reply: &[u8]) {
         self.bytes.extend_from_slice(&RAW.to_le_bytes());
         push(&mut self.bytes, reply);
     }
 
-    pub(super) fn into_bytes(self) -> Vec<u8> {
+    /// The transaction.
+    pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 }

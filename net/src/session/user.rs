@@ -186,10 +186,12 @@ impl Session {
             return None;
         }
         let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
-        let database = step.spec.keys(&args).next().map_or(self.client.database, |at| Database::of(args[at]).0);
+        // Those of a script are no inner keys.
+        let inner_keys = step.spec.keys(&args).filter(|_| step.spec.first_key != 0);
+        let database = inner_keys.clone().next().map_or(self.client.database, |at| Database::of(args[at]).0);
         let moved_to = (step.spec.name == "move").then(|| Database::of(args[2]).0.index().to_string());
         // Rules are about the keys and databases that the client named.
-        step.spec.keys(&args).for_each(|at| args[at] = Database::of(args[at]).1);
+        inner_keys.for_each(|at| args[at] = Database::of(args[at]).1);
         if let Some(number) = &moved_to {
             args[2] = number.as_bytes();
         }

@@ -223,6 +223,7 @@ impl ClusterPart {
             store: &mut state.store,
             metrics: &mut state.metrics,
             settings: &state.settings,
+            messages: &state.messages,
             shards: &mut self.shards,
             out: &mut self.out,
             replies: &mut self.replies,

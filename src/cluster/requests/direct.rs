@@ -68,6 +68,8 @@ pub(crate) enum ShardOrder<'a> {
     Clear,
     /// Has its primary run these bytes.
     Write(&'a [u8]),
+    /// Has its primary run [`crate::data::atomic::AtomicWork`].
+    Work(&'a [u8]),
     /// Reads a part of its keys: [`crate::data::scan`].
     Scan(&'a [u8]),
     /// Deletes one inner key, under leaderless replication only. The reply is one byte: whether it existed.
@@ -140,7 +142,7 @@ pub(super) struct RequestEnding<'a> {
     pub(super) since: Duration,
     pub(super) metrics: &'a mut CoreMetrics,
     pub(super) budget: &'a Arc<ClientBudget>,
-    settings: &'a Settings,
+    pub(super) settings: &'a Settings,
     replies: &'a mut RequestReplies,
     here: CoreId,
     keyspace: Keyspace,
@@ -368,6 +370,7 @@ impl DirectRequests {
             ShardOrder::Clear => (RequestKind::Clear, &[]),
             ShardOrder::Barrier { syncs } => (if syncs { RequestKind::Sync } else { RequestKind::Barrier }, &[]),
             ShardOrder::Write(bytes) => (RequestKind::Conditional, &[&[encoding::ORDER], bytes]),
+            ShardOrder::Work(bytes) => (RequestKind::Conditional, &[&[encoding::WORK], bytes]),
             ShardOrder::Scan(bytes) => (RequestKind::Read, &[&[encoding::SCAN], bytes]),
             ShardOrder::Delete(_) => return,
             ShardOrder::Feed(bytes) => (RequestKind::Read, &[&[encoding::FEED], bytes]),
@@ -433,12 +436,12 @@ fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result
 impl DirectRequests {
     /// Lets the log do its work. `started` is the start of [`RequestContext::since`].
     pub(crate) fn turn(&mut self, lent: &mut RequestContext<'_>, started: Instant) {
-        let RequestContext { now, since, store, metrics, settings, shards, out, replies, room } = lent;
+        let RequestContext { now, since, store, metrics, settings, messages, shards, out, replies, room } = lent;
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
         let Some(log) = shards.log_mut() else { return };
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending = RequestEnding { since: *since, metrics, budget, settings, replies, here, keyspace, reads: (0, 0) };
-        let mut runner = LogRunner { requests: self, ending, map, is_quarantined, started };
+        let mut runner = LogRunner { requests: self, ending, messages, map, is_quarantined, started };
         log.turn(*now, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

@@ -31,6 +31,7 @@ const TRANSACTION: u8 = 7;
 pub(super) const ORDER: u8 = 8;
 pub(super) const SCAN: u8 = 9;
 pub(super) const FEED: u8 = 10;
+pub(super) const WORK: u8 = 12;
 const OF_CLIENT: u8 = 1 << 6;
 const OF_FOLLOWED: u8 = 1 << 7;
 
@@ -40,7 +41,7 @@ const OK: &[u8] = b"+OK\r\n";
 
 /// Arguments that are read without an allocation.
 const FEW_ARGS: usize = 8;
-const MALFORMED: &str = "ERR another node has sent a malformed request";
+pub(super) const MALFORMED: &str = "ERR another node has sent a malformed request";
 
 /// The bytes of a request that come before the payload of its frame.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +118,7 @@ pub(super) enum LoggedRequest<'a> {
     /// With whether it is a client's, whose memory and work are limited.
     Keyed(Request<'a>, bool),
     Order(&'a [u8]),
+    Work(&'a [u8]),
     Scan(&'a [u8]),
     Feed(&'a [u8]),
 }
@@ -134,6 +136,7 @@ pub(super) fn with_request<T>(bytes: &[u8], then: impl FnOnce(Result<LoggedReque
         SET => read_set(rest, 0),
         EXPIRING_SET => rest.split_first_chunk().and_then(|(at, rest)| read_set(rest, u64::from_le_bytes(*at))),
         TRANSACTION => Some(Request::Exec(rest, Protocol::from_flag(flag))),
+        WORK => return then(Ok(LoggedRequest::Work(rest))),
         ORDER => return then(Ok(LoggedRequest::Order(rest))),
         SCAN => return then(Ok(LoggedRequest::Scan(rest))),
         FEED => return then(Ok(LoggedRequest::Feed(rest))),

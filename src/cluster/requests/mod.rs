@@ -56,6 +56,7 @@ pub(crate) use replies::{EndedRequests, RequestReplies};
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
 use crate::data::room::{self, ReplyRoom};
+use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
 use direct::DirectRequests;
 use scratch::ScratchRequests;
@@ -69,7 +70,7 @@ const MAX_BYTES: usize = 128 << 20;
 const MAX_BATCHED: usize = 1024;
 /// Longest command that is sent to another node, and longest answer from there.
 pub(crate) const MAX_MESSAGE: usize = MAX_REPLICATED_VALUE + (128 << 10);
-const LONG_COMMAND: &str =
+pub(crate) const LONG_COMMAND: &str =
     "ERR the command is too long: another node of the cluster may run it, and takes at most 64 MiB; nothing was done";
 const LONG_ANSWER: &str = "ERR the reply is too long: another node of the cluster may run the command, and sends at most 64 MiB; nothing was done";
 
@@ -107,6 +108,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) metrics: &'a mut CoreMetrics,
     pub(crate) settings: &'a Settings,
+    pub(crate) messages: &'a CoreMessages,
     pub(crate) shards: &'a mut Replication,
     pub(crate) out: &'a mut Outbox,
     pub(crate) replies: &'a mut RequestReplies,

@@ -5,6 +5,7 @@
 //!
 //! Not here: its beginning and its end, on the node of its client (`direct`).
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -24,6 +25,7 @@ use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE};
+use crate::data::atomic::{self, AtomicWork, KeySpan, WorkPart, WorkReach};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room::{self, TransactionRoom};
@@ -31,6 +33,8 @@ use crate::data::run::Runner;
 use crate::data::terms::ReplyTerms;
 use crate::data::transaction::ShardPast;
 use crate::data::{feed, flush, scan};
+use crate::error::PANIC_REPLY;
+use crate::messages::CoreMessages;
 
 const TOO_LARGE: &str = "ERR the reply or the changes of this command are too large to be sent to other nodes; \
                          nothing was done: send it in parts";
@@ -41,6 +45,7 @@ const WRITING_READ: &str = "ERR another node has sent a write as a read";
 pub(super) struct LogRunner<'a> {
     pub(super) requests: &'a mut DirectRequests,
     pub(super) ending: RequestEnding<'a>,
+    pub(super) messages: &'a CoreMessages,
     pub(super) map: Arc<Map>,
     /// Whether this node's clock is wrong.
     pub(super) is_quarantined: bool,
@@ -63,7 +68,12 @@ impl RequestRunner for LogRunner<'_> {
         encoding::with_request(run.request, |request| {
             let ran = match request {
                 Ok(LoggedRequest::Keyed(request, is_client)) => self.run_keyed(&mut run, request, is_client, reply),
-                Ok(LoggedRequest::Order(_)) if run.kind == RequestKind::Read => Err(WRITING_READ.to_owned()),
+                Ok(LoggedRequest::Order(_) | LoggedRequest::Work(_)) if run.kind == RequestKind::Read => {
+                    Err(WRITING_READ.to_owned())
+                }
+                Ok(LoggedRequest::Work(bytes)) => {
+                    self.run_work(&mut run, bytes).map(|result| push_value(reply, &result))
+                }
                 Ok(LoggedRequest::Order(bytes)) => {
                     flush::run_order(run.store, run.shard, bytes, run.wall).map(|next| push_value(reply, &next))
                 }
@@ -166,14 +176,27 @@ impl LogRunner<'_> {
         Ok(())
     }
 
+    /// Runs a script, or a transaction with scripts or messages. Returns the bytes of its result.
+    fn run_work(&mut self, run: &mut RequestRun<'_>, work: &[u8]) -> Result<Vec<u8>, String> {
+        if self.is_quarantined {
+            return Err(wrong_clock(run.shard));
+        }
+        let work = AtomicWork::read(work).ok_or(encoding::MALFORMED)?;
+        let past = ShardPast { history: run.history, losses: self.map.placement(run.shard).losses, is_read: false };
+        let runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
+        let own = WorkPart::new(runner, work.is_limited.then_some(self.ending.budget));
+        let reach =
+            WorkReach::new(own, KeySpan::Shard(run.shard, past), self.ending.settings.for_work(), self.messages);
+        let result = catch_unwind(AssertUnwindSafe(|| atomic::run(&work, reach)));
+        self.ending.metrics.panics += u64::from(result.is_err());
+        self.ending.since = self.started.elapsed();
+        atomic::write_result(result.map_err(|_| PANIC_REPLY)?)
+    }
+
     /// The memory for the reply to a command or a transaction, if it may run here.
     fn admit(&self, run: &mut RequestRun<'_>, request: &Request<'_>, is_client: bool) -> Result<MemoryNeed, String> {
         if self.is_quarantined && sets_expiry(request) {
-            return Err(format!(
-                "CLOCK the clock of the primary of shard {} is too far from those of the others, so it sets no expiry; \
-                 nothing was written: try again, and correct its clock (NTP)",
-                run.shard.0
-            ));
+            return Err(wrong_clock(run.shard));
         }
         let need = room::need_of(run.store, run.wall, KeyHash::MIN, request);
         if need.bytes > MAX_MESSAGE {
@@ -186,6 +209,13 @@ impl LogRunner<'_> {
         }
         Ok(need)
     }
+}
+
+fn wrong_clock(ShardId(shard): ShardId) -> String {
+    format!(
+        "CLOCK the clock of the primary of shard {shard} is too far from those of the others, so it sets no expiry; \
+         nothing was written: try again, and correct its clock (NTP)"
+    )
 }
 
 /// Appends the whole reply to an order.

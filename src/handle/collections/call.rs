@@ -15,9 +15,29 @@ use crate::{CommandReply, Error, GridKv};
 
 /// A call of a handle: a future for any runtime that borrows nothing.
 #[must_use = "a call runs when it is awaited, or by `wait`"]
-pub struct CollectionCall<T>(pub(super) Boxed<Result<T, Error>>);
+pub struct CollectionCall<T>(CallStage<T>);
+
+/// Makes the result of a call from the reply to its command.
+pub(in crate::handle) type ReplyReader<T> = Box<dyn FnOnce(CommandReply) -> Result<T, Error> + Send>;
+type CommandWords = Result<Vec<Vec<u8>>, Error>;
+
+enum CallStage<T> {
+    /// One command, which a transaction can still take.
+    Unsent(GridKv, CommandWords, ReplyReader<T>),
+    Sent(Boxed<Result<CommandReply, Error>>, ReplyReader<T>),
+    Other(Boxed<Result<T, Error>>),
+    Ended,
+}
 
 impl<T> CollectionCall<T> {
+    pub(in crate::handle) fn of(work: impl Future<Output = Result<T, Error>> + Send + 'static) -> CollectionCall<T> {
+        CollectionCall(CallStage::Other(Box::pin(work)))
+    }
+
+    pub(in crate::handle) fn into_command(self) -> Option<(CommandWords, ReplyReader<T>)> {
+        if let CallStage::Unsent(_, words, read) = self.0 { Some((words, read)) } else { None }
+    }
+
     /// Runs the call, for threads that may block.
     ///
     /// # Errors
@@ -32,7 +52,24 @@ impl<T> Future for CollectionCall<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.poll(cx)
+        if let CallStage::Other(work) = &mut self.0 {
+            return work.poll(cx);
+        }
+        let (mut reply, read) = match std::mem::replace(&mut self.0, CallStage::Ended) {
+            CallStage::Unsent(db, words, read) => (async move { db.command_of(words?).await }.boxed(), read),
+            CallStage::Sent(reply, read) => (reply, read),
+            CallStage::Other(_) | CallStage::Ended => panic!("a call is polled after its end"),
+        };
+        match reply.poll(cx) {
+            Poll::Ready(Err(Error::Reply(text))) if text.starts_with("CROSSSLOT ") => {
+                Poll::Ready(Err(Error::CrossShard))
+            }
+            Poll::Ready(reply) => Poll::Ready(reply.and_then(read)),
+            Poll::Pending => {
+                self.0 = CallStage::Sent(reply, read);
+                Poll::Pending
+            }
+        }
     }
 }
 
@@ -91,12 +128,8 @@ impl CallWords {
         read: impl FnOnce(&[u8], CommandReply) -> Result<T, Error> + Send + 'static,
     ) -> CollectionCall<T> {
         let (key, words) = (self.key, self.words.into_iter().collect::<Result<Vec<_>, _>>());
-        CollectionCall(Box::pin(async move {
-            match key.db.command_of(words?).await {
-                Err(Error::Reply(text)) if text.starts_with("CROSSSLOT ") => Err(Error::CrossShard),
-                reply => read(&key.name, reply?),
-            }
-        }))
+        let CollectionKey { db, name } = key;
+        CollectionCall(CallStage::Unsent(db, words, Box::new(move |reply| read(&name, reply))))
     }
 
     pub(super) fn count(self) -> CollectionCall<u64> {
@@ -111,7 +144,7 @@ impl CallWords {
     ) -> CollectionCall<u64> {
         let before = self.words.len();
         let call = items.into_iter().fold(self, add);
-        if call.words.len() > before { call.count() } else { CollectionCall(Box::pin(async { Ok(0) })) }
+        if call.words.len() > before { call.count() } else { CollectionCall::of(async { Ok(0) }) }
     }
 
     pub(super) fn flag(self) -> CollectionCall<bool> {

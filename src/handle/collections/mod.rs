@@ -38,6 +38,7 @@ use crate::{Blocking, GridKv};
 use call::CollectionKey;
 
 pub use call::CollectionCall;
+pub(super) use call::ReplyReader;
 pub use codec::{Decode, Encode, Json, Raw};
 pub use pages::ElementPages;
 pub use stream::{GroupHandle, StreamEntry, StreamId};

@@ -105,7 +105,7 @@ impl<T: Send + 'static> IntoFuture for ElementPages<T> {
     type IntoFuture = CollectionCall<Vec<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        CollectionCall(Box::pin(self.0.try_collect()))
+        CollectionCall::of(self.0.try_collect())
     }
 }
 

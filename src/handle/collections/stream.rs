@@ -69,7 +69,7 @@ impl<C: Decode> StreamHandle<C> {
         timeout: Duration,
     ) -> CollectionCall<Vec<StreamEntry<C::Value>>> {
         if most == 0 {
-            return CollectionCall(Box::pin(async { Ok(Vec::new()) }));
+            return CollectionCall::of(async { Ok(Vec::new()) });
         }
         let call = call.arg("COUNT").text(most.min(PAGE)).arg("BLOCK").arg(milliseconds(timeout));
         call.arg("STREAMS").arg(self.key()).text(after).read(|key, reply| match parts(&reply) {
@@ -94,12 +94,12 @@ impl<C: Decode> GroupHandle<C> {
     /// Creates the group, and the stream if needed. It delivers the entries after this ID. Returns whether it is new.
     pub fn create(&self, after: StreamId) -> CollectionCall<bool> {
         let call = self.administer("CREATE").text(after).arg("MKSTREAM").done();
-        CollectionCall(Box::pin(async {
+        CollectionCall::of(async {
             match call.await {
                 Err(Error::Reply(text)) if text.starts_with("BUSYGROUP ") => Ok(false),
                 done => done.map(|()| true),
             }
-        }))
+        })
     }
 
     /// Deletes the group. Returns whether it existed.

@@ -98,8 +98,8 @@ fn move_between_cores(core: &CoreRc, call: Arc<BlockedCall>, number: usize) {
         let (_counted, CallTerms { client, protocol, level, .. }) = (counted, call.terms);
         let (client, database) = (client.unwrap_or(0), Database::of(&call.command.keys()[0]).0);
         let caller = Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None };
-        let args = call.command.words.iter().map(|word| word.to_vec()).collect();
-        let moved = commands::answer(core.clone(), caller, call.command.spec, args);
+        let args: Vec<&[u8]> = call.command.words.iter().map(|word| &**word).collect();
+        let moved = commands::atomic::command(&core, &caller, call.command.spec, &args);
         let reply = match AssertUnwindSafe(moved).catch_unwind().await {
             Ok(bytes) => AttemptReply::new(bytes, core.state.borrow().mesh.budget()),
             Err(_) => AttemptReply::error(PANIC_REPLY),

@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from redis.exceptions import ClusterCrossSlotError, ResponseError
+from redis.exceptions import ResponseError
 
 
 def test_expiry_in_all_forms(r):
@@ -103,18 +103,11 @@ def test_copy_within_a_shard(r):
     assert r.copy("{t}absent", "{t}x") is False
 
 
-@pytest.mark.gridkv
-def test_rename_over_shards_is_refused_with_a_hint(r):
+def test_rename_takes_any_keys(r):
     r.set("k0", "v")
-    refused = 0
     for n in range(1, 20):
-        try:
-            r.renamenx("k0", f"k{n}")
-            r.renamenx(f"k{n}", "k0")
-        except ClusterCrossSlotError as error:  # redis-py's name for -CROSSSLOT; it takes the code off the text
-            assert "{" in str(error), "the hint speaks of hash tags"
-            refused += 1
-    assert refused > 10
+        assert r.renamenx("k0", f"k{n}")
+        assert r.renamenx(f"k{n}", "k0")
     assert r.get("k0") == b"v"
 
 

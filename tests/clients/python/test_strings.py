@@ -4,7 +4,7 @@ import random
 import time
 
 import pytest
-from redis.exceptions import ClusterCrossSlotError, ResponseError
+from redis.exceptions import ResponseError
 
 
 def test_set_and_get(r):
@@ -93,11 +93,10 @@ def test_msetnx_within_a_shard(r):
     assert r.get("{t}b") == b"2"
 
 
-@pytest.mark.gridkv
-def test_atomic_commands_over_several_shards_are_refused(r):
-    with pytest.raises(ClusterCrossSlotError):  # redis-py's name for -CROSSSLOT
-        r.execute_command("MSETNX", *[word for n in range(64) for word in (f"k{n}", "v")])
-    assert r.dbsize() == 0
+def test_msetnx_takes_any_keys(r):
+    r.set("k63", "old")
+    assert r.msetnx({f"k{n}": "v" for n in range(64)}) is False
+    assert r.dbsize() == 1
 
 
 def test_ranges(r):

@@ -10,6 +10,7 @@
 
 mod apply;
 mod expiry;
+mod lent;
 mod mirrored;
 mod pending;
 mod pieces;
@@ -33,6 +34,7 @@ use crate::journal::JournalChange;
 use crate::record::Meta;
 
 pub(super) use expiry::FieldDeadlines;
+pub use lent::LentEntry;
 pub use mirrored::MirroredChange;
 pub use pending::PendingCollections;
 pub(super) use pieces::CopiedCollection;

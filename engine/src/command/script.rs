@@ -1,0 +1,56 @@
+//! What a command is to a transaction or a script, and the arguments of the commands that call a script.
+//!
+//! Not here: the interpreter (the crate `gridkv-lua`), and running such work (the crate `gridkv`).
+
+use std::ops::Range;
+
+use super::number::parse_i64;
+use super::{KeyLayout, Route, Spec};
+
+/// How a command takes part in atomic work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum AtomicRole {
+    /// The session answers it.
+    Session,
+    /// It runs beside its keys.
+    Keyed,
+    /// It reads or changes all shards.
+    AllShards,
+    /// It calls a script.
+    Script,
+    /// It touches no key and changes no setting, so it can run when the rest is safe.
+    Deferred,
+    /// It is an order to the node, which no core can wait for.
+    Apart,
+}
+
+#[doc(hidden)]
+impl Spec {
+    pub fn atomic_role(&self) -> AtomicRole {
+        match (self.route, self.name) {
+            (Route::Session, _) => AtomicRole::Session,
+            (Route::Key | Route::Shard | Route::Split(_), _) => AtomicRole::Keyed,
+            _ if self.layout == KeyLayout::Script => AtomicRole::Script,
+            (Route::Every(_), _) | (_, "flushdb" | "scan" | "randomkey") => AtomicRole::AllShards,
+            (_, "publish" | "spublish" | "time" | "info" | "role" | "lastsave" | "wait" | "waitaof")
+            | (_, "config|get" | "client|list" | "client|info" | "script|exists") => AtomicRole::Deferred,
+            (_, name) if name.starts_with("pubsub|") => AtomicRole::Deferred,
+            _ => AtomicRole::Apart,
+        }
+    }
+}
+
+/// The places of the declared keys in `EVAL` and its like. The script's arguments follow them.
+///
+/// # Errors
+/// Redis's error text.
+#[doc(hidden)]
+pub fn script_keys<A: AsRef<[u8]>>(args: &[A]) -> Result<Range<usize>, &'static str> {
+    let count = args.get(2).and_then(|count| parse_i64(count.as_ref()));
+    match usize::try_from(count.ok_or("ERR value is not an integer or out of range")?) {
+        Ok(count) if count <= args.len() - 3 => Ok(3..3 + count),
+        Ok(_) => Err("ERR Number of keys can't be greater than number of args"),
+        Err(_) => Err("ERR Number of keys can't be negative"),
+    }
+}

@@ -1,0 +1,227 @@
+//! The commands that a script calls: whether each may run, and in which database.
+//!
+//! Messages leave when the script's changes are safe. A lack of memory or disk after its first write undoes the script:
+//! Redis never refuses such a command, so no script expects to end there.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::command::rights::RightsDenial;
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Spec};
+use gridkv_engine::database::Database;
+use gridkv_engine::reply::Reply;
+use gridkv_lua::{ScriptAbort, ScriptFlags, ScriptHost};
+use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::session::inner_arguments;
+
+use super::script::why_stop;
+use super::work::{DeferredCommand, owned};
+use super::{AtomicWork, KeySpan, WorkHalt, WorkReach};
+use crate::messages::topics::TopicKind;
+
+const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+/// What a message takes besides its channel and its text.
+const PER_MESSAGE: usize = 256;
+/// Lines of the log for one run, and the bytes of each.
+const MOST_LINES: usize = 100;
+const LONGEST_LINE: usize = 1024;
+
+/// Why a script is undone.
+pub(super) enum ScriptStop {
+    /// This is its reply.
+    Refused(String),
+    /// So is the whole work.
+    Halted(WorkHalt),
+}
+
+impl From<String> for ScriptStop {
+    fn from(text: String) -> ScriptStop {
+        ScriptStop::Refused(text)
+    }
+}
+
+impl From<WorkHalt> for ScriptStop {
+    fn from(halt: WorkHalt) -> ScriptStop {
+        ScriptStop::Halted(halt)
+    }
+}
+
+pub(super) struct ScriptCalls<'r, 'a, 'h> {
+    work: &'r AtomicWork,
+    reach: &'r mut WorkReach<'a, 'h>,
+    database: Database,
+    only_reads: bool,
+    has_written: bool,
+    lines: usize,
+    most_message_bytes: usize,
+    pub(super) messages: Vec<DeferredCommand>,
+    pub(super) message_bytes: usize,
+    pub(super) stop: Option<ScriptStop>,
+}
+
+impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
+    /// For a script with these flags, which that command calls. Fails if they forbid it to begin.
+    pub(super) fn new(
+        work: &'r AtomicWork,
+        reach: &'r mut WorkReach<'a, 'h>,
+        database: Database,
+        (spec, flags): (&Spec, ScriptFlags),
+        most_message_bytes: usize,
+    ) -> Result<Self, String> {
+        let is_call_read_only = spec.name.ends_with("_ro");
+        if flags.no_cluster && matches!(reach.span, KeySpan::Nothing | KeySpan::Shard(..)) {
+            return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
+        }
+        if flags.has_shebang && !flags.no_writes {
+            match &reach.own.full {
+                _ if is_call_read_only => {
+                    return Err("ERR Can not execute a script with write flag using *_ro command.".into());
+                }
+                _ if work.is_read_only => return Err(READ_ONLY.into()),
+                Some(why) if !flags.allow_oom => return Err(why.to_string()),
+                _ => {}
+            }
+        }
+        let only_reads = is_call_read_only || flags.no_writes;
+        let (has_written, lines, messages, message_bytes, stop) = Default::default();
+        Ok(ScriptCalls {
+            work,
+            reach,
+            database,
+            only_reads,
+            has_written,
+            lines,
+            most_message_bytes,
+            messages,
+            message_bytes,
+            stop,
+        })
+    }
+
+    fn denial(&self, spec: &Spec, args: &[&[u8]]) -> Option<String> {
+        let user = self.work.user.as_ref()?;
+        let why = match user.rights.check_in(self.database, spec, args).err()? {
+            RightsDenial::Command => {
+                &format!("User {} has no permissions to run the '{}' command", user.name, spec.name)
+            }
+            RightsDenial::Key(_) if spec.first_key == 0 => "No permissions to access a channel",
+            RightsDenial::Key(_) => "No permissions to access a key",
+        };
+        Some(format!("ERR ACL failure in script: {why}"))
+    }
+
+    /// The command, or the error that the script gets.
+    fn admit(&self, args: &[&[u8]]) -> Result<&'static Spec, String> {
+        let spec = command::resolve(args).map_err(|refusal| match refusal.command() {
+            Some(_) => "ERR Wrong number of args calling Redis command from script",
+            None => "ERR Unknown Redis command called from script",
+        })?;
+        let writes = spec.flags.contains(Flags::WRITE);
+        let refusal = match () {
+            () if spec.flags.contains(Flags::NO_SCRIPT) => NOT_ALLOWED,
+            () if self.only_reads && (writes || spec.name.ends_with("publish")) => {
+                "ERR Write commands are not allowed from read-only scripts."
+            }
+            () if writes && self.work.is_read_only => READ_ONLY,
+            () if writes && spec.first_key == 0 => "ERR a script cannot call this command, which cannot be undone",
+            () => {
+                let keyless = CommandRefusal::keyless(spec, args).map(|refusal| refusal.to_string());
+                return keyless.or_else(|| self.denial(spec, args)).map_or(Ok(spec), Err);
+            }
+        };
+        Err(refusal.into())
+    }
+
+    fn run(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), ScriptStop> {
+        let start = reply.len();
+        match spec.atomic_role() {
+            AtomicRole::Keyed => match inner_arguments(spec, args, self.database, &self.reach.settings.together) {
+                Ok(inner) if spec.keys(&inner).any(|at| inner[at].len() > self.reach.settings.max_key) => {
+                    Writer::new(protocol, reply)
+                        .error(&format!("ERR key is longer than {} bytes", self.reach.settings.max_key));
+                }
+                Ok(inner) => {
+                    self.reach.command(spec, &inner.iter().map(AsRef::as_ref).collect::<Vec<_>>(), protocol, reply)?
+                }
+                Err(text) => Writer::new(protocol, reply).error(text),
+            },
+            AtomicRole::AllShards => self.reach.on_all_shards((spec, args, self.database), protocol, reply)?,
+            _ => self.without_keys(spec, args, &mut Writer::new(protocol, reply))?,
+        }
+        match &reply[start..] {
+            [b'-', text @ ..] if self.has_written && (text.starts_with(b"OOM ") || text.starts_with(b"MISCONF ")) => {
+                return Err(String::from_utf8_lossy(text.trim_ascii_end()).into_owned().into());
+            }
+            [b'-', ..] => {}
+            _ => self.has_written |= spec.flags.contains(Flags::WRITE),
+        }
+        why_stop().map_or(Ok(()), |why| Err(why.to_owned().into()))
+    }
+
+    fn without_keys(&mut self, spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {
+        match (spec.name, args) {
+            ("ping", [_]) => out.simple("PONG"),
+            ("ping" | "echo", [_, text]) => out.bulk(text),
+            ("select", [_, number]) => match parse_i64(number).and_then(Database::new) {
+                Some(database) => {
+                    self.database = database;
+                    out.ok();
+                }
+                None => out.error("ERR DB index is out of range"),
+            },
+            ("time", _) => {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                out.array(2);
+                out.bulk(now.as_secs().to_string().as_bytes());
+                out.bulk(now.subsec_micros().to_string().as_bytes());
+            }
+            ("publish" | "spublish", [_, channel, text]) => {
+                self.reach.messages.check_size(channel.len() + text.len())?;
+                self.message_bytes += PER_MESSAGE + channel.len() + text.len();
+                if self.message_bytes > self.most_message_bytes {
+                    return Err(
+                        "OOM the messages of a script must fit into the memory of scripts; nothing was done".into()
+                    );
+                }
+                self.messages.push(DeferredCommand { at: None, spec, args: owned(args) });
+                out.integer(self.reach.messages.receivers(TopicKind::of_command(spec.name), channel) as i64);
+            }
+            _ => out.error(NOT_ALLOWED),
+        }
+        Ok(())
+    }
+}
+
+impl ScriptHost for ScriptCalls<'_, '_, '_> {
+    fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        match self.admit(args) {
+            Ok(spec) => self.stop = self.run(spec, args, protocol, reply).err(),
+            Err(text) => Writer::new(protocol, reply).error(&text),
+        }
+        if self.stop.is_some() { Err(ScriptAbort) } else { Ok(()) }
+    }
+
+    fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, String> {
+        let spec = command::resolve(args).map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
+        Ok(self.denial(spec, args).is_none())
+    }
+
+    fn log(&mut self, level: u8, text: &[u8]) {
+        self.lines += 1;
+        let text = String::from_utf8_lossy(&text[..text.len().min(LONGEST_LINE)]);
+        match level {
+            _ if self.lines > MOST_LINES => {}
+            0 | 1 => tracing::debug!(?text, "a script has called redis.log"),
+            2 => tracing::info!(?text, "a script has called redis.log"),
+            _ => tracing::warn!(?text, "a script has called redis.log"),
+        }
+    }
+}

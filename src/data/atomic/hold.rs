@@ -1,0 +1,168 @@
+//! Holds: one core has siblings stop between two turns, and run only its jobs until it releases them.
+//!
+//! A sibling is held when it is first needed, and all are released together, so the work is one step for everybody
+//! else. Only the core with the node's one permit may hold, so no two wait for each other.
+//!
+//! Not here: the permit (`commands/atomic.rs`), and joint changes on disk ([`crate::data::keep`]).
+
+use std::any::Any;
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::time::{Duration, Instant};
+
+use futures_channel::oneshot;
+use gridkv_engine::Millis;
+
+use super::{WorkHalt, WorkPart};
+use crate::data::CoreState;
+use crate::data::keep::JointMoment;
+use crate::data::owners::Owners;
+use crate::data::run::Runner;
+
+/// How long a core looks for the next message before it sleeps.
+const SPIN: Duration = Duration::from_micros(50);
+pub(crate) const CORE_LOST: &str =
+    "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
+
+type JobResult = Box<dyn Any + Send>;
+type HeldJob = Box<dyn FnOnce(&mut WorkPart<'_>) -> Option<JobResult> + Send>;
+
+enum HoldOrder {
+    Run(HeldJob),
+    /// The sender is told when the log has what the work has read and written.
+    Release(Option<JointMoment>, Option<oneshot::Sender<()>>),
+}
+
+/// The end of a hold that a sibling gets.
+pub(crate) struct HoldRequest {
+    orders: Receiver<HoldOrder>,
+    results: Sender<JobResult>,
+    now: Millis,
+    is_limited: bool,
+}
+
+impl HoldRequest {
+    /// Runs jobs until the hold ends.
+    pub(crate) fn serve(self, state: &mut CoreState) {
+        let budget = self.is_limited.then(|| state.mesh.budget().clone());
+        let mut part = WorkPart::new(Runner { now: self.now, ..state.runner() }, budget.as_ref());
+        let (joint, logged) = loop {
+            match receive(&self.orders) {
+                Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
+                Some(HoldOrder::Release(joint, logged)) => break (joint, logged),
+                None => return,
+            }
+        };
+        drop(part);
+        state.keep_joint(joint);
+        logged.into_iter().for_each(|logged| state.logging.push(logged));
+    }
+}
+
+fn receive<T>(from: &Receiver<T>) -> Option<T> {
+    let began = Instant::now();
+    loop {
+        match from.try_recv() {
+            Err(TryRecvError::Empty) if began.elapsed() < SPIN => std::hint::spin_loop(),
+            Err(TryRecvError::Empty) => return from.recv().ok(),
+            other => return other.ok(),
+        }
+    }
+}
+
+/// The siblings that one core holds. Dropping it releases them, and undoes their open attempts.
+pub(crate) struct HeldCores<'a> {
+    pub(super) owners: &'a Owners,
+    pub(super) here: usize,
+    /// Gives a request to a sibling.
+    summon: &'a dyn Fn(usize, HoldRequest),
+    now: Millis,
+    is_limited: bool,
+    links: Vec<Option<(Sender<HoldOrder>, Receiver<JobResult>)>>,
+    /// Attempts that each held core has begun: whether each is a script's.
+    attempts: Vec<bool>,
+    /// The first core that may have changed a key, and whether another one may have, too.
+    writers: (Option<usize>, bool),
+}
+
+impl<'a> HeldCores<'a> {
+    pub(crate) fn new(
+        (owners, here): (&'a Owners, usize),
+        summon: &'a dyn Fn(usize, HoldRequest),
+        now: Millis,
+        is_limited: bool,
+    ) -> HeldCores<'a> {
+        let links = (0..owners.cores()).map(|_| None).collect();
+        HeldCores { owners, here, summon, now, is_limited, links, attempts: Vec::new(), writers: (None, false) }
+    }
+
+    /// A sibling that is gone gives no result.
+    fn send(&mut self, core: usize, job: HeldJob) {
+        let (orders, _) = self.links[core].get_or_insert_with(|| {
+            let ((tell, orders), (results, hear)) = (channel(), channel());
+            for &is_script in &self.attempts {
+                let _ = tell.send(HoldOrder::Run(without_result(move |part| part.begin_attempt(is_script))));
+            }
+            (self.summon)(core, HoldRequest { orders, results, now: self.now, is_limited: self.is_limited });
+            (tell, hear)
+        });
+        let _ = orders.send(HoldOrder::Run(job));
+    }
+
+    /// Has a sibling begin a job. Take its [result](HeldCores::result) before that of the next one.
+    pub(super) fn begin<T: Send + 'static>(
+        &mut self,
+        core: usize,
+        job: impl FnOnce(&mut WorkPart<'_>) -> T + Send + 'static,
+    ) {
+        self.send(core, Box::new(|part| Some(Box::new(job(part)))));
+    }
+
+    pub(super) fn result<T: 'static>(&self, core: usize) -> Result<T, WorkHalt> {
+        let result = self.links[core].as_ref().and_then(|(_, results)| receive(results)?.downcast().ok());
+        result.map(|result| *result).ok_or_else(|| WorkHalt::Error(CORE_LOST.into()))
+    }
+
+    fn tell_all(&self, job: impl FnOnce(&mut WorkPart<'_>) + Copy + Send + 'static) {
+        self.links.iter().flatten().for_each(|(orders, _)| _ = orders.send(HoldOrder::Run(without_result(job))));
+    }
+
+    pub(super) fn begin_attempt(&mut self, is_script: bool) {
+        self.attempts.push(is_script);
+        self.tell_all(move |part| part.begin_attempt(is_script));
+    }
+
+    pub(super) fn end_attempt(&mut self, is_kept: bool) {
+        self.attempts.pop();
+        self.tell_all(move |part| part.end_attempt(is_kept));
+    }
+
+    pub(super) fn note_write(&mut self, core: usize) {
+        self.writers.1 |= *self.writers.0.get_or_insert(core) != core;
+    }
+
+    /// Ends the hold. Returns what must be awaited, besides this core's own log, before a reply leaves.
+    pub(crate) fn release(mut self, state: &mut CoreState) -> Vec<oneshot::Receiver<()>> {
+        let (is_kept, here) = (state.kept.is_some(), self.here);
+        let mut joint = None;
+        if is_kept && self.writers.1 {
+            // Each log gets the number, or none does. A core that is lost has ended, and its node is stopping.
+            let mut siblings = (0..self.links.len()).filter(|core| *core != here);
+            siblings.clone().for_each(|core| self.begin(core, |_| ()));
+            joint = siblings.all(|core| self.result::<()>(core).is_ok()).then(JointMoment::now);
+        }
+        state.keep_joint(joint);
+        let release = |(orders, _): (Sender<HoldOrder>, _)| {
+            let (tell, told) = is_kept.then(oneshot::channel).unzip();
+            let _ = orders.send(HoldOrder::Release(joint, tell));
+            told
+        };
+        self.links.into_iter().flatten().filter_map(release).collect()
+    }
+}
+
+fn without_result(job: impl FnOnce(&mut WorkPart<'_>) + Send + 'static) -> HeldJob {
+    Box::new(|part| {
+        job(part);
+        None
+    })
+}

@@ -1,0 +1,39 @@
+//! Atomic work that is more than one request to one core: scripts, and transactions or commands over several cores.
+//!
+//! ```text
+//!   work ──▶ steps ──▶ reach ──▶ part: this core's store
+//!              │         ▲  └──▶ hold ──▶ part: a sibling's, which does nothing else until the work ends
+//!              └▶ script ┘
+//! ```
+//!
+//! Work runs within a [`KeySpan`]. If a script names a key beyond it, all is undone, and the [`WorkHalt`] says where to try
+//! again. So nobody sees the first try.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `work` | what is asked and answered, also as bytes for a primary |
+//! | `steps` | whether work begins, and which of its commands travel together |
+//! | `reach` | which store runs a command |
+//! | `across` | commands whose keys are on several cores, and those for all shards |
+//! | `part`, `hold` | what one core does for the work; how a sibling is held and asked |
+//! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
+//! | `sources` | which scripts a node remembers |
+//!
+//! Not here: choosing the span, and waiting (`commands/atomic.rs`). The reasons: `docs/decisions/0036-holds.md`.
+
+mod across;
+#[cfg(feature = "lua")]
+mod calls;
+pub(crate) mod hold;
+mod part;
+mod reach;
+#[cfg_attr(not(feature = "lua"), path = "no_script.rs")]
+pub(crate) mod script;
+pub(crate) mod sources;
+mod steps;
+mod work;
+
+pub(crate) use part::WorkPart;
+pub(crate) use reach::{KeySpan, WorkReach};
+pub(crate) use steps::run;
+pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, WorkStep, read_result, write_result};

@@ -1,0 +1,28 @@
+//! Takes the place of `script.rs` without the feature `lua`: each script is refused.
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::database::Database;
+
+use super::reach::WorkSettings;
+use super::sources::{ScriptName, ScriptSource};
+use super::{AtomicWork, WorkHalt, WorkReach, WorkResult};
+
+const NO_LUA: &str = "ERR this node, or the primary of the keys, has no scripts: build the application that embeds it \
+    with the feature `lua` of the crate gridkv";
+
+pub(crate) fn name_of(_: &[u8]) -> Result<ScriptName, &'static str> {
+    Err(NO_LUA)
+}
+
+pub(crate) fn check(_: &ScriptSource, _: &WorkSettings) -> Result<(), String> {
+    Err(NO_LUA.into())
+}
+
+pub(super) fn run(
+    _: &AtomicWork,
+    _: &mut WorkReach<'_, '_>,
+    _: (&'static Spec, &[&[u8]], Database),
+    _: &mut WorkResult,
+) -> Result<(), WorkHalt> {
+    Err(WorkHalt::Error(NO_LUA.into()))
+}

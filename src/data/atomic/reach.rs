@@ -1,0 +1,180 @@
+//! The keys that atomic work may use, and the way to the stores that have them.
+
+use std::time::{Duration, Instant};
+
+use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::together::{self, TogetherRules};
+use gridkv_net::resp::Protocol;
+
+use super::hold::HeldCores;
+use super::work::{fields, joined};
+use super::{WorkHalt, WorkPart};
+use crate::config::settings::Settings;
+use crate::data::transaction::ShardPast;
+use crate::messages::CoreMessages;
+
+/// Which keys work may use.
+pub(crate) enum KeySpan<'a, 'h> {
+    /// None: in a cluster its shard is not known yet.
+    Nothing,
+    /// Those of one shard, on its primary.
+    Shard(ShardId, ShardPast<'a>),
+    /// Those of this core.
+    Core,
+    /// All.
+    Node(&'a mut HeldCores<'h>),
+}
+
+/// The settings that work follows.
+#[cfg_attr(not(feature = "lua"), expect(dead_code))]
+pub(crate) struct WorkSettings {
+    pub(super) together: TogetherRules,
+    pub(super) time: Duration,
+    pub(super) max_key: usize,
+    pub(super) memory_for_clients: usize,
+}
+
+impl Settings {
+    pub(crate) fn for_work(&self) -> WorkSettings {
+        WorkSettings {
+            together: self.together.clone(),
+            time: Some(self.config.script_time_limit).filter(|it| !it.is_zero()).unwrap_or(Duration::from_secs(60)),
+            max_key: self.config.limits.max_key,
+            memory_for_clients: self.config.limits.maxmemory_clients,
+        }
+    }
+}
+
+#[cfg_attr(not(feature = "lua"), expect(dead_code))]
+pub(crate) struct WorkReach<'a, 'h> {
+    pub(super) own: WorkPart<'a>,
+    pub(super) span: KeySpan<'a, 'h>,
+    pub(super) settings: WorkSettings,
+    pub(super) messages: &'a CoreMessages,
+    pub(super) began: Instant,
+    /// What its scripts have taken.
+    pub(super) script_time: Duration,
+    /// The first key in the shard, for the error about one beyond.
+    first_key: Option<Vec<u8>>,
+}
+
+impl<'a, 'h> WorkReach<'a, 'h> {
+    pub(crate) fn new(
+        own: WorkPart<'a>,
+        span: KeySpan<'a, 'h>,
+        settings: WorkSettings,
+        messages: &'a CoreMessages,
+    ) -> WorkReach<'a, 'h> {
+        WorkReach { own, span, settings, messages, began: Instant::now(), script_time: Duration::ZERO, first_key: None }
+    }
+
+    /// The number of cores. Without holds this one is the only one.
+    pub(super) fn cores(&self) -> usize {
+        if let KeySpan::Node(held) = &self.span { held.owners.cores() } else { 1 }
+    }
+
+    pub(super) fn here(&self) -> usize {
+        if let KeySpan::Node(held) = &self.span { held.here } else { 0 }
+    }
+
+    /// The core of an inner key.
+    pub(super) fn owner(&mut self, key: &[u8]) -> Result<usize, WorkHalt> {
+        let store = &self.own.runner.store;
+        match (&self.span, store.locate(key)) {
+            (KeySpan::Node(held), hash) => Ok(held.owners.owner_of(hash).index()),
+            (KeySpan::Core, hash) if store.owns(hash) => Ok(0),
+            (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
+            (KeySpan::Shard(shard, _), hash) => {
+                let first = self.first_key.get_or_insert_with(|| key.to_vec());
+                if store.keyspace().shard(hash) == *shard {
+                    Ok(0)
+                } else {
+                    Err(WorkHalt::Error(together::apart(first, key)))
+                }
+            }
+        }
+    }
+
+    /// The core of all keys of a command; `None` if there are several.
+    pub(super) fn sole_owner(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Option<usize>, WorkHalt> {
+        let (mut first, mut is_sole) = (None, true);
+        for at in spec.keys(args) {
+            let owner = self.owner(args[at])?;
+            is_sole &= *first.get_or_insert(owner) == owner;
+        }
+        Ok(first.filter(|_| is_sole))
+    }
+
+    /// Runs a job on several cores at once, each with its own input. The results are in the order of the inputs.
+    pub(super) fn on_each<I: Send + 'static, T: Send + 'static>(
+        &mut self,
+        inputs: impl IntoIterator<Item = (usize, I)>,
+        job: impl Fn(&mut WorkPart<'_>, I) -> T + Copy + Send + 'static,
+    ) -> Result<Vec<T>, WorkHalt> {
+        let KeySpan::Node(held) = &mut self.span else {
+            return Ok(inputs.into_iter().map(|(_, input)| job(&mut self.own, input)).collect());
+        };
+        let (mut cores, mut own) = (Vec::new(), None);
+        for (core, input) in inputs {
+            cores.push(core);
+            if core == held.here { own = Some(input) } else { held.begin(core, move |part| job(part, input)) }
+        }
+        let mut own = own.map(|input| job(&mut self.own, input));
+        cores.into_iter().map(|core| own.take_if(|_| core == held.here).map_or_else(|| held.result(core), Ok)).collect()
+    }
+
+    pub(super) fn note_use(&mut self, core: usize, spec: &Spec) {
+        if let KeySpan::Node(held) = &mut self.span
+            && spec.flags.contains(Flags::WRITE)
+        {
+            held.note_write(core);
+        }
+    }
+
+    /// Runs a command with inner keys, and appends its reply.
+    pub(super) fn command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WorkHalt> {
+        let Some(core) = self.sole_owner(spec, args)? else { return self.across(spec, args, protocol, out) };
+        self.note_use(core, spec);
+        if core == self.here() {
+            self.own.command(spec, args, protocol, out);
+            return Ok(());
+        }
+        let run = move |part: &mut WorkPart<'_>, args: Vec<u8>| part.reply_to(spec, &args, protocol).0;
+        out.append(&mut self.on_each([(core, joined(args))], run)?[0]);
+        Ok(())
+    }
+
+    /// Runs `work` so that it changes nothing if it fails.
+    pub(super) fn attempt<T, E>(
+        &mut self,
+        is_script: bool,
+        work: impl FnOnce(&mut Self) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.own.begin_attempt(is_script);
+        if let KeySpan::Node(held) = &mut self.span {
+            held.begin_attempt(is_script);
+        }
+        let result = work(self);
+        if let KeySpan::Node(held) = &mut self.span {
+            held.end_attempt(result.is_ok());
+        }
+        self.own.end_attempt(result.is_ok());
+        result
+    }
+}
+
+impl WorkPart<'_> {
+    /// [`WorkPart::command`] with [`joined`] arguments.
+    pub(super) fn reply_to(&mut self, spec: &'static Spec, args: &[u8], protocol: Protocol) -> (Vec<u8>, i64) {
+        let mut reply = Vec::new();
+        let aux = self.command(spec, &fields(args).expect("the holder has joined them"), protocol, &mut reply);
+        (reply, aux)
+    }
+}

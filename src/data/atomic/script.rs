@@ -1,0 +1,178 @@
+//! The interpreter of a core, which is made at first use, and the budgets of a script.
+//!
+//! A script's own error keeps its earlier writes, as in Redis. One that is ended for its time or its memory, or by
+//! `SCRIPT KILL`, is undone.
+//!
+//! Not here: what it may call (`calls`), and Lua (the crate `gridkv-lua`).
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use gridkv_engine::command::{Spec, script_keys};
+use gridkv_engine::database::Database;
+use gridkv_lua::{Interpreter, Invocation, ScriptEnd, ScriptFlags, ScriptHash};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
+use gridkv_net::resp::Protocol;
+use rustix::time::{ClockId, clock_gettime};
+
+use super::calls::{ScriptCalls, ScriptStop};
+use super::reach::WorkSettings;
+use super::sources::{KnownScripts, ScriptName, ScriptSource};
+use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
+
+/// An interpreter gets half of the memory for clients, within these bounds.
+const LEAST_MEMORY: usize = 8 << 20;
+const MOST_MEMORY: usize = 64 << 20;
+/// A core of a cluster that is silent for twice as long loses its primaries.
+const TIME_IN_CLUSTER: Duration = Duration::from_millis(200);
+/// From then on a script counts as slow.
+const MOMENT: Duration = Duration::from_millis(1);
+
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; nothing was done";
+const TOO_LONG: &str = "ERR the script has run for longer than lua-time-limit, or in a cluster than 200 ms, while \
+    other clients waited; nothing was done: work in several calls";
+const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
+    more; nothing was done: work in several calls";
+
+thread_local! {
+    /// It is lost in a panic.
+    static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
+    static WATCH: RefCell<Option<ScriptWatch>> = const { RefCell::new(None) };
+}
+
+/// The time of the running script. Only CPU time counts, so a busy machine ends no script.
+struct ScriptWatch {
+    began: Instant,
+    allowed: Duration,
+    known: Option<Arc<KnownScripts>>,
+    /// The CPU time and the count of kills when it became slow.
+    slow_since: Option<(Duration, u64)>,
+}
+
+impl ScriptWatch {
+    fn look(&mut self) -> Option<&'static str> {
+        let elapsed = Some(self.began.elapsed()).filter(|elapsed| *elapsed >= MOMENT)?;
+        let kills = self.known.as_ref().map_or(0, |known| known.kills.load(Ordering::Relaxed));
+        let (since, kills_before) = *self.slow_since.get_or_insert_with(|| {
+            self.known.iter().for_each(|known| _ = known.slow.fetch_add(1, Ordering::Relaxed));
+            (cpu_time(), kills)
+        });
+        if kills != kills_before {
+            return Some(KILLED);
+        }
+        (elapsed > self.allowed && cpu_time() - since > self.allowed).then_some(TOO_LONG)
+    }
+}
+
+impl Drop for ScriptWatch {
+    fn drop(&mut self) {
+        if let Some(known) = self.known.as_ref().filter(|_| self.slow_since.is_some()) {
+            known.slow.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+}
+
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+/// Why the running script must end, if so.
+pub(super) fn why_stop() -> Option<&'static str> {
+    WATCH.with_borrow_mut(|watch| watch.as_mut()?.look())
+}
+
+fn memory_of(settings: &WorkSettings) -> usize {
+    (settings.memory_for_clients / 2).clamp(LEAST_MEMORY, MOST_MEMORY)
+}
+
+fn with_interpreter<T, E: From<String>>(
+    memory: usize,
+    work: impl FnOnce(&mut Interpreter) -> Result<T, E>,
+) -> Result<T, E> {
+    let new = || {
+        let lua = Interpreter::new(memory, Rc::new(|| why_stop().is_some()))?;
+        lua.seed_random(crate::clock::random_seed());
+        Ok::<_, String>(Box::new(lua))
+    };
+    let mut lua = INTERPRETER.take().map_or_else(new, Ok)?;
+    let result = work(&mut lua);
+    INTERPRETER.set(Some(lua));
+    result
+}
+
+/// The name of a script. Fails without the feature `lua`.
+pub(crate) fn name_of(text: &[u8]) -> Result<ScriptName, &'static str> {
+    Ok(ScriptHash::of(text).to_string().into_bytes().try_into().expect("a SHA-1 has 40 digits"))
+}
+
+/// Whether a script compiles.
+pub(crate) fn check(source: &ScriptSource, settings: &WorkSettings) -> Result<(), String> {
+    let hash = ScriptHash::parse(&source.name).expect("`name_of` has made it");
+    with_interpreter(memory_of(settings), |lua| lua.compile(hash, &source.text).map(drop))
+}
+
+fn compiled(lua: &mut Interpreter, name: &[u8], work: &AtomicWork) -> Result<(ScriptHash, ScriptFlags), ScriptStop> {
+    let hash = ScriptHash::parse(name).ok_or(WorkHalt::NoSource)?;
+    if let Some(flags) = lua.flags_of(hash) {
+        return Ok((hash, flags));
+    }
+    let source = work.sources.iter().find(|source| source.name == name).ok_or(WorkHalt::NoSource)?;
+    Ok((hash, lua.compile(hash, &source.text)?))
+}
+
+/// Runs a script that is named by its hash, and adds its reply and its messages to `result`.
+pub(super) fn run(
+    work: &AtomicWork,
+    reach: &mut WorkReach<'_, '_>,
+    (spec, args, database): (&'static Spec, &[&[u8]], Database),
+    result: &mut WorkResult,
+) -> Result<(), WorkHalt> {
+    let (is_alone, memory) = (matches!(reach.span, KeySpan::Core | KeySpan::Node(_)), memory_of(&reach.settings));
+    let allowed = if is_alone { reach.settings.time } else { reach.settings.time.min(TIME_IN_CLUSTER) };
+    // The scripts of a transaction have one budget.
+    let allowed = allowed.saturating_sub(reach.script_time);
+    let (began, start) = (Instant::now(), result.reply.len());
+    let ran = with_interpreter(memory, |lua| {
+        let keys = script_keys(args).map_err(str::to_owned)?;
+        let (hash, flags) = compiled(lua, args[1], work)?;
+        let (keys, args, resp3) = (&args[keys.clone()], &args[keys.end..], work.protocol == Protocol::Resp3);
+        if let (KeySpan::Shard(..), Some(first)) = (&reach.span, keys.first()) {
+            reach.owner(&reach.settings.together.inner(database, first))?;
+        }
+        WATCH.set(Some(ScriptWatch { began: Instant::now(), allowed, known: work.known.clone(), slow_since: None }));
+        reach.attempt(true, |reach| {
+            let budget = reach.own.budget;
+            let mut calls = ScriptCalls::new(work, reach, database, (spec, flags), memory)?;
+            let call = Invocation { keys, args, resp3, most_reply_bytes: memory };
+            match lua.run(hash, &call, &mut calls, &mut result.reply) {
+                ScriptEnd::Replied => {}
+                ScriptEnd::Aborted => return Err(calls.stop.expect("each abort has its reason")),
+                ScriptEnd::Interrupted => return Err(why_stop().unwrap_or(TOO_LONG).to_owned().into()),
+                ScriptEnd::OutOfMemory => return Err(TOO_LARGE.to_owned().into()),
+            }
+            let need = MemoryNeed::of(result.reply.len() - start + calls.message_bytes);
+            if let Some(budget) = budget.filter(|_| need.bytes > FREE_BYTES || work.is_transaction)
+                && !budget.grant(&mut result.counted, need, Urgency::Next)
+            {
+                return Err(budget.refusal(&result.counted, need).into());
+            }
+            result.deferred.append(&mut calls.messages);
+            Ok(())
+        })
+    });
+    let slow_since = WATCH.take().and_then(|watch| watch.slow_since);
+    reach.script_time +=
+        began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |(since, _)| cpu_time() - since);
+    match ran {
+        Err(ScriptStop::Halted(halt)) => return Err(halt),
+        Err(ScriptStop::Refused(text)) => {
+            result.reply.truncate(start);
+            result.put_error(&text);
+        }
+        Ok(()) => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,256 @@
+//! Atomic work and its result, as values and as the bytes that go to a shard's primary and back. Pure.
+//!
+//! ```text
+//!   work     fields: flags │ packed transaction │ the user's name │ rules │ texts of scripts …
+//!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
+//! ```
+//!
+//! A field is a little-endian `u32` and so many bytes.
+
+use std::sync::Arc;
+
+use gridkv_engine::command::rights::Rights;
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Spec};
+use gridkv_engine::database::Database;
+use gridkv_engine::reply::Reply;
+use gridkv_net::budget::Reservation;
+use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::session::SessionUser;
+use gridkv_net::session::transaction::{Transaction, TransactionStep, Watched};
+
+use super::sources::{KnownScripts, ScriptSource};
+use crate::users::whole_rules;
+
+/// A transaction, or a single command.
+#[derive(Debug)]
+pub(crate) struct AtomicWork {
+    /// A script is named by its hash here, also in `EVAL`.
+    pub(crate) packed: Vec<u8>,
+    pub(crate) is_transaction: bool,
+    pub(crate) protocol: Protocol,
+    /// Whether it is a client's, whose memory and work are limited.
+    pub(crate) is_limited: bool,
+    /// Whether the node follows a server.
+    pub(crate) is_read_only: bool,
+    /// Whose rights its scripts have; `None` if that is all.
+    pub(crate) user: Option<Arc<SessionUser>>,
+    pub(crate) sources: Vec<Arc<ScriptSource>>,
+    /// For `SCRIPT KILL`; `None` on a primary.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(crate) known: Option<Arc<KnownScripts>>,
+}
+
+pub(crate) enum WorkStep<'a> {
+    Reply(&'a [u8]),
+    /// With the database of a command that has no inner keys.
+    Command(&'static Spec, Vec<&'a [u8]>, Database),
+}
+
+/// A command that the client's node runs when the work is safe.
+#[derive(Debug)]
+pub(crate) struct DeferredCommand {
+    /// Where its reply belongs; `None` for that of a script.
+    pub(crate) at: Option<usize>,
+    pub(crate) spec: &'static Spec,
+    pub(crate) args: Vec<Vec<u8>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WorkResult {
+    pub(crate) reply: Vec<u8>,
+    pub(crate) deferred: Vec<DeferredCommand>,
+    pub(crate) counted: Reservation,
+}
+
+/// Why work has no result. Nothing of it was done, unless the text says so.
+#[derive(Debug)]
+pub(crate) enum WorkHalt {
+    /// This inner key is beyond the span.
+    Beyond(Vec<u8>),
+    /// This command needs all shards.
+    AllShards(&'static str),
+    /// The primary has not compiled one of the scripts.
+    NoSource,
+    /// The error for the client.
+    Error(String),
+}
+
+impl WorkStep<'_> {
+    /// The watched keys and the steps of a packed transaction; `None` if it is malformed.
+    pub(crate) fn all_of(packed: &[u8]) -> Option<(Vec<Watched>, Vec<WorkStep<'_>>)> {
+        let (mut packed, mut watched, mut steps) = (Transaction::new(packed), Vec::new(), Vec::new());
+        let add = |hash, key: &[u8], state| {
+            watched.push(Watched { key: key.to_vec(), hash, state });
+            true
+        };
+        packed.watched(add).ok()?;
+        for _ in 0..packed.steps().ok()? {
+            let mut args = Vec::new();
+            steps.push(match packed.step(&mut args).ok()? {
+                TransactionStep::Raw(reply) => WorkStep::Reply(reply),
+                TransactionStep::Command(spec) => {
+                    let number = if spec.first_key == 0 { *args.pop()?.first()? } else { 0 };
+                    let has_keys = || spec.first_key == 0 || CommandRefusal::keyless(spec, &args).is_none();
+                    let database = Database::new(number.into()).filter(|_| spec.accepts(args.len()) && has_keys())?;
+                    WorkStep::Command(spec, args, database)
+                }
+            });
+        }
+        Some((watched, steps))
+    }
+}
+
+impl AtomicWork {
+    pub(crate) fn to_bytes(&self, has_sources: bool) -> Vec<u8> {
+        let flags =
+            [self.protocol.flag(), self.is_transaction.into(), self.is_limited.into(), self.is_read_only.into()];
+        let (name, rules) = self.user.as_ref().map(|user| (&*user.name, user.rights.describe())).unwrap_or_default();
+        let sources = self.sources.iter().filter(|_| has_sources).map(|source| &*source.text);
+        joined([&flags[..], &self.packed, name.as_bytes(), &rules].into_iter().chain(sources))
+    }
+
+    pub(crate) fn read(bytes: &[u8]) -> Option<AtomicWork> {
+        let [&[protocol, transaction, limited, read_only], packed, name, rules, ref texts @ ..] = fields(bytes)?[..]
+        else {
+            return None;
+        };
+        let mut user = None;
+        if !rules.is_empty() {
+            let (mut rights, words) = (Rights::default(), rules.split(|byte| *byte == b' ').collect::<Vec<_>>());
+            whole_rules(&words).ok()?.iter().try_for_each(|rule| rights.apply(rule)).ok()?;
+            user = Some(Arc::new(SessionUser { id: 0, name: String::from_utf8_lossy(name).into(), rights }));
+        }
+        // A node without scripts says so when one is to run.
+        let sources = texts.iter().filter_map(|text| Some(ScriptSource::new(super::script::name_of(text).ok()?, text)));
+        Some(AtomicWork {
+            packed: packed.to_vec(),
+            is_transaction: transaction != 0,
+            protocol: Protocol::from_flag(protocol),
+            is_limited: limited != 0,
+            is_read_only: read_only != 0,
+            user,
+            sources: sources.collect(),
+            known: None,
+        })
+    }
+}
+
+impl WorkResult {
+    pub(super) fn put_error(&mut self, text: &str) {
+        Writer::new(Protocol::Resp2, &mut self.reply).error(text);
+    }
+}
+
+impl WorkHalt {
+    /// The error for the client, if there is no further try.
+    pub(crate) fn into_text(self) -> String {
+        match self {
+            WorkHalt::Error(text) => text,
+            WorkHalt::AllShards(name) => format!(
+                "CROSSSLOT '{name}' works on all shards, and a script in a cluster within one; nothing was done: send it \
+                 outside the script"
+            ),
+            WorkHalt::Beyond(_) | WorkHalt::NoSource => {
+                "TRYAGAIN the cluster has changed meanwhile; nothing was done".into()
+            }
+        }
+    }
+}
+
+/// The answer of a primary, or the text of its error.
+pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>) -> Result<Vec<u8>, String> {
+    match result {
+        Ok(WorkResult { reply, deferred, .. }) if deferred.is_empty() => Ok([&[0][..], &reply].concat()),
+        Ok(WorkResult { reply, deferred, .. }) => {
+            let place = |it: &DeferredCommand| it.at.map_or(Vec::new(), |at| (at as u32).to_le_bytes().to_vec());
+            let commands = deferred.iter().flat_map(|it| [place(it), joined(&it.args)]);
+            Ok([vec![1], joined([reply].into_iter().chain(commands))].concat())
+        }
+        Err(WorkHalt::NoSource) => Ok(vec![2]),
+        Err(halt) => Err(halt.into_text()),
+    }
+}
+
+pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
+    let result = match bytes {
+        [0, reply @ ..] => Some(WorkResult { reply: reply.to_vec(), ..WorkResult::default() }),
+        [1, rest @ ..] => with_deferred(rest),
+        [2] => return Err(WorkHalt::NoSource),
+        _ => None,
+    };
+    result.ok_or_else(|| WorkHalt::Error("UNKNOWN the reply of another node cannot be read: read to find out".into()))
+}
+
+fn with_deferred(bytes: &[u8]) -> Option<WorkResult> {
+    let [reply, ref commands @ ..] = fields(bytes)?[..] else { return None };
+    let mut deferred = Vec::new();
+    for [place, args] in commands.as_chunks().0 {
+        let args = fields(args).filter(|args| !args.is_empty())?;
+        let spec = command::resolve(&args).ok().filter(|spec| spec.atomic_role() == AtomicRole::Deferred)?;
+        let at = place.first_chunk().map(|at| u32::from_le_bytes(*at) as usize);
+        deferred.push(DeferredCommand { at, spec, args: owned(&args) });
+    }
+    let is_sound = deferred.iter().filter_map(|command| command.at).chain([reply.len()]).is_sorted();
+    is_sound.then(|| WorkResult { reply: reply.to_vec(), deferred, ..WorkResult::default() })
+}
+
+pub(super) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    args.iter().map(|arg| arg.to_vec()).collect()
+}
+
+pub(super) fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for field in fields {
+        bytes.extend_from_slice(&(field.as_ref().len() as u32).to_le_bytes());
+        bytes.extend_from_slice(field.as_ref());
+    }
+    bytes
+}
+
+pub(super) fn fields(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut fields = Vec::new();
+    while !bytes.is_empty() {
+        let (len, rest) = bytes.split_first_chunk()?;
+        let (field, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        fields.push(field);
+        bytes = rest;
+    }
+    Some(fields)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn result_with(at: usize, args: &[&[u8]]) -> Vec<u8> {
+        let deferred = vec![DeferredCommand { at: Some(at), spec: command::resolve(args).unwrap(), args: owned(args) }];
+        write_result(Ok(WorkResult { reply: b"*1\r\n".to_vec(), deferred, ..WorkResult::default() })).unwrap()
+    }
+
+    #[test]
+    fn a_primary_can_defer_only_harmless_commands_to_places_within_its_reply() {
+        let read = read_result(&result_with(4, &[b"time"])).unwrap();
+        assert_eq!(
+            (&read.reply[..], read.deferred[0].at, read.deferred[0].spec.name),
+            (&b"*1\r\n"[..], Some(4), "time")
+        );
+        assert!(read_result(&result_with(5, &[b"time"])).is_err());
+        assert!(read_result(&result_with(4, &[b"shutdown"])).is_err());
+    }
+
+    proptest! {
+        #[test]
+        fn changed_work_is_refused_or_has_sound_steps(at: prop::sample::Index, byte: u8) {
+            let packed = gridkv_net::session::transaction::packed(&[(command::lookup(b"get").unwrap(), &[b"get", b"k"])]);
+            let mut bytes = joined([&[2, 1, 1, 0][..], &packed, b"ann", b"~k* +get (~a +set)"]);
+            prop_assert!(AtomicWork::read(&bytes).is_some_and(|work| work.packed == packed && work.user.is_some()));
+            *at.get_mut(&mut bytes) = byte;
+            let work = AtomicWork::read(&bytes);
+            for step in work.iter().flat_map(|work| WorkStep::all_of(&work.packed)).flat_map(|(_, steps)| steps) {
+                prop_assert!(!matches!(step, WorkStep::Command(spec, args, _) if !spec.accepts(args.len())));
+            }
+        }
+    }
+}

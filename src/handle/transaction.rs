@@ -1,0 +1,232 @@
+//! Transactions of an application: commands that run as one step, if no watched key has changed.
+//!
+//! Not here: running them ([`crate::commands::atomic`]).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use gridkv_engine::command::{self, AtomicRole, Spec};
+use gridkv_engine::database::Database;
+use gridkv_net::request::Request;
+use gridkv_net::resp::Protocol;
+use gridkv_net::session::transaction::{Packer, Watched, WatchedState};
+
+use super::collections::{CollectionCall, ReplyReader};
+use super::{call, check_key};
+use crate::cluster::requests::level_word;
+use crate::{Blocking, CommandReply, Error, GridKv, Level, commands};
+
+/// As for a connection.
+const MOST_WATCHED: usize = 4096;
+
+/// Commands that run as one step; made by [`GridKv::transaction`].
+///
+/// On one node they may use any keys; in a cluster those of one shard. As in Redis, a command that fails does not undo
+/// the others.
+///
+/// ```
+/// # fn main() -> Result<(), gridkv::Error> {
+/// # let db = gridkv::GridKv::builder().cores("1")?.start()?;
+/// let mut tx = db.transaction();
+/// let sent = tx.incr("sent", 1);
+/// tx.add(db.list("log").push_back("a mail"));
+/// assert_eq!(tx.commit().wait()?.get(sent)?, 1);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "nothing runs before `commit`"]
+pub struct TransactionBuilder {
+    db: GridKv,
+    /// Its address tells the replies of one transaction from those of another.
+    identity: Arc<()>,
+    watched: Vec<Watched>,
+    commands: Vec<Result<Vec<Vec<u8>>, Error>>,
+    level: Level,
+}
+
+/// Stands for the reply to one command of a transaction, until [`TransactionReplies::get`] takes it.
+pub struct QueuedReply<T> {
+    identity: Arc<()>,
+    index: usize,
+    read: ReplyReader<T>,
+}
+
+impl<T> std::fmt::Debug for QueuedReply<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("QueuedReply").field(&self.index).finish()
+    }
+}
+
+/// The replies of a transaction that has run.
+#[derive(Debug)]
+pub struct TransactionReplies {
+    identity: Arc<()>,
+    replies: Vec<Result<CommandReply, Error>>,
+}
+
+impl GridKv {
+    /// Begins a transaction.
+    pub fn transaction(&self) -> TransactionBuilder {
+        let (identity, watched, commands, level) = (Arc::new(()), Vec::new(), Vec::new(), Level::default());
+        TransactionBuilder { db: self.clone(), identity, watched, commands, level }
+    }
+}
+
+impl Blocking {
+    /// See [`GridKv::transaction`]. End `watch` and `commit` with `wait()`.
+    pub fn transaction(&self) -> TransactionBuilder {
+        self.db.transaction()
+    }
+}
+
+impl TransactionBuilder {
+    /// In a cluster, how many replicas must have its changes.
+    pub fn level(self, level: Level) -> TransactionBuilder {
+        TransactionBuilder { level, ..self }
+    }
+
+    /// Makes the commit fail with [`Error::Conflict`] if this key changes from now on. Read the key afterwards.
+    pub fn watch(mut self, key: impl AsRef<[u8]>) -> CollectionCall<TransactionBuilder> {
+        let key = self.db.names().inner(key.as_ref()).into_owned();
+        CollectionCall::of(async move {
+            check_key(&key)?;
+            if self.watched.len() == MOST_WATCHED {
+                return Err(Error::Reply(format!("ERR a transaction may watch {MOST_WATCHED} keys")));
+            }
+            let located = self.db.locate(&key);
+            let version =
+                self.db.hop(located, level_word(self.level), &Request::Version(&key), false).await?.0.value()?;
+            let (hash, state) = (located.1, WatchedState::from_bytes(&version.unwrap_or_default()));
+            self.watched.push(Watched { key, hash, state });
+            Ok(self)
+        })
+    }
+
+    fn queue<T>(&mut self, words: Result<Vec<Vec<u8>>, Error>, read: ReplyReader<T>) -> QueuedReply<T> {
+        self.commands.push(words);
+        QueuedReply { identity: self.identity.clone(), index: self.commands.len() - 1, read }
+    }
+
+    fn plain<T: 'static>(&mut self, words: &[&[u8]], read: fn(CommandReply) -> T) -> QueuedReply<T> {
+        self.queue(Ok(words.iter().map(|word| word.to_vec()).collect()), Box::new(move |reply| Ok(read(reply))))
+    }
+
+    /// Adds a call of a hash, list, set, sorted set or stream. A waiting call answers at once. One that has nothing to
+    /// send, such as the removal of no members, makes the commit fail.
+    pub fn add<T>(&mut self, call: CollectionCall<T>) -> QueuedReply<T> {
+        let unfit = || Error::Reply("ERR a call in a transaction must be one command; nothing was done".into());
+        let (words, read) = call.into_command().unwrap_or_else(|| (Err(unfit()), Box::new(move |_| Err(unfit()))));
+        self.queue(words, read)
+    }
+
+    /// Adds a command of Redis, with its name first.
+    pub fn command(&mut self, words: impl IntoIterator<Item = impl AsRef<[u8]>>) -> QueuedReply<CommandReply> {
+        self.queue(Ok(words.into_iter().map(|word| word.as_ref().to_vec()).collect()), Box::new(Ok))
+    }
+
+    /// Reads a string.
+    pub fn get(&mut self, key: impl AsRef<[u8]>) -> QueuedReply<Option<Bytes>> {
+        self.plain(&[b"GET", key.as_ref()], |reply| if let CommandReply::Value(it) = reply { Some(it) } else { None })
+    }
+
+    /// Writes a string.
+    pub fn set(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> QueuedReply<()> {
+        self.plain(&[b"SET", key.as_ref(), value.as_ref()], drop)
+    }
+
+    /// Deletes a key. The reply is whether it existed.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) -> QueuedReply<bool> {
+        self.plain(&[b"DEL", key.as_ref()], |reply| reply.as_i64() == Some(1))
+    }
+
+    /// Adds to a counter. The reply is its new value.
+    pub fn incr(&mut self, key: impl AsRef<[u8]>, by: i64) -> QueuedReply<i64> {
+        self.plain(&[b"INCRBY", key.as_ref(), by.to_string().as_bytes()], |reply| reply.as_i64().unwrap_or_default())
+    }
+
+    /// Runs the commands. After [`Error::Conflict`] and [`Error::CrossShard`] none has run. The error of a single
+    /// command is in the replies.
+    pub fn commit(self) -> CollectionCall<TransactionReplies> {
+        let TransactionBuilder { db, identity, watched, commands, level } = self;
+        CollectionCall::of(async move {
+            let (owners, mut packer) = (&db.topology().owners, Packer::new(&watched, commands.len()));
+            let (mut keys, mut are_keyed): (Vec<_>, _) = (watched.iter().map(|it| it.key.clone()).collect(), true);
+            for words in commands {
+                let (spec, words) = checked(&db, words?)?;
+                are_keyed &= spec.first_key != 0;
+                keys.extend(spec.keys(&words).map(|at| words[at].clone()));
+                packer.command_in(Database::FIRST, spec, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+            }
+            let (packed, shard) = (packer.into_bytes(), |key: &[u8]| owners.keyspace().shard(db.locate(key).1));
+            let reply = match keys.first().map(|first| (first, keys.iter().all(|key| shard(key) == shard(first)))) {
+                Some((first, true)) if are_keyed => {
+                    let request = Request::Exec(&packed, Protocol::Resp2);
+                    db.hop(db.locate(first), level_word(level), &request, false).await?.0.bytes
+                }
+                Some((_, false)) if are_keyed && db.topology().flushes.is_shared() => return Err(Error::CrossShard),
+                first => {
+                    let (home, caller) =
+                        (first.map_or(0, |(key, _)| db.locate(key).0.index()), call::application(level));
+                    let run =
+                        async move |core: crate::CoreHandle| commands::atomic::exec(core.core(), &caller, packed).await;
+                    db.on_core(home, run).await?.into()
+                }
+            };
+            Ok(TransactionReplies { identity, replies: read_exec(&reply)? })
+        })
+    }
+}
+
+/// A command with inner keys, if a transaction may have it.
+fn checked(db: &GridKv, words: Vec<Vec<u8>>) -> Result<(&'static Spec, Vec<Vec<u8>>), Error> {
+    let args: Vec<&[u8]> = if words.is_empty() { vec![b""] } else { words.iter().map(Vec::as_slice).collect() };
+    let spec = call::checked_command(&args)?;
+    if let Some(refusal) = command::CommandRefusal::keyless(spec, &args) {
+        return Err(Error::Reply(refusal.to_string()));
+    }
+    if matches!(spec.atomic_role(), AtomicRole::Session | AtomicRole::Apart) {
+        return Err(Error::Reply(format!("ERR a transaction cannot have '{}'; nothing was done", spec.name)));
+    }
+    let mut words = words;
+    for at in spec.keys(&words).filter(|_| spec.first_key != 0) {
+        words[at] = db.names().inner(&words[at]).into_owned();
+    }
+    Ok((spec, words))
+}
+
+fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
+    match reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end() {
+        b"*-1" => Err(Error::Conflict),
+        [b'*', ..] => {
+            let mut at = reply.iter().position(|byte| *byte == b'\n').map_or(reply.len(), |end| end + 1);
+            Ok(std::iter::from_fn(|| call::next(reply, &mut at)).collect())
+        }
+        text if text.starts_with(b"CROSSSLOT ") => Err(Error::CrossShard),
+        text => {
+            Err(Error::from_reply(text.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(text)))
+        }
+    }
+}
+
+impl TransactionReplies {
+    /// The reply to one command.
+    ///
+    /// # Errors
+    /// That of the command.
+    ///
+    /// # Panics
+    /// If the command is of another transaction.
+    pub fn get<T>(&self, queued: QueuedReply<T>) -> Result<T, Error> {
+        assert!(Arc::ptr_eq(&self.identity, &queued.identity), "the command is of another transaction");
+        (queued.read)(self.replies[queued.index].clone()?)
+    }
+
+    /// Checks that no command has failed.
+    ///
+    /// # Errors
+    /// That of the first one which has.
+    pub fn check(&self) -> Result<(), Error> {
+        self.replies.iter().try_for_each(|reply| reply.as_ref().map(drop).map_err(Error::clone))
+    }
+}
