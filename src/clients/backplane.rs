@@ -306,7 +306,7 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
                 // The other cores' logs are taken to be as long as this one.
                 count.unwrap_or(usize::MAX).min(self.state.slowlog.len() + 1) * self.cores() * PER_SLOW_COMMAND
             }
-            "script|show" => 1 << 20,
+            "script|show" | "function|list" | "function|dump" => 1 << 20,
             "acl|list" | "acl|users" => self.state.users.all().map(User::shown_bytes).sum::<usize>() * COPIES_IN_TASK,
             "acl|getuser" => {
                 args.get(2).and_then(|name| self.state.users.get(name)).map_or(0, User::shown_bytes) * COPIES_IN_TASK

@@ -79,7 +79,9 @@ fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec
                 match script_keys(&args).map_err(Into::into).and_then(|_| scripts::source_of(core, spec, args[1])) {
                     Ok(source) => {
                         spec.keys(&args).for_each(|at| note(&owners.together.inner(database, args[at])));
-                        packer.command_in(database, spec, &[&[args[0], &source.name], &args[2..]].concat());
+                        let name =
+                            [&source.name[..], if spec.name.starts_with("fcall") { args[1] } else { b"" }].concat();
+                        packer.command_in(database, spec, &[&[args[0], &name], &args[2..]].concat());
                         strays |= source.strays.load(Ordering::Relaxed);
                         sources.push(source);
                     }

@@ -25,6 +25,7 @@ use crate::config::settings::Settings;
 use crate::config::{SystemMemory, format_size};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
+use crate::data::atomic::sources::KnownScripts;
 use crate::follow::{LinkState, PrimaryLink};
 use crate::metrics::{CoreMetrics, NodeMetrics};
 
@@ -110,6 +111,7 @@ pub(crate) struct Host {
     pub(crate) settings: Settings,
     pub(crate) process: Process,
     pub(crate) machine: Machine,
+    pub(crate) scripts: Arc<KnownScripts>,
     /// Wall clock in unix microseconds.
     pub(crate) now_us: u64,
     /// The server that the node follows.
@@ -188,6 +190,7 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
         readers,
         process: Process::read(),
         machine: Machine::read(),
+        scripts: core.topology.scripts.clone(),
         now_us: crate::commands::unix_us(),
         primary: core.state.borrow().following.link().cloned(),
         is_loading: core.state.borrow().following.is_cluster_incomplete(),
@@ -317,11 +320,15 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
     to.line("used_memory_dataset", used);
     to.line("used_memory_dataset_perc", "100.00%");
     to.bytes("total_system_memory", host.machine.memory);
-    for scripts in ["used_memory_lua", "used_memory_vm_total", "used_memory_scripts"] {
-        to.bytes(scripts, 0);
-    }
-    to.none(&["used_memory_vm_eval", "used_memory_scripts_eval", "number_of_cached_scripts", "number_of_functions"]);
-    to.none(&["number_of_libraries", "used_memory_vm_functions", "used_memory_functions"]);
+    let ((scripts, bytes), (libraries, functions)) = (host.scripts.size(), host.scripts.functions.load().counts());
+    to.bytes("used_memory_lua", 0);
+    to.bytes("used_memory_vm_total", 0);
+    to.bytes("used_memory_scripts", bytes as u64);
+    to.line("used_memory_scripts_eval", bytes);
+    to.line("number_of_cached_scripts", scripts);
+    to.line("number_of_functions", functions);
+    to.line("number_of_libraries", libraries);
+    to.none(&["used_memory_vm_eval", "used_memory_vm_functions", "used_memory_functions"]);
     to.bytes("maxmemory", host.settings.config.max_memory);
     to.line("maxmemory_automatic", u8::from(host.settings.config.is_memory_automatic));
     to.line("maxmemory_policy", host.settings.config.eviction);
@@ -599,6 +606,7 @@ mod tests {
             process,
             machine,
             now_us: 1,
+            scripts: Arc::default(),
             primary: None,
             is_loading: false,
             is_read_only: false,

@@ -18,6 +18,7 @@
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
 //! | `atomic`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
+//! | `functions` | `FUNCTION` |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
 //! | `blocked` | `CLIENT UNBLOCK`, `PAUSE`, `UNPAUSE` |
@@ -62,6 +63,7 @@ pub(crate) mod databases;
 pub(crate) mod debug;
 pub(crate) mod emptying;
 mod following;
+pub(crate) mod functions;
 mod hot_keys;
 pub(crate) mod info;
 pub(crate) mod keys;
@@ -223,6 +225,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "cluster|gridkv" if word(args[2], "hotkeys") => hot_keys::list(core, caller, spec, args, out).await,
         "client|tracking" => messages::tracking(core, caller, args, out).await,
         _ if spec.group == "pubsub" => messages::answer(core, spec, args, out).await,
+        name if name.starts_with("function|") => functions::answer(core, spec, args, out).await,
         name if name.starts_with("script|") => scripts::answer(core, spec, args, out),
         name if name.starts_with("acl") => acl::answer(core, caller, spec, args, out).await,
         name if name.starts_with("cluster|") => {

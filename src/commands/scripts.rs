@@ -15,9 +15,12 @@ use crate::data::atomic::sources::ScriptSource;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// The script that this command names by its text or by its hash.
+/// The script that this command names by its text or by its hash; or the library of a function.
 pub(super) fn source_of(core: &CoreRc, spec: &Spec, script: &[u8]) -> Result<Arc<ScriptSource>, Refused> {
     let known = &core.topology.scripts;
+    if spec.name.starts_with("fcall") {
+        return Ok(known.functions.load().source_of(script)?);
+    }
     if spec.name.starts_with("evalsha") {
         return known.get(script).ok_or(UNKNOWN.into());
     }

@@ -27,6 +27,8 @@ pub(crate) struct Topology {
     pub(crate) following_orders: TaskPermits,
     /// Lets one core at a time hold others.
     pub(crate) holding: TaskPermits,
+    /// Lets one change of the libraries of functions run at a time.
+    pub(crate) function_changes: TaskPermits,
     pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
@@ -46,6 +48,7 @@ impl Topology {
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),
+            function_changes: TaskPermits::new(1),
             holding: TaskPermits::new(1),
             scripts: Arc::default(),
             read_cache: None,

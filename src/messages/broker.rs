@@ -67,6 +67,9 @@ pub(super) struct Broker {
     pub(super) confirmed: u64,
     /// The last `CONFIG SET notify-keyspace-events` in the cluster, with its stamp.
     pub(super) notify: Option<(u64, KeyspaceEvents)>,
+    /// The libraries of functions of this node, if it ever had any; and those that others have told.
+    functions: Vec<u8>,
+    pub(super) heard_functions: Vec<Vec<u8>>,
     /// Set when messages of another node may have been missed.
     pub(super) has_gap: bool,
     /// Where the present message goes; kept for its memory.
@@ -137,8 +140,15 @@ impl Broker {
                     self.greet(node, false);
                 }
             }
+            (Letter::Functions(bytes), _) => self.heard_functions.push(bytes.to_vec()),
             (Letter::EndStream(_), _) | (_, None) => {}
         }
+    }
+
+    pub(super) fn announce_functions(&mut self, functions: Vec<u8>) {
+        let nodes = self.neighbours.iter_mut().filter(|(to, _)| to.is_node());
+        nodes.for_each(|(to, state)| state.send(*to, Letter::Functions(&functions)));
+        self.functions = functions;
     }
 
     /// The link to a node has come up or gone down.
@@ -205,6 +215,9 @@ impl Broker {
         for kind in TopicKind::ALL.into_iter().filter(|kind| kind.crosses_nodes()) {
             let own = self.topics.of_kind(kind).iter().filter(|(_, topic)| topic.count(|it| !it.is_node()) > 0);
             own.for_each(|(name, topic)| state.send(node, want(node, kind, name, Some(topic))));
+        }
+        if !self.functions.is_empty() {
+            state.send(node, Letter::Functions(&self.functions));
         }
         if let Some((stamp, events)) = self.notify {
             state.send(node, Letter::Notify { stamp, letters: events.to_string().as_bytes() });

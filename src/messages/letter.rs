@@ -37,6 +37,8 @@ pub(super) enum Letter<'a> {
         stamp: u64,
         letters: &'a [u8],
     },
+    /// All libraries of functions that a node has. Only first cores get it.
+    Functions(&'a [u8]),
     /// The application has dropped this stream.
     EndStream(u64),
 }
@@ -50,6 +52,7 @@ impl<'a> Letter<'a> {
             Letter::Answer(round) => (3, 0, round, b"", b""),
             Letter::Greet { wants_yours } => (4, 0, wants_yours.into(), b"", b""),
             Letter::Notify { stamp, letters } => (5, 0, stamp, b"", letters),
+            Letter::Functions(body) => (7, 0, 0, b"", body),
             Letter::EndStream(id) => (6, 0, id, b"", b""),
         };
         out.extend_from_slice(&[tag, kind]);
@@ -71,6 +74,7 @@ impl<'a> Letter<'a> {
             4 => Letter::Greet { wants_yours: number != 0 },
             5 => Letter::Notify { stamp: number, letters: body },
             6 => Letter::EndStream(number),
+            7 => Letter::Functions(body),
             _ => return None,
         })
     }

@@ -195,6 +195,17 @@ impl CoreMessages {
         self.is_due = true;
     }
 
+    /// Has the first core tell all nodes these libraries of functions, now and at each new link.
+    pub(crate) fn announce_functions(&mut self, functions: Vec<u8>) {
+        self.broker.announce_functions(functions);
+        self.is_due = true;
+    }
+
+    /// What other nodes have announced since the last call.
+    pub(crate) fn take_heard_functions(&mut self) -> Vec<Vec<u8>> {
+        std::mem::take(&mut self.broker.heard_functions)
+    }
+
     /// Letters of a node have come.
     pub(crate) fn on_frame(&mut self, node: u16, letters: &[u8]) {
         self.arrived.push((Neighbour::Node(node), letters.to_vec()));

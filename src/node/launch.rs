@@ -27,6 +27,7 @@ use crate::clients::{ClientAddresses, Clients, ConnectionKeys};
 use crate::clock::unix_ms;
 use crate::cluster::control::{ControlDriver, Opening};
 use crate::cluster::part::{self, ClusterPart};
+use crate::commands::functions::keeping;
 use crate::config::settings::{Facts, Settings};
 use crate::config::{Config, Fsync, SCRATCH_BACKEND};
 use crate::cores::Core;
@@ -99,7 +100,7 @@ pub(crate) fn start_core(
         // The executor ends first, with the tasks that are left.
         let (_alive, executor) = (alive, executor);
         executor.run(async move {
-            match build(start, ring) {
+            match build(start, ring).and_then(|core| Ok(keeping::restore(&core).map(|()| core)?)) {
                 Ok(core) => {
                     if let Some(link) = Following::left_over(&core.topology.lifecycle.copy) {
                         core.state.borrow_mut().follow(Some(link));

@@ -1,15 +1,24 @@
 //! The step of a turn that moves messages. It comes after the log has the turn's changes, and before replies leave.
 
+use std::rc::Rc;
+
 use crate::clients::connections::Connections;
+use crate::commands::functions::keeping;
 use crate::cores::Core;
 use crate::data::CoreState;
 
 impl Core {
     /// Returns whether there was work.
     #[inline]
-    pub(super) fn pass_messages(&self) -> bool {
-        let state = &mut *self.state.borrow_mut();
-        (state.messages.needs_turn() || state.store.has_events()) && self.route_messages(state)
+    pub(super) fn pass_messages(self: &Rc<Self>) -> bool {
+        let mut state = self.state.borrow_mut();
+        if !state.messages.needs_turn() && !state.store.has_events() {
+            return false;
+        }
+        let (has_worked, heard) = (self.route_messages(&mut state), state.messages.take_heard_functions());
+        drop(state);
+        heard.iter().for_each(|functions| keeping::on_heard(self, functions));
+        has_worked
     }
 
     #[inline(never)]

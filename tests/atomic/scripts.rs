@@ -81,3 +81,34 @@ fn in_a_cluster_work_stays_within_a_shard_and_outlives_its_primary() {
     }
     assert_runaways_are_undone(client, "{q0}");
 }
+
+fn library(name: &str) -> String {
+    format!(
+        "#!lua name={name}\nredis.register_function('{name}', function(keys) return redis.call('INCR', keys[1]) end)"
+    )
+}
+
+#[test]
+fn functions_are_in_backups_outlive_a_kill_and_reach_a_node_that_joins() {
+    let dir = format!("{}/functions-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let peers = [(); 2].map(|()| super::support::free_peer_address().to_string());
+    let start = |n: usize, more: &[&str]| {
+        let flags = ["--backend", "file", "--cores", "1", "--shards", "32", "--peer-listen", &peers[n], "--dir"];
+        Node::start(&[&flags[..], &[&format!("{dir}/{n}")], more].concat())
+    };
+    let mut first = start(0, &[]);
+    assert_eq!(first.connect().call(&["FUNCTION", "LOAD", &library("early")]), Reply::bulk("early"));
+    assert!(!ask(&mut first.connect(), "CLUSTER GRIDKV BACKUP b").is_error());
+    assert!(std::fs::exists(format!("{dir}/0/data/backups/b/functions")).unwrap());
+    first.signal(libc::SIGKILL);
+    first.wait();
+
+    let nodes = [start(0, &[]), start(1, &["--seed", &peers[0]])];
+    let [a, b] = &mut nodes.each_ref().map(Node::connect);
+    until("the function", || (!ask(b, "FCALL early 1 count").is_error()).then_some(()));
+    assert_eq!(b.call(&["FUNCTION", "LOAD", &library("late")]), Reply::bulk("late"));
+    assert_eq!(ask(a, "FUNCTION DELETE late"), Reply::ok());
+    assert_error(ask(b, "FCALL late 1 count"), "Function not found");
+    drop(nodes);
+    std::fs::remove_dir_all(dir).unwrap();
+}

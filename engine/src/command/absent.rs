@@ -27,7 +27,6 @@ pub(super) static ABSENT: &[Absence] = &[
     Absence { why: "a node sends no redirections to a primary, and has no import mode", names: &[
         "client|capa", "client|import-source",
     ] },
-    Absence { why: "there are no stored functions; send the code with EVAL or SCRIPT LOAD", names: &["fcall", "fcall_ro", "function"] },
     Absence { why: "there is no debugger; redis.log writes to the log of the node", names: &["script|debug"] },
     Absence { why: "there are no modules", names: &[
         "module", "bf.", "cf.", "cms.", "ft.", "graph.", "json.", "tdigest.", "topk.", "ts.", "_ft.", "search.", "timeseries.",
@@ -40,7 +39,7 @@ pub(super) static ABSENT: &[Absence] = &[
     ] },
     Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["commandlog"] },
     Absence { why: "`gridkv-node admin hotkeys` and CLUSTER GRIDKV HOTKEYS list the hot keys", names: &["hotkeys"] },
-    Absence { why: "nodes replicate data by themselves; start them with a seed, and see `gridkv-node admin`", names: &[
+    Absence { why: "nodes replicate by themselves when started with a seed; `gridkv-node export` writes an RDB file", names: &[
         "failover", "psync", "replconf", "sync",
     ] },
     Absence { why: "the cluster places its shards by itself; see `gridkv-node admin`", names: &[

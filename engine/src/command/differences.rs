@@ -33,7 +33,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     (ONE_SHARD, "Atomic over any keys on one node. In a cluster they must be in [one shard](TRANSACTIONS.md); otherwise `-CROSSSLOT`."),
     ("mget mset msetex del unlink exists touch", "Outside transactions and scripts they are split by core, and so are not one atomic step. `MSETEX` with `NX` or `XX` is, like `MSETNX`."),
     ("exec watch", "Atomic over any keys on one node, and within a shard in a cluster; [TRANSACTIONS](TRANSACTIONS.md) has the exceptions. `-OOM` comes at `EXEC`, not when a command is queued."),
-    ("eval evalsha eval_ro evalsha_ro script", "Run on Luau, with budgets for time and memory instead of `-BUSY`. [SCRIPTS](SCRIPTS.md#differences-from-rediss-lua) lists each difference from Redis's Lua; above all, `..` prints numbers in full."),
+    ("eval evalsha eval_ro evalsha_ro script fcall fcall_ro function", "Run on Luau, with budgets for time and memory instead of `-BUSY`. [SCRIPTS](SCRIPTS.md#differences-from-rediss-lua) lists each difference from Redis's Lua; above all, `..` prints numbers in full."),
     ("auth hello client|reply", "Refused inside `MULTI`; `CLIENT REPLY` only if it would turn replies off or on."),
     ("rename renamenx", "At the memory limit, longer names may exceed it by a sixteenth in all."),
     ("incrbyfloat increx hincrbyfloat", "Fractions are decimal: 1000 + 1.8 is 1001.8. Beyond ±1.7e19 they are 64-bit floats. Hexadecimal numbers are refused."),

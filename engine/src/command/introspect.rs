@@ -305,7 +305,7 @@ pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
         "hexists" | "hlen" | "hstrlen" | "llen" | "scard" | "sismember" | "xlen" | "zcard" => &["RO"],
         "hsetnx" | "hsetex" | "linsert" | "lpush" | "lpushx" | "pfadd" | "rpush" | "rpushx" | "sadd" => &["RW insert"],
         "xgroup|create" | "xgroup|createconsumer" => &["RW insert"],
-        "eval" | "evalsha" => &["RW access update"],
+        "eval" | "evalsha" | "fcall" => &["RW access update"],
         "pfmerge" => &["RW access insert", "RO access"],
         name if name.contains('|') => &["RO"],
         _ if spec.flags.contains(Flags::WRITE) => &["RW access update"],

@@ -36,7 +36,7 @@ impl KeyLayout {
         match name.as_bytes() {
             b"zunionstore" | b"zinterstore" | b"zdiffstore" => KeyLayout::StoreCounted,
             b"xread" | b"xreadgroup" => KeyLayout::Streams,
-            b"eval" | b"evalsha" | b"eval_ro" | b"evalsha_ro" => KeyLayout::Script,
+            b"eval" | b"evalsha" | b"eval_ro" | b"evalsha_ro" | b"fcall" | b"fcall_ro" => KeyLayout::Script,
             b"sort" | b"sort_ro" => KeyLayout::Sort,
             b"georadius" => KeyLayout::Radius(6),
             b"georadiusbymember" => KeyLayout::Radius(5),

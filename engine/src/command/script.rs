@@ -48,7 +48,10 @@ impl Spec {
 #[doc(hidden)]
 pub fn script_keys<A: AsRef<[u8]>>(args: &[A]) -> Result<Range<usize>, &'static str> {
     let count = args.get(2).and_then(|count| parse_i64(count.as_ref()));
-    match usize::try_from(count.ok_or("ERR value is not an integer or out of range")?) {
+    let is_function = args[0].as_ref().first().is_some_and(|first| first.eq_ignore_ascii_case(&b'f'));
+    let no_number =
+        if is_function { "ERR Bad number of keys provided" } else { "ERR value is not an integer or out of range" };
+    match usize::try_from(count.ok_or(no_number)?) {
         Ok(count) if count <= args.len() - 3 => Ok(3..3 + count),
         Ok(_) => Err("ERR Number of keys can't be greater than number of args"),
         Err(_) => Err("ERR Number of keys can't be negative"),

@@ -481,6 +481,18 @@ const ROWS: &[Spec] = &commands! {
     "script|kill" 2 "noscript allow_busy" (0 0 0) "scripting" Node, None; "scripting" "2.6.0" "O(1)" "Ends the scripts that run on other cores, and undoes their changes."
     "script|show" 3 "noscript" (0 0 0) "scripting" Node, None; "scripting" "7.2.0" "O(N) with N bytes" "The text of a known script."
     "script|help" 2 "loading stale" (0 0 0) "scripting" Session, None; "scripting" "5.0.0" "O(1)" "Prints this help."
+    "fcall" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "Depends on the function." "Runs a function of a library."
+    "fcall_ro" -3 "noscript stale movablekeys" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "Depends on the function." "Runs a function that may only read."
+    "function" -2 "" (0 0 0) "" Session, None; "scripting" "7.0.0" "Depends on the subcommand." "Container of the commands about libraries of functions."
+    "function|load" -3 "write denyoom noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "Adds or replaces a library, on all nodes."
+    "function|delete" 3 "write noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "Removes a library."
+    "function|flush" -2 "write noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "Removes all libraries."
+    "function|restore" -3 "write denyoom noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "Adds the libraries of a dump."
+    "function|dump" 2 "noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "All libraries, in the format of Redis."
+    "function|list" -2 "noscript" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "The libraries and their functions."
+    "function|stats" 2 "noscript allow_busy" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "The numbers of libraries and functions."
+    "function|kill" 2 "noscript allow_busy" (0 0 0) "scripting" Node, None; "scripting" "7.0.0" "O(N) with N bytes of all libraries" "The same as SCRIPT KILL."
+    "function|help" 2 "loading stale" (0 0 0) "scripting" Session, None; "scripting" "7.0.0" "O(1)" "Prints this help."
 };
 
 #[cfg(test)]

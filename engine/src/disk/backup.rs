@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use super::cold::is_cold_name;
 use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest};
-use super::{DataDirectory, DiskError, FileRole, SHARDS_FILE, make_directory, number_in, write_whole};
+use super::{DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, make_directory, number_in, write_whole};
 use crate::Millis;
 
 /// The list of a backup.
@@ -201,7 +201,7 @@ impl DataDirectory {
         if has_history {
             self.link_history(to).map_err(DiskError::io("linking the history into", to))?;
         }
-        copy_shards_file(&self.dir, to)?;
+        copy_small_files(&self.dir, to)?;
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
         write_whole(&to.join("layout"), &text)?;
@@ -218,13 +218,13 @@ fn remove(backup: &Path) -> Result<(), DiskError> {
     removed.map_err(DiskError::io("removing", backup))
 }
 
-/// Copies [`SHARDS_FILE`], if there is one.
-pub(super) fn copy_shards_file(from: &Path, to: &Path) -> Result<(), DiskError> {
-    match fs::read_to_string(from.join(SHARDS_FILE)) {
-        Ok(text) => write_whole(&to.join(SHARDS_FILE), &text),
+/// Copies [`SHARDS_FILE`] and [`FUNCTIONS_FILE`], as far as they exist.
+pub(super) fn copy_small_files(from: &Path, to: &Path) -> Result<(), DiskError> {
+    [SHARDS_FILE, FUNCTIONS_FILE].into_iter().try_for_each(|name| match fs::read_to_string(from.join(name)) {
+        Ok(text) => write_whole(&to.join(name), &text),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(DiskError::io("reading", &from.join(SHARDS_FILE))(error)),
-    }
+        Err(error) => Err(DiskError::io("reading", &from.join(name))(error)),
+    })
 }
 
 /// The files in the text of a backup's list, with their lengths.

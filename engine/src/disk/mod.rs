@@ -8,6 +8,7 @@
 //!   <dir>/*.cold      values that are not in memory; only with the backend `tiered`
 //!   <dir>/files       the files that must be there
 //!   <dir>/shards      which shards of a cluster are here
+//!   <dir>/functions   the libraries of Lua functions
 //!   <dir>/backups/    links to the files of earlier moments
 //!   <dir>/history/    files that snapshots have replaced, for a while
 //!   <dir>/damaged/    files that a start could not read, until other nodes have replaced their data
@@ -470,6 +471,9 @@ pub const SHARDS_FILE: &str = "shards";
 #[doc(hidden)]
 pub const INCOMPLETE_FILE: &str = "incomplete";
 
+/// The file with the libraries of `FUNCTION LOAD`. Backups and restores carry it along.
+#[doc(hidden)]
+pub const FUNCTIONS_FILE: &str = "functions";
 /// The file with the list of files.
 const LIST: &str = "files";
 

@@ -13,7 +13,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::backup::{self, BackupSummary, copy_shards_file, listed_files, make_empty};
+use super::backup::{self, BackupSummary, copy_small_files, listed_files, make_empty};
 use super::cold::cold_names;
 use super::history::{former_cold_files, step_of};
 use super::names::{FileKind, Name, Newest};
@@ -45,7 +45,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     for (name, (from, length)) in &files {
         copy(from, *length, &to.join(name), &mut summary)?;
     }
-    copy_shards_file(backup, to)?;
+    copy_small_files(backup, to)?;
     sync_directory(to).map_err(DiskError::io("syncing", to))?;
     let layout = backup.join("layout");
     let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;

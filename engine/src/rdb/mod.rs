@@ -36,7 +36,7 @@ pub(crate) use crc64::crc64;
 pub(crate) use input::RdbInput;
 pub(crate) use parts::{DumpedPart, longest_in};
 pub use parts::{WholeValue, join_parts};
-pub use payload::DumpPayload;
+pub use payload::{DumpPayload, dump_libraries};
 pub(crate) use payload::{dump_collection, dump_string};
 pub use write::{RdbDialect, RdbWriter};
 

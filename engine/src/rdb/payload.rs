@@ -15,6 +15,8 @@ use crate::work::{WorkMeter, without_pause};
 
 /// Valkey's own versions begin here.
 const VALKEY_VERSION: u16 = 80;
+/// What stands before the code of a library of functions.
+const LIBRARY: u8 = 245;
 /// Bytes whose checksum is about as much work as an element.
 const SUMMED_AT_ONCE: usize = 512;
 
@@ -51,6 +53,16 @@ pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
     sealed(out, version, &mut meter).await
 }
 
+/// The payload of `FUNCTION DUMP`, with the code of these libraries.
+pub fn dump_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut out = RdbOutput(Vec::new());
+    for code in codes {
+        out.0.push(LIBRARY);
+        out.string(code);
+    }
+    without_pause(sealed(out, 10, &mut WorkMeter::default()))
+}
+
 /// A payload whose checksum is right.
 #[derive(Clone, Copy, Debug)]
 pub struct DumpPayload<'a> {
@@ -69,6 +81,18 @@ impl<'a> DumpPayload<'a> {
             code = skip::key_notes(&mut RdbInput::checked(&mut value)).ok().and(value.split_off_first());
         }
         Some(DumpPayload { code: code.copied(), is_valkey: u16::from_le_bytes(*version) >= VALKEY_VERSION, value })
+    }
+
+    /// The code of its libraries; `None` if it has something else, or more than `most_bytes`.
+    pub fn libraries(&self, mut most_bytes: usize) -> Option<Vec<Vec<u8>>> {
+        let (mut input, mut next, mut codes) = (RdbInput::checked(self.value), self.code, Vec::new());
+        while let Some(kind) = next {
+            let code = input.string(most_bytes).ok().filter(|_| kind == LIBRARY)?;
+            most_bytes = most_bytes.checked_sub(code.len() + size_of::<Vec<u8>>())?;
+            codes.push(code);
+            next = input.array().ok().map(|[kind]| kind);
+        }
+        Some(codes)
     }
 
     /// `None` unless it has a collection.

@@ -3,6 +3,7 @@
 use gridkv_engine::command::Spec;
 use gridkv_engine::database::Database;
 
+use super::libraries::StoredFunction;
 use super::reach::WorkSettings;
 use super::sources::{ScriptName, ScriptSource};
 use super::{AtomicWork, WorkHalt, WorkReach, WorkResult};
@@ -15,6 +16,10 @@ pub(crate) fn name_of(_: &[u8]) -> Result<ScriptName, &'static str> {
 }
 
 pub(crate) fn check(_: &ScriptSource, _: &WorkSettings) -> Result<(), String> {
+    Err(NO_LUA.into())
+}
+
+pub(crate) fn list_library(_: &[u8], _: &WorkSettings) -> Result<(String, Vec<StoredFunction>), String> {
     Err(NO_LUA.into())
 }
 

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{Spec, script_keys};
 use gridkv_engine::database::Database;
-use gridkv_lua::{Interpreter, Invocation, ScriptEnd, ScriptFlags, ScriptHash};
+use gridkv_lua::{Interpreter, Invocation, LibraryFunction, ScriptEnd, ScriptFlags, ScriptHash};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
 use gridkv_net::resp::Protocol;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::calls::{ScriptCalls, ScriptStop};
+use super::libraries::StoredFunction;
 use super::reach::WorkSettings;
 use super::sources::{KnownScripts, ScriptName, ScriptSource};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
@@ -114,13 +115,40 @@ pub(crate) fn check(source: &ScriptSource, settings: &WorkSettings) -> Result<()
     with_interpreter(memory_of(settings), |lua| lua.compile(hash, &source.text).map(drop))
 }
 
-fn compiled(lua: &mut Interpreter, name: &[u8], work: &AtomicWork) -> Result<(ScriptHash, ScriptFlags), ScriptStop> {
+/// Runs the body of a library. Returns its name and its functions.
+pub(crate) fn list_library(code: &[u8], settings: &WorkSettings) -> Result<(String, Vec<StoredFunction>), String> {
+    WATCH.set(Some(ScriptWatch { began: Instant::now(), allowed: TIME_IN_CLUSTER, known: None, slow_since: None }));
+    let library = with_interpreter(memory_of(settings), |lua| lua.load_library(ScriptHash::of(code), code));
+    WATCH.take();
+    let stored = |LibraryFunction { name, description, flags }| StoredFunction {
+        name,
+        description,
+        flags: flags.names().into_iter().map(str::to_owned).collect(),
+    };
+    library.map(|library| (library.name, library.functions.into_iter().map(stored).collect()))
+}
+
+/// Has the interpreter know a script, or the library of a `function`.
+fn compiled(
+    lua: &mut Interpreter,
+    name: &[u8],
+    function: &[u8],
+    work: &AtomicWork,
+) -> Result<(ScriptHash, ScriptFlags), ScriptStop> {
     let hash = ScriptHash::parse(name).ok_or(WorkHalt::NoSource)?;
-    if let Some(flags) = lua.flags_of(hash) {
-        return Ok((hash, flags));
+    let source = || work.sources.iter().find(|source| source.name == name).ok_or(WorkHalt::NoSource);
+    if function.is_empty() {
+        return Ok((
+            hash,
+            if let Some(flags) = lua.flags_of(hash) { flags } else { lua.compile(hash, &source()?.text)? },
+        ));
     }
-    let source = work.sources.iter().find(|source| source.name == name).ok_or(WorkHalt::NoSource)?;
-    Ok((hash, lua.compile(hash, &source.text)?))
+    if lua.library(hash).is_none() {
+        lua.load_library(hash, &source()?.text)?;
+    }
+    let mut functions = lua.library(hash).into_iter().flat_map(|library| &library.functions);
+    let found = functions.find(|known| known.name.as_bytes().eq_ignore_ascii_case(function));
+    Ok((hash, found.ok_or_else(|| "ERR Function not found".to_owned())?.flags))
 }
 
 /// Runs a script that is named by its hash, and adds its reply and its messages to `result`.
@@ -137,17 +165,25 @@ pub(super) fn run(
     let (began, start) = (Instant::now(), result.reply.len());
     let ran = with_interpreter(memory, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
-        let (hash, flags) = compiled(lua, args[1], work)?;
+        let (name, function) = args[1].split_at(args[1].len().min(size_of::<ScriptName>()));
+        WATCH.set(Some(ScriptWatch { began, allowed, known: work.known.clone(), slow_since: None }));
+        let (hash, flags) = compiled(lua, name, function, work)?;
+        // Compiling does not count.
+        WATCH.with_borrow_mut(|watch| watch.iter_mut().for_each(|watch| watch.began = Instant::now()));
+
         let (keys, args, resp3) = (&args[keys.clone()], &args[keys.end..], work.protocol == Protocol::Resp3);
         if let (KeySpan::Shard(..), Some(first)) = (&reach.span, keys.first()) {
             reach.owner(&reach.settings.together.inner(database, first))?;
         }
-        WATCH.set(Some(ScriptWatch { began: Instant::now(), allowed, known: work.known.clone(), slow_since: None }));
         reach.attempt(true, |reach| {
             let budget = reach.own.budget;
             let mut calls = ScriptCalls::new(work, reach, database, (spec, flags), memory)?;
             let call = Invocation { keys, args, resp3, most_reply_bytes: memory };
-            match lua.run(hash, &call, &mut calls, &mut result.reply) {
+            let end = match function {
+                [] => lua.run(hash, &call, &mut calls, &mut result.reply),
+                _ => lua.run_function(hash, function, &call, &mut calls, &mut result.reply),
+            };
+            match end {
                 ScriptEnd::Replied => {}
                 ScriptEnd::Aborted => return Err(calls.stop.expect("each abort has its reason")),
                 ScriptEnd::Interrupted => return Err(why_stop().unwrap_or(TOO_LONG).to_owned().into()),

@@ -24,7 +24,7 @@ use crate::users::whole_rules;
 /// A transaction, or a single command.
 #[derive(Debug)]
 pub(crate) struct AtomicWork {
-    /// A script is named by its hash here, also in `EVAL`.
+    /// A script is named by its hash here, also in `EVAL`; a function by its library's, and then its name.
     pub(crate) packed: Vec<u8>,
     pub(crate) is_transaction: bool,
     pub(crate) protocol: Protocol,

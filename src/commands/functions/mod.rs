@@ -1,0 +1,143 @@
+//! `FUNCTION`: loads, lists and removes libraries.
+//!
+//! Not here: calling a function (`atomic`), and the file and the other nodes (`keeping`).
+
+pub(crate) mod keeping;
+
+use gridkv_engine::command::{Spec, glob};
+use gridkv_engine::rdb::{DumpPayload, dump_libraries};
+use gridkv_engine::reply::Reply;
+
+use super::{Answered, Refused, scripts, unix_us, word};
+use crate::cores::CoreRc;
+use crate::data::atomic::libraries::FunctionCatalog;
+use crate::data::atomic::script;
+
+/// Most bytes of code in a payload.
+const MOST_RESTORED: usize = 1 << 20;
+
+pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let catalog = core.topology.scripts.functions.load_full();
+    match (spec.last_name(), &args[2..]) {
+        ("load", [options @ .., code]) => {
+            if let Some(unknown) = options.iter().find(|option| !word(option, "replace")) {
+                return Err(format!("ERR Unknown option given: {}", shown(unknown)).into());
+            }
+            let name = keeping::change(core, async |catalog| add(core, catalog, code, !options.is_empty())).await?;
+            out.bulk(name.as_bytes());
+        }
+        ("delete", [name]) => {
+            keeping::change(core, async |catalog| Ok(catalog.delete(&String::from_utf8_lossy(name), unix_us())?))
+                .await?;
+            out.ok();
+        }
+        ("flush", [mode]) if !word(mode, "sync") && !word(mode, "async") => {
+            return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
+        }
+        ("flush", [] | [_]) => restore(core, Vec::new(), b"flush").await.map(|()| out.ok())?,
+        ("restore", [payload, policy @ ..]) if policy.len() <= 1 => {
+            let payload = DumpPayload::open(payload).ok_or("ERR DUMP payload version or checksum are wrong")?;
+            let codes =
+                payload.libraries(MOST_RESTORED).ok_or("ERR given type is not a function, or has over 1 MiB")?;
+            restore(core, codes, policy.first().unwrap_or(&&b"append"[..])).await?;
+            out.ok();
+        }
+        ("dump", _) => out.bulk(&dump_libraries(catalog.libraries().map(|(_, library)| library.code.as_bytes()))),
+        ("list", options) => list(&catalog, options, out)?,
+        ("kill", _) => scripts::answer(core, spec, args, out)?,
+        ("stats", _) => stats(&catalog, out),
+        (name, _) => {
+            return Err(format!(
+                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+fn shown(arg: &[u8]) -> std::borrow::Cow<'_, str> {
+    String::from_utf8_lossy(&arg[..arg.len().min(128)])
+}
+
+/// Returns the name of the library.
+fn add(core: &CoreRc, catalog: &mut FunctionCatalog, code: &[u8], replaces: bool) -> Result<String, Refused> {
+    let (name, functions) = script::list_library(code, &core.state.borrow().settings.for_work())?;
+    let code =
+        str::from_utf8(code).map_err(|_| "ERR a library must be UTF-8: write other bytes as escapes, like \\255")?;
+    catalog.add((name.clone(), functions), code.to_owned(), replaces, unix_us())?;
+    Ok(name)
+}
+
+async fn restore(core: &CoreRc, codes: Vec<Vec<u8>>, policy: &[u8]) -> Answered {
+    if !["flush", "append", "replace"].iter().any(|known| word(policy, known)) {
+        return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
+    }
+    let change = async |catalog: &mut FunctionCatalog| {
+        if word(policy, "flush") {
+            catalog.flush(unix_us());
+        }
+        for code in &codes {
+            add(core, catalog, code, word(policy, "replace"))?;
+            futures_lite::future::yield_now().await;
+        }
+        Ok(())
+    };
+    keeping::change(core, change).await
+}
+
+fn list(catalog: &FunctionCatalog, options: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let (mut options, mut has_code, mut pattern) = (options.iter(), false, None);
+    while let Some(option) = options.next() {
+        match () {
+            () if !has_code && word(option, "withcode") => has_code = true,
+            () if pattern.is_none() && word(option, "libraryname") => {
+                pattern = Some(options.next().ok_or("ERR library name argument was not given")?.to_ascii_lowercase());
+            }
+            () => return Err(format!("ERR Unknown argument {}", shown(option)).into()),
+        }
+    }
+    let pattern = pattern.as_deref().unwrap_or(b"*");
+    let pattern = glob::check(pattern).map(|()| glob::GlobPattern::new(pattern))?;
+    let libraries = catalog.libraries().filter(|(name, _)| pattern.matches(name.to_ascii_lowercase().as_bytes()));
+    out.array(libraries.clone().count());
+    for (name, library) in libraries {
+        out.map(3 + usize::from(has_code));
+        texts(&["library_name", name, "engine", "LUA", "functions"], out);
+        out.array(library.functions.len());
+        for function in &library.functions {
+            out.map(3);
+            texts(&["name", &function.name, "description"], out);
+            match &function.description {
+                Some(text) => out.bulk(text.as_bytes()),
+                None => out.null(),
+            }
+            out.bulk(b"flags");
+            out.set(function.flags.len());
+            function.flags.iter().for_each(|flag| out.simple(flag));
+        }
+        if has_code {
+            texts(&["library_code", &library.code], out);
+        }
+    }
+    Ok(())
+}
+
+fn stats(catalog: &FunctionCatalog, out: &mut dyn Reply) {
+    let (libraries, functions) = catalog.counts();
+    out.map(2);
+    out.bulk(b"running_script");
+    out.null();
+    out.bulk(b"engines");
+    out.map(1);
+    out.bulk(b"LUA");
+    out.map(2);
+    for (name, count) in [("libraries_count", libraries), ("functions_count", functions)] {
+        out.bulk(name.as_bytes());
+        out.integer(count as i64);
+    }
+}
+
+fn texts(texts: &[&str], out: &mut dyn Reply) {
+    texts.iter().for_each(|text| out.bulk(text.as_bytes()));
+}
