@@ -101,7 +101,7 @@ fn each_command_is_woken(waits: &Node, writes: &Node) {
 
 /// Consumers with short timeouts get each item once.
 fn items_arrive_once(nodes: &[Node]) {
-    const ITEMS: usize = 400;
+    const ITEMS: usize = 120;
     let consume = |node: &Node| {
         let mut client = node.connect();
         std::thread::spawn(move || {

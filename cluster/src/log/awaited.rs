@@ -82,16 +82,17 @@ impl OwnAwaits {
         self.keys.get(&hash).is_some_and(Option::is_some)
     }
 
-    /// A `Changed` of that term has come.
+    /// A `Changed` has come. Stamps of two nodes cannot be compared, and a former primary names the new term, too.
     pub(super) fn on_changed(
         &mut self,
         now: Millis,
         links: &mut CoreLinks,
         view: &View,
         hash: KeyHash,
-        (term, stamp): (u64, u64),
+        (from, term, stamp): (NodeNo, u64, u64),
     ) {
-        let Some(Some(question)) = self.keys.get_mut(&hash) else { return };
+        let is_of_primary = (from, term) == (view.placement_of(hash).primary, view.placement_of(hash).primary_epoch);
+        let Some(Some(question)) = self.keys.get_mut(&hash).filter(|_| is_of_primary) else { return };
         question.is_answered |= term == question.term;
         if stamp == NO_STAMP {
             self.hints.insert(hash);
@@ -193,5 +194,28 @@ impl PeerAwaits {
             }
             stays
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+
+    use super::*;
+    use crate::log::testing::TrioWorld;
+
+    /// The map that replaces a primary counts as a change of all its keys, so it tells its askers once more.
+    #[test]
+    fn a_high_stamp_of_a_former_primary_hides_no_change() {
+        let world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        let (view, links, hash) = (world.nodes[2].0.view(), &mut CoreLinks::new(0), KeyHash::MIN);
+        let (placement, mut awaits) = (view.placement_of(hash), OwnAwaits::default());
+        awaits.add(0, links, view, hash, false);
+        for (from, stamp, is_hint) in
+            [(NodeNo(2), 9, false), (placement.primary, 1, true), (placement.primary, 1, false)]
+        {
+            awaits.on_changed(0, links, view, hash, (from, placement.primary_epoch, stamp));
+            assert_eq!(awaits.hints.remove(&hash), is_hint, "{from:?} {stamp}");
+        }
     }
 }

@@ -317,7 +317,7 @@ impl LogShards {
                     match section {
                         _ if view.shard(hash) != self.shards[at].id => return Err(LogWireError),
                         LogSection::Changed { .. } => {
-                            self.own_awaits.on_changed(now.mono, links, view, hash, (term, stamp))
+                            self.own_awaits.on_changed(now.mono, links, view, hash, (from, term, stamp))
                         }
                         _ if term != self.shards[at].term => links[link].owes_echo = true,
                         _ => self.peer_awaits.on_await(now.mono, store, (links, view), from, (hash, stamp)),
