@@ -10,7 +10,10 @@ deadline and its own list of skips, and a unit that breaks does not take the oth
 What is skipped, and why, stands in skips.txt beside this file; a skip that no longer matches a test is
 an error, so that the list cannot outlive its reasons.
 
-usage: run.py --port PORT [--source DIR] [--show] [UNIT ...]
+The suite gives related keys a hash tag. With --without-tags a copy without them runs, so that those keys lie on
+several cores. Its further skips stand under `[UNIT without tags]`.
+
+usage: run.py --port PORT [--source DIR] [--show] [--without-tags] [UNIT ...]
 """
 
 import argparse
@@ -49,6 +52,8 @@ UNITS = {
     "unit/expire": 180,
     "unit/scan": 300,
     "unit/multi": 120,
+    "unit/scripting": 300,
+    "unit/functions": 120,
     "unit/protocol": 120,
     "unit/quit": 60,
     "unit/querybuf": 60,
@@ -65,6 +70,10 @@ UNITS = {
     "unit/acl": 120,
     "unit/acl-v2": 60,
 }
+
+# The units that run a second time.
+TAGGED_UNITS = [f"unit/type/{name}" for name in ("string", "set", "zset", "list", "stream", "stream-cgroups")]
+TAGGED_UNITS += [f"unit/{name}" for name in ("geo", "hyperloglog", "bitops", "keyspace", "multi")]
 
 # Whole classes of tests that ask for what a node does not have: replication and RDB files.
 DENIED_TAGS = "-needs:repl -needs:save"
@@ -162,12 +171,25 @@ def run_unit(source, unit, port, skips, deadline, show):
     return counts, failures, time.monotonic() - started
 
 
+def without_tags(source: Path, units: list[str], copy: Path) -> Path:
+    """A copy of the suite in which these units have no hash tags."""
+    shutil.copytree(source / "tests", copy / "tests")
+    for other in source.iterdir():
+        if other.name != "tests":
+            (copy / other.name).symlink_to(other.resolve())
+    for unit in units:
+        file = copy / "tests" / f"{unit}.tcl"
+        file.write_bytes(file.read_bytes().replace(b"{t}", b"-t"))
+    return copy
+
+
 def main():
     arguments = argparse.ArgumentParser(description="Runs Redis's own test-suite against a running server.")
     arguments.add_argument("--port", type=int, required=True)
     arguments.add_argument("--source", default=str(ROOT / "target" / "redis-src" / "redis"),
                            help="unpacked source of Redis (see scripts/lib/ensure.sh)")
     arguments.add_argument("--show", action="store_true", help="print all that the suite prints")
+    arguments.add_argument("--without-tags", action="store_true", help="remove the hash tags from the keys")
     arguments.add_argument("units", nargs="*", help="only these units")
     given = arguments.parse_args()
 
@@ -181,14 +203,20 @@ def main():
         sys.exit(f"not a unit that we run: {' '.join(unknown)}; there are: {' '.join(UNITS)}")
 
     skips = read_skips(HERE / "skips.txt")
-    stale = [unit for unit in skips if unit not in UNITS]
+    stale = [unit for unit in skips if unit.removesuffix(" without tags") not in UNITS]
     if stale:
         sys.exit(f"skips.txt has a section for a unit that we do not run: {' '.join(stale)}")
+
+    units = given.units or (TAGGED_UNITS if given.without_tags else list(UNITS))
+    copy = tempfile.TemporaryDirectory()
+    if given.without_tags:
+        source = without_tags(source, units, Path(copy.name))
+        skips = {unit: skips.get(unit, {}) | skips.get(f"{unit} without tags", {}) for unit in units}
 
     print(f"{'unit':<30} {'passed':>7} {'failed':>7} {'skipped':>8} {'not for us':>11} {'seconds':>8}")
     total = {"ok": 0, "err": 0, "skip": 0, "ignore": 0}
     everything = []
-    for unit in given.units or UNITS:
+    for unit in units:
         counts, failures, seconds = run_unit(source, unit, given.port, skips.get(unit, {}), UNITS[unit], given.show)
         print(f"{unit:<30} {counts['ok']:>7} {counts['err']:>7} {counts['skip']:>8} {counts['ignore']:>11} {seconds:>8.1f}",
               flush=True)
