@@ -1,0 +1,197 @@
+"""Starts servers, workers and clients as processes, and ends them."""
+
+import contextlib
+import json
+import os
+import random
+import select
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import redis
+
+PROGRAMS = Path(__file__).resolve().parent / "programs"
+INTERPRETERS = {".py": sys.executable, ".js": "node", ".rb": "ruby"}
+# Seconds. Only a test that fails waits so long.
+PATIENCE = float(os.environ.get("PATIENCE", "180"))
+
+
+class ClientError(Exception):
+    """A library has raised an error in a client."""
+
+
+class PrimaryMoved(Exception):
+    """A stall has caused a failover to a node with clients, so the test must begin again."""
+
+
+def ask(port: int, *words: str) -> Any:
+    client: Any = redis.Redis("127.0.0.1", port, protocol=2, decode_responses=True, socket_timeout=PATIENCE)
+    with client:
+        return client.execute_command(*words)
+
+
+def listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def can_bind(port: int) -> bool:
+    with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+        return True
+    return False
+
+
+# Below the range that the kernel uses for outgoing connections.
+FREE_PORTS = filter(can_bind, random.sample(range(10_000, 30_000), 20_000))
+
+
+class Process:
+    """A process in a group of its own, so that its children end with it."""
+
+    def __init__(self, command: list[str], log: Path, settings: dict[str, str], is_client: bool) -> None:
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("GRIDKV_", "REDIS_"))}
+        self.log = log
+        with log.open("w") as file:
+            print(*command, file=file, flush=True)
+            self.child = subprocess.Popen(
+                command,
+                cwd=log.parent,
+                env=inherited | settings,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE if is_client else file,
+                stderr=file,
+                text=True,
+                start_new_session=True,
+            )
+
+    def call(self, function: str, *arguments: object) -> Any:
+        """Runs a function of a client: see `serve` in programs/harness.py."""
+        assert self.child.stdin and self.child.stdout
+        print(json.dumps([function, *arguments]), file=self.child.stdin, flush=True)
+        assert select.select([self.child.stdout], [], [], PATIENCE)[0], f"{function} does not return"
+        line = self.child.stdout.readline()
+        assert line, f"the client has ended in {function}"
+        reply = json.loads(line)
+        if "error" in reply:
+            raise ClientError(reply["error"])
+        return reply.get("value")
+
+    def has_ended(self) -> bool:
+        return self.child.poll() is not None
+
+    def kill(self) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.child.pid, signal.SIGKILL)
+        self.child.wait()
+
+
+class Deployment:
+    """The target `redis`, `node` or `cluster`, and an application on it.
+
+    Applications use the ports `front` and `back`. In a cluster these are the two nodes that survive.
+    """
+
+    def __init__(self, target: str, program: str, *flags: str) -> None:
+        self.target = target
+        self.command = [os.path.abspath(shutil.which(program) or program), *flags]
+        self.processes: list[Process] = []
+        self.servers: dict[int, Process] = {}
+        self.folder = Path(tempfile.mkdtemp(prefix="gridkv-applications-"))
+
+    def start(self, rule: str = "", key: str = "") -> None:
+        """Only a cluster gets the rule. `key` is in the shard whose primary will be killed."""
+        (self.folder / "events").write_text("")
+        if self.target == "cluster":
+            self.key = key
+            self.start_cluster(["--together", rule] if rule else [])
+            self.front, self.back = self.servers.keys() - {self.primary()}
+            return
+        self.front = self.back = port = next(FREE_PORTS)
+        if self.target == "node":
+            self.start_node(port, next(FREE_PORTS))
+        else:
+            self.servers[port] = self.spawn([*self.command, "--bind", "127.0.0.1", "--port", str(port), "--save", ""])
+            self.until("the server listens", lambda: listens(port))
+
+    def start_node(self, port: int, peer: int, *flags: str) -> None:
+        addresses = ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{peer}", "--http", "none"]
+        cores = min(2, len(os.sched_getaffinity(0)))
+        node = self.servers[port] = self.spawn([*self.command, *addresses, "--cores", str(cores), *flags])
+        self.until("the node is ready", lambda: "ready: " in node.log.read_text())
+
+    def start_cluster(self, flags: list[str]) -> None:
+        seed = next(FREE_PORTS)
+        self.start_node(next(FREE_PORTS), seed, *flags)
+        for _ in range(2):
+            self.start_node(next(FREE_PORTS), next(FREE_PORTS), "--seed", f"127.0.0.1:{seed}", *flags)
+
+        def is_settled(port: int) -> bool:
+            status = json.loads(ask(port, "CLUSTER", "GRIDKV", "STATUS"))
+            shards = status["shards"]
+            has_its_share = abs(status["lag"]["primary_of"] - shards["total"] / 3) < 3
+            return status["failures_tolerated"] == 1 and not shards["moving"] and has_its_share
+
+        self.until("the cluster can lose a node", lambda: all(map(is_settled, self.servers)))
+
+    def primary(self) -> int:
+        port = next(iter(self.servers))
+        slot = ask(port, "CLUSTER", "KEYSLOT", self.key)
+        return next(int(node[1]) for first, last, node, *_ in ask(port, "CLUSTER", "SLOTS") if first <= slot <= last)
+
+    def kill_primary(self) -> None:
+        """Does not wait for the failover. A single server lives on."""
+        if self.target == "cluster":
+            port = self.primary()
+            if port in (self.front, self.back):
+                raise PrimaryMoved
+            self.servers.pop(port).kill()
+
+    def spawn(self, command: list[str], port: int = 0, is_client: bool = False) -> Process:
+        url = f"redis://127.0.0.1:{port}/0"
+        settings = {"REDIS_URL": url, "PYTHONPATH": str(PROGRAMS), "PYTHONDONTWRITEBYTECODE": "1"}
+        self.processes.append(Process(command, self.folder / f"{len(self.processes)}.log", settings, is_client))
+        return self.processes[-1]
+
+    def client(self, file: str, port: int) -> Process:
+        return self.spawn([INTERPRETERS[Path(file).suffix], str(PROGRAMS / file)], port, is_client=True)
+
+    def clients(self, file: str) -> tuple[Process, Process]:
+        return self.client(file, self.front), self.client(file, self.back)
+
+    def events(self, kind: str) -> list[str]:
+        """What the programs have recorded under this word, in order."""
+        lines = (self.folder / "events").read_text().split("\n")[:-1]
+        return [line.split(" ", 1)[1] for line in lines if line.startswith(f"{kind} ")]
+
+    def errors(self, port: int) -> dict[str, int]:
+        """The error replies of a server by their first word, also those that a library has swallowed."""
+        counts = ask(port, "INFO", "errorstats")
+        return {name.removeprefix("errorstat_"): fields["count"] for name, fields in counts.items()}
+
+    def until(self, what: str, holds: Callable[[], object], pause: float = 0.05) -> None:
+        deadline = time.monotonic() + PATIENCE
+        while not holds():
+            assert not any(server.has_ended() for server in self.servers.values()), "a server has ended"
+            assert time.monotonic() < deadline, f"waited in vain until {what}"
+            time.sleep(pause)
+
+    def logs(self) -> str:
+        logs = (process.log.read_text(errors="replace").splitlines() for process in self.processes)
+        return "\n".join(line for first, *rest in logs for line in [f"==== {first}", *rest[-30:]])
+
+    def stop(self) -> None:
+        while self.processes:
+            self.processes.pop().kill()
+        self.servers.clear()
+
+    def close(self) -> None:
+        self.stop()
+        shutil.rmtree(self.folder, ignore_errors=True)

@@ -1,0 +1,147 @@
+"""Measures a node with two cores beside Valkey: job queues, a rate limiter's script, and PUBLISH.
+
+The servers take their rounds in turn, after one round each to warm up. All numbers are medians. The CPU time is that
+of all threads of the server. Workers and clients share the machine with it.
+"""
+
+import argparse
+import contextlib
+import socket
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+from deployment import PATIENCE, Deployment, ask
+from queues import QUEUES
+
+# A token bucket. The arguments are its size, and the tokens that it gains in a millisecond.
+LIMITER = """
+local clock = redis.call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+local size = tonumber(ARGV[1])
+local saved = redis.call('HMGET', KEYS[1], 'left', 'at')
+local left = saved[1] and math.min(size, saved[1] + (now - saved[2]) * ARGV[2]) or size
+local taken = left >= 1 and 1 or 0
+redis.call('HSET', KEYS[1], 'left', left - taken, 'at', now)
+redis.call('PEXPIRE', KEYS[1], 60000)
+return taken
+"""
+
+# Each step of a load is one round of so many jobs or requests.
+Load = Callable[[Deployment, int], Iterator[None]]
+
+
+def jobs(library: str, flags: list[str], site: Deployment, count: int) -> Iterator[None]:
+    """Empty jobs, from the first that is added to the last that is done."""
+    queue = QUEUES[library]
+    site.spawn([*queue.worker, *flags], site.back)
+    producer = site.client(queue.program, site.front)
+    events = site.folder / "events"
+    while True:
+        events.write_text("")
+        producer.call("enqueue_empty", count)
+        site.until("all jobs are done", lambda: events.stat().st_size >= count * len("done empty\n"), pause=0.005)
+        yield
+
+
+def limiter(depth: int, site: Deployment, count: int) -> Iterator[None]:
+    request = ["EVALSHA", ask(site.front, "SCRIPT", "LOAD", LIMITER), "1", "bucket", "1000", "50"]
+    assert ask(site.front, *request) == 1
+    command = f"redis-benchmark -h 127.0.0.1 -p {site.front} -q -c 50 -P {depth} -n {count}".split()
+    while True:
+        subprocess.run([*command, *request], check=True, capture_output=True, timeout=PATIENCE)
+        yield
+
+
+def publish(depth: int, site: Deployment, count: int) -> Iterator[None]:
+    """All 100 subscribers read `depth` messages of 64 bytes before the next are published."""
+    tail = b"$4\r\nnews\r\n$64\r\n" + b"x" * 64 + b"\r\n"
+    requests, messages = (b"*3\r\n$7\r\nPUBLISH\r\n" + tail) * depth, (b"*3\r\n$7\r\nmessage\r\n" + tail) * depth
+
+    def expect(connection: socket.socket, wanted: bytes) -> None:
+        while wanted:
+            part = connection.recv(len(wanted))
+            assert part and wanted.startswith(part), part
+            wanted = wanted[len(part) :]
+
+    with contextlib.ExitStack() as stack:
+        address = ("127.0.0.1", site.front)
+        publisher, *subscribers = (stack.enter_context(socket.create_connection(address, PATIENCE)) for _ in range(101))
+        for subscriber in subscribers:
+            subscriber.sendall(b"SUBSCRIBE news\r\n")
+            expect(subscriber, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+        while True:
+            for _ in range(count // depth):
+                publisher.sendall(requests)
+                expect(publisher, b":100\r\n" * depth)
+                for subscriber in subscribers:
+                    expect(subscriber, messages)
+            yield
+
+
+LOADS: dict[str, tuple[Load, int]] = {
+    "bullmq": (partial(jobs, "bullmq", ["32"]), 4000),
+    "celery": (partial(jobs, "celery", []), 600),
+    "limiter": (partial(limiter, 1), 40_000),
+    "limiter-pipelined": (partial(limiter, 16), 80_000),
+    "publish": (partial(publish, 1), 800),
+    "publish-pipelined": (partial(publish, 16), 8000),
+}
+
+
+def cpu_seconds(site: Deployment) -> float:
+    threads = Path(f"/proc/{site.servers[site.front].child.pid}/task").glob("*/schedstat")
+    return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
+
+
+def compare(name: str, node: str, valkey: str, rounds: int) -> None:
+    load, count = LOADS[name]
+    sites = {"Valkey": Deployment("redis", valkey), "GridKV": Deployment("node", node)}
+    if name in QUEUES:
+        sites[f"GridKV, {QUEUES[name].rule}"] = Deployment("node", node, "--together", QUEUES[name].rule)
+    loads = {server: load(site, count) for server, site in sites.items()}
+    rates: dict[str, list[float]] = {server: [] for server in sites}
+    costs: dict[str, list[float]] = {server: [] for server in sites}
+    try:
+        for server, site in sites.items():
+            site.start()
+            next(loads[server])
+        for _ in range(rounds):
+            for server, site in sites.items():
+                used, began = cpu_seconds(site), time.monotonic()
+                next(loads[server])
+                rates[server].append(count / (time.monotonic() - began))
+                costs[server].append((cpu_seconds(site) - used) / count * 1e6)
+    except Exception:
+        print(site.logs())
+        raise
+    finally:
+        for site in sites.values():
+            site.close()
+    for server in sites:
+        print(f"{name:18} {server:14} {columns(rates, server)} {columns(costs, server)}", flush=True)
+
+
+def columns(rounds: dict[str, list[float]], server: str) -> str:
+    ratios = [own / other for own, other in zip(rounds[server], rounds["Valkey"], strict=True)]
+    ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+    return f"{statistics.median(rounds[server]):12.1f} {'' if server == 'Valkey' else ratio:>22}"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="scripts/measure-applications", description=__doc__)
+    parser.add_argument("node", help="an optimised gridkv-node")
+    parser.add_argument("--valkey", default="valkey-server")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--only", nargs="+", choices=LOADS, default=LOADS)
+    options = parser.parse_args()
+    print(f"{'':33} {'per second':>12} {'ratio':>22} {'CPU µs each':>12} {'ratio':>22}")
+    for name in options.only:
+        compare(name, options.node, options.valkey, options.rounds)
+
+
+if __name__ == "__main__":
+    main()
