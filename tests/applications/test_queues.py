@@ -11,8 +11,6 @@ from queues import QUEUES
 FAILOVER_ERRORS = ("UNKNOWN", "TRYAGAIN", "TIMEOUT", "CLUSTERDOWN")
 BACKLOG = 30
 
-pytestmark = pytest.mark.parametrize("library", QUEUES)
-
 
 def still_queued(site, queue):
     with redis.Redis("127.0.0.1", site.front, socket_timeout=PATIENCE) as client:
@@ -33,6 +31,7 @@ def unknown_pops(site, queue):
     return min(failed, site.errors(site.back).get("UNKNOWN", 0))
 
 
+@pytest.mark.parametrize("library", QUEUES)
 def test_no_acknowledged_job_vanishes(site, library, record_property):
     queue = QUEUES[library]
     site.start(queue.rule, queue.keys[0])
@@ -104,6 +103,7 @@ def test_no_acknowledged_job_vanishes(site, library, record_property):
     )
 
 
+@pytest.mark.parametrize("library", QUEUES)
 def test_delays_retries_and_workflows(site, library):
     """The worker waits on an empty queue when the primary is killed."""
     queue = QUEUES[library]
@@ -120,6 +120,15 @@ def test_delays_retries_and_workflows(site, library):
     # Sidekiq has no results.
     if library != "sidekiq":
         assert producer.call("sum_of_squares", [1, 2, 3, 4]) == 30
-    # The other two have no list of workers.
-    if library not in ("dramatiq", "huey"):
-        site.until("the worker is listed", lambda: producer.call("workers") == 1)
+
+
+@pytest.mark.parametrize("library", ["celery", "rq", "bullmq", "sidekiq"])
+def test_workers_are_listed(site, library, request):
+    queue = QUEUES[library]
+    site.start(queue.rule, queue.keys[0])
+    site.spawn(queue.worker, site.back)
+    far, near = site.clients(queue.program)
+    site.until("the worker is listed", lambda: near.call("workers") == 1)
+    if (library, site.target) == ("bullmq", "cluster"):
+        request.applymarker(pytest.mark.xfail(reason="CLIENT LIST covers one node", strict=True))
+    assert far.call("workers") == 1
