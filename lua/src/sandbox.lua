@@ -177,9 +177,17 @@ local shared = {
     coroutine = table.freeze(coroutines),
 }
 pick(_G, "assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
-pick(_G, "select tonumber type unpack", shared)
+pick(_G, "select tonumber type", shared)
 pick(base, "collectgarbage loadstring", shared)
 pick(builtins, "bit cjson cmsgpack struct", shared)
+
+-- Libraries probe for this limit of Redis, and Luau's own takes long to reach.
+function shared.unpack(items, first, last)
+    if type(items) == "table" and (tonumber(last) or rawlen(items)) - (tonumber(first) or 1) + 1 >= 8000 then
+        error("too many results to unpack", 2)
+    end
+    return unpack(items, first, last)
+end
 
 function shared.tostring(value)
     return if prints_differently(value) then base.number_text(value) else tostring(value)

@@ -547,7 +547,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         name: "script_time_limit",
         group: LIMITS,
-        at: Running("lua-time-limit", |c| Millis(&mut c.script_time_limit)),
+        at: Running("script-time-limit", |c| Millis(&mut c.script_time_limit)),
         help: "A script that takes more CPU time is undone, and gets an error; in a cluster 200 ms at most; 0 is a minute",
         more: "See [SCRIPTS](SCRIPTS.md).",
     },

@@ -37,7 +37,7 @@ fn assert_rights_hold_for_each_call(client: &mut Client) {
 fn a_node_undoes_endless_and_greedy_scripts_and_checks_rights() {
     let node = Node::with_cores(2);
     let client = &mut node.connect();
-    assert_eq!(ask(client, "CONFIG SET lua-time-limit 50"), Reply::ok());
+    assert_eq!(ask(client, "CONFIG SET script-time-limit 50"), Reply::ok());
     ["{a}", "b", "c"].into_iter().for_each(|prefix| assert_runaways_are_undone(client, prefix));
     assert_rights_hold_for_each_call(client);
 }

@@ -77,6 +77,8 @@ TAGGED_UNITS += [f"unit/{name}" for name in ("geo", "hyperloglog", "bitops", "ke
 
 # Whole classes of tests that ask for what a node does not have: replication and RDB files.
 DENIED_TAGS = "-needs:repl -needs:save"
+# In these units DEBUG reloads an RDB file, or lets scripts call DEBUG.
+WITHOUT_DEBUG = ("unit/scripting", "unit/functions")
 
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 LINE = re.compile(r"^\[(ok|err|skip|ignore|exception|TIMEOUT)\]: ?(.*)$")
@@ -112,7 +114,7 @@ def run_unit(source, unit, port, skips, deadline, show):
         base_port = free.getsockname()[1] + 32
     command = ["./runtest", "--host", "127.0.0.1", "--port", str(port), "--single", unit,
                "--ignore-encoding", "--ignore-digest", "--durable", "--baseport", str(base_port),
-               "--tags", DENIED_TAGS, "--skipfile", skipfile.name]
+               "--tags", DENIED_TAGS + " -needs:debug" * (unit in WITHOUT_DEBUG), "--skipfile", skipfile.name]
     started = time.monotonic()
     process = subprocess.Popen(command, cwd=source, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                                start_new_session=True)

@@ -43,7 +43,6 @@ pub(super) struct NotedEvents {
     /// Of all events above.
     bytes: usize,
     most_bytes: usize,
-    is_held: bool,
 }
 
 impl NotedEvents {
@@ -112,11 +111,6 @@ impl Store {
         removed
     }
 
-    /// Keeps all events back, for work that lasts several turns and may be undone.
-    pub fn hold_events(&mut self, is_held: bool) {
-        self.events.iter_mut().for_each(|noted| noted.is_held = is_held);
-    }
-
     /// Adds an event about one of this store's keys, which a scratch store may have noted.
     pub fn add_event(&mut self, event: KeyEvent) {
         let is_recorded = self.is_open(event.shard);
@@ -140,7 +134,7 @@ impl Store {
     /// Whether [`Store::take_events`] would find anything.
     #[inline]
     pub fn has_events(&self) -> bool {
-        self.events.as_ref().filter(|noted| !noted.is_held).is_some_and(|noted| {
+        self.events.as_ref().is_some_and(|noted| {
             let TakenEvents { events, is_cleared, dropped } = &noted.safe;
             !events.is_empty() || *is_cleared || *dropped > 0 || noted.fresh.iter().any(|event| self.is_final(event))
         })
@@ -148,7 +142,7 @@ impl Store {
 
     /// Takes the events whose changes stay.
     pub fn take_events(&mut self) -> TakenEvents {
-        let Some(mut noted) = self.events.take_if(|noted| !noted.is_held) else { return TakenEvents::default() };
+        let Some(mut noted) = self.events.take() else { return TakenEvents::default() };
         let mut taken = std::mem::take(&mut noted.safe);
         for event in std::mem::take(&mut noted.fresh) {
             if self.is_final(&event) { &mut taken.events } else { &mut noted.fresh }.push(event);

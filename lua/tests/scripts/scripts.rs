@@ -37,7 +37,8 @@ fn the_documented_differences_hold() {
         ("local function f(n) if n == 0 then return 7 end return f(n - 1) end return f(15000)", ":7|"),
         ("local function f() return f() end f()", "stack overflow"),
         ("return #setmetatable({}, {__len = function() return 7 end})", ":7|"),
-        ("return select('#', unpack({}, 1, 9000))", ":9000|"),
+        ("return select('#', unpack({}, 1, 7999))", ":7999|"),
+        ("return select('#', unpack({}, 1, 8000))", "too many results to unpack"),
         ("local n: number = 6 n += 1 return n", ":7|"),
         ("return ('a'):find('', 5)", "$-1|"),
         ("return [[\0]]", "Error compiling"),
@@ -74,7 +75,7 @@ fn the_host_gets_long_commands_questions_and_the_log() {
     let mut rig = Rig::new();
     let source = "redis.log(redis.LOG_NOTICE, 'a', {}, 1.5)
         return {redis.acl_check_cmd('get', 'k'), redis.call('echo', unpack(ARGV))}";
-    assert_eq!(rig.eval_with(source, &[vec![&b"a"[..]; 20_000], vec![b"z"]].concat()), "*2|$-1|$1|z|");
+    assert_eq!(rig.eval_with(source, &[vec![&b"a"[..]; 7_998], vec![b"z"]].concat()), "*2|$-1|$1|z|");
     assert_eq!(rig.host.seen, ["2: a 1.5", "echo"]);
 }
 

@@ -78,7 +78,13 @@ async fn restore(core: &CoreRc, codes: Vec<Vec<u8>>, policy: &[u8]) -> Answered 
             catalog.flush(unix_us());
         }
         for code in &codes {
-            add(core, catalog, code, word(policy, "replace"))?;
+            // Here Redis names a library without quotes.
+            add(core, catalog, code, word(policy, "replace")).map_err(|why| {
+                match why.0.starts_with("ERR Library '") {
+                    true => why.0.replace('\'', "").into(),
+                    false => why,
+                }
+            })?;
             futures_lite::future::yield_now().await;
         }
         Ok(())

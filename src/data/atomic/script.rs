@@ -33,7 +33,7 @@ const TIME_IN_CLUSTER: Duration = Duration::from_millis(200);
 const MOMENT: Duration = Duration::from_millis(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; nothing was done";
-const TOO_LONG: &str = "ERR the script has run for longer than lua-time-limit, or in a cluster than 200 ms, while \
+const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit, or in a cluster than 200 ms, while \
     other clients waited; nothing was done: work in several calls";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";

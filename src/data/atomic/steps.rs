@@ -17,7 +17,7 @@ use crate::data::transaction::is_unchanged;
 use crate::data::work::{self, TOO_MUCH_WORK};
 
 const MALFORMED: &str = "ERR another node has sent a malformed transaction";
-const TOO_LATE: &str = "ERR this transaction has kept other clients waiting for longer than lua-time-limit; this \
+const TOO_LATE: &str = "ERR this transaction has kept other clients waiting for longer than script-time-limit; this \
     command has not run: send it without MULTI";
 
 type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);
