@@ -40,28 +40,31 @@ def test_no_acknowledged_job_vanishes(site, library, record_property):
     acknowledged, refused = set(), set()
 
     def enqueue():
+        nonlocal producer
         name = next(names)
         try:
             producer.call("enqueue", name)
             acknowledged.add(name)
         except ClientError as error:
-            if site.target != "cluster" or not re.search("|".join(FAILOVER_ERRORS), str(error), re.IGNORECASE):
+            if not saw_errors(site.front):
                 raise
             refused.add(name)
-            assert len(refused) < 100, error
+            assert len(refused) < 10, error
+            # A library may be unusable after an error reply.
+            producer = site.client(queue.program, site.front)
 
     def enqueue_more(count):
         wanted = len(acknowledged) + count
         while len(acknowledged) < wanted:
             enqueue()
 
-    def worker_saw_errors():
-        return site.errors(site.back).keys() & FAILOVER_ERRORS
+    def saw_errors(port):
+        return site.target == "cluster" and site.errors(port).keys() & FAILOVER_ERRORS
 
     def delivered():
         # Some workers exit at an error reply, and count on a supervisor.
         if workers[-1].has_ended():
-            assert worker_saw_errors(), "the worker has ended"
+            assert saw_errors(site.back), "the worker has ended"
             workers.append(site.spawn(queue.worker, site.back))
         return set(site.events("done"))
 
@@ -82,8 +85,10 @@ def test_no_acknowledged_job_vanishes(site, library, record_property):
 
     def all_are_found():
         missing = acknowledged - delivered()
-        if missing and not worker_saw_errors():
+        if missing and not saw_errors(site.back):
             return False
+        # After an error reply Celery may give up a job that has reached it.
+        missing -= set(site.events("received"))
         queued = missing & still_queued(site, queue)
         counts.update(delivered=len(acknowledged - missing), queued=len(queued), taken=len(missing - queued))
         return counts["taken"] <= unknown_pops(site, queue)

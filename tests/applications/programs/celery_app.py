@@ -2,10 +2,18 @@
 
 # mypy: disable-error-code="import-not-found,untyped-decorator"
 
-from celery import Celery, chord
+from typing import Any
+
+from celery import Celery, chord, signals
 from harness import URL, perform, record, serve
 
 app = Celery("celery_app", broker=URL, backend=URL)
+
+
+@signals.task_received.connect
+def note_arrival(request: Any, **_: object) -> None:
+    if request.name == job.name:
+        record("received", request.args[0])
 
 
 @app.task(autoretry_for=[RuntimeError], default_retry_delay=0.1)
