@@ -7,6 +7,7 @@
 //! explains it. [`crate::turn::watch`] wakes it; before its first task, `crate::node::threads` replaces it.
 
 mod agenda;
+mod leftovers;
 mod poll;
 #[cfg_attr(not(all(target_os = "linux", any(feature = "glommio", feature = "glommio-ng"))), path = "no_uring.rs")]
 mod uring;
@@ -22,6 +23,7 @@ use gridkv_net::sleeper::Sleeper;
 use gridkv_net::system::silence_alarm;
 
 pub(crate) use agenda::{note_application, quiet_until};
+pub(crate) use leftovers::drop_tasks;
 pub(crate) use uring::WHY_ABSENT as NO_URING_EXECUTOR;
 
 /// Parts of a busy core that its background queue gets, and that the queue of all other tasks gets.
@@ -66,7 +68,11 @@ impl Executor {
 /// Runs `work` as a task of this core. It may begin before this function returns: a caller that holds a borrow
 /// must use [`spawn_later`].
 pub(crate) fn spawn(work: impl Future<Output = ()> + 'static) {
-    spawn_inert(agenda::counted(work));
+    let work = agenda::counted(work);
+    match poll::current() {
+        Some(scheduler) => scheduler.spawn(work, poll::TaskClass::Foreground),
+        None => uring::spawn(leftovers::listed(work)),
+    }
 }
 
 /// As [`spawn`], for a task that does nothing when it is woken: [`quiet_until`] does not count it.
@@ -115,7 +121,7 @@ impl BackgroundQueue {
     pub(crate) fn spawn_later(self, work: impl Future<Output = ()> + 'static) {
         let work = agenda::counted(later(work));
         match (self.0, poll::current()) {
-            (Some(queue), _) => queue.spawn(work),
+            (Some(queue), _) => queue.spawn(leftovers::listed(work)),
             (None, scheduler) => scheduler.expect("a queue stays on its core").spawn(work, poll::TaskClass::Background),
         }
     }

@@ -114,6 +114,7 @@ pub(crate) fn start_core(
                     let _ = ready.send(Ok(()));
                     drop(ready);
                     core.clone().run().await;
+                    crate::executor::drop_tasks();
                 }
                 Err(error) => {
                     let _ = ready.send(Err(error));

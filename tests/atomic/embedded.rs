@@ -56,3 +56,29 @@ fn a_lock_has_one_holder_and_rising_numbers() {
     };
     std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(work)));
 }
+
+#[test]
+fn closing_the_node_ends_every_wait() {
+    for _ in 0..8 {
+        let db = start();
+        let (ended, ends) = std::sync::mpsc::channel::<()>();
+        let (list, mut news) = (db.list("empty"), db.blocking().subscribe(["news"]).unwrap());
+        let mut feed = db.blocking().changes(gridkv::ChangeCursor::now());
+        let waits: [Box<dyn FnOnce() + Send>; 3] = [
+            Box::new(move || assert!(matches!(list.pop_front_wait(Duration::MAX).wait(), Err(Error::Closed)))),
+            Box::new(move || assert!(news.next().is_none())),
+            Box::new(move || assert!(feed.any(|batch| matches!(batch, Err(Error::Closed))))),
+        ];
+        for wait in waits {
+            let ended = ended.clone();
+            std::thread::spawn(move || {
+                wait();
+                ended.send(()).unwrap();
+            });
+        }
+        // A later wait that has run out shows that the cores have taken the others.
+        assert!(db.list("other").pop_front_wait(Duration::from_millis(50)).wait().unwrap().is_none());
+        futures_lite::future::block_on(db.close()).unwrap();
+        (0..3).for_each(|_| ends.recv_timeout(PATIENCE).expect("a caller still waits"));
+    }
+}
