@@ -148,6 +148,10 @@ fn a_cluster_keeps_keys_together_through_a_failover() {
              RENAME rq:a rq:b =~ CROSSSLOT 'rq:a' and 'rq:b' are in different shards
              RENAME rq:a rq:b =~ together = rq:
              RENAME a b =~ together = db:0
+             MULTI => OK
+             RENAME rq:a rq:b => QUEUED
+             DEL rq:a => QUEUED
+             EXEC =~ CROSSSLOT
              MOVE a 2 =~ CROSSSLOT 'a' of database 0 and 'a' of database 2
              RPUSH bull:wait job => 1"
         ),

@@ -8,13 +8,16 @@
 //!
 //! Not here: running it ([`crate::data::atomic`]).
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use gridkv_engine::command::{AtomicRole, Spec, script_keys};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
+use gridkv_net::budget::{MemoryNeed, Urgency};
 use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::resp::Writer;
 use gridkv_net::session::ClientAccess;
@@ -23,20 +26,24 @@ use gridkv_net::session::transaction::{Packer, Watched};
 use super::{audit, scripts};
 use crate::clients::Caller;
 use crate::clock::unix_ms;
-use crate::cluster::ClusterPart;
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, level_of};
-use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
 use crate::cores::inbox::CoreMessage;
+use crate::cores::{CoreRc, NO_LOG};
 use crate::data::CoreState;
 use crate::data::atomic::hold::{CORE_LOST, HeldCores, HoldRequest};
 use crate::data::atomic::{
     self, AtomicWork, KeySpan, WorkHalt, WorkPart, WorkReach, WorkResult, WorkStep, read_result,
 };
 use crate::data::run::time_of;
+use crate::executor;
 
 const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys: switch it to the replicated log with \
     `gridkv-node admin replication log`";
+/// A deferred reply of up to this size fits into the memory of its queued command.
+const SHORT_REPLY: usize = 64;
+/// How often, and after which pause, work is tried again while the cores begin or cease to share their shards.
+const TRIES: (u32, Duration) = (200, Duration::from_millis(10));
 /// After so many holds a core logs, once, how to do without.
 const MANY_HOLDS: u64 = 100_000;
 
@@ -46,6 +53,8 @@ struct PlacedWork {
     level: u32,
     first_key: Option<KeyHash>,
     needs_holds: bool,
+    /// The cores of its keys; `None` if it may need all.
+    cores: Option<BTreeSet<usize>>,
 }
 
 /// Runs a script, or a command with inner keys of any cores. Returns its reply.
@@ -66,10 +75,11 @@ pub(crate) async fn exec(core: &CoreRc, caller: &Caller, packed: Vec<u8>) -> Vec
 fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec<WorkStep<'_>>) -> PlacedWork {
     let (owners, is_transaction, watched) = (&core.topology.owners, watched.is_some(), watched.unwrap_or_default());
     let (mut packer, mut sources) = (Packer::new(watched, steps.len()), Vec::new());
-    let (mut first_key, mut is_spread, mut strays) = (None, false, false);
+    let (mut first_key, mut cores, mut strays) = (None, BTreeSet::new(), false);
     let mut note = |key: &[u8]| {
         let hash = owners.keyspace().locate(key);
-        is_spread |= owners.owner_of(*first_key.get_or_insert(hash)) != owners.owner_of(hash);
+        first_key.get_or_insert(hash);
+        cores.insert(owners.owner_of(hash).index());
     };
     watched.iter().for_each(|watched| note(&watched.key));
     for step in steps {
@@ -111,7 +121,8 @@ fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec
         known: (!sources.is_empty()).then(|| core.topology.scripts.clone()),
         sources,
     };
-    PlacedWork { work: Arc::new(work), level: caller.level, first_key, needs_holds: is_spread || strays }
+    let (needs_holds, cores) = (cores.len() > 1 || strays, (!strays && work.sources.is_empty()).then_some(cores));
+    PlacedWork { work: Arc::new(work), level: caller.level, first_key, needs_holds, cores }
 }
 
 fn error(caller: &Caller, text: &str) -> Vec<u8> {
@@ -121,25 +132,39 @@ fn error(caller: &Caller, text: &str) -> Vec<u8> {
 }
 
 async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
-    let result = match while_alone(core, &placed).await {
-        Some(result) => result,
-        None => in_cluster(core, &placed).await,
-    };
-    let WorkResult { reply, deferred, counted: _counted } = match result {
+    let result = anywhere(core, &placed).await;
+    let WorkResult { reply, deferred, mut counted } = match result {
         Ok(result) if result.deferred.is_empty() => return result.reply,
         Ok(result) => result,
         Err(halt) => return error(caller, &halt.into_text()),
     };
     let (mut whole, mut copied) = (Vec::new(), 0);
     for command in deferred {
-        let its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
+        let mut its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
         if let Some(at) = command.at {
+            let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(its.len()));
+            if placed.work.is_limited && its.len() > SHORT_REPLY && !budget.grant(&mut counted, need, Urgency::Next) {
+                its = error(caller, &budget.refusal(&counted, need));
+            }
             whole.extend_from_slice(&reply[std::mem::replace(&mut copied, at)..at]);
             whole.extend_from_slice(&its);
         }
     }
     whole.extend_from_slice(&reply[copied..]);
     whole
+}
+
+async fn anywhere(core: &CoreRc, placed: &PlacedWork) -> Result<WorkResult, WorkHalt> {
+    for _ in 0..TRIES.0 {
+        if let Some(result) = while_alone(core, placed).await {
+            return result;
+        }
+        match in_cluster(core, placed).await {
+            Err(WorkHalt::Error(text)) if text == NO_LOG => executor::sleep(TRIES.1).await,
+            result => return result,
+        }
+    }
+    Err(WorkHalt::Error(NO_LOG.into()))
 }
 
 fn run_in(
@@ -153,7 +178,12 @@ fn run_in(
     let (runner, messages) = state.runner_and_messages();
     atomic::run(
         work,
-        WorkReach::new(WorkPart::new(runner.at_time_of(level), budget.as_ref()), span, settings, messages),
+        WorkReach::new(
+            WorkPart::new(runner.at_time_of(level), budget.as_ref(), work.packed.len()),
+            span,
+            settings,
+            messages,
+        ),
     )
 }
 
@@ -195,10 +225,13 @@ async fn while_alone(core: &CoreRc, placed: &PlacedWork) -> Option<Result<WorkRe
         let _alone = topology.flushes.begin(1).then(|| topology.flushes.part())?;
         let state = &mut *core.state.borrow_mut();
         count_hold(state);
-        state.now = unix_ms();
         let summon = |to: usize, request| _ = topology.inboxes[to].send_blocking(hold_message(request), None);
-        let (place, now) = ((&topology.owners, core.id.index()), time_of(placed.level, state.now));
-        let mut held = HeldCores::new(place, &summon, now, placed.work.is_limited);
+        let mut held = HeldCores::new(&topology.owners, core.id.index(), &summon);
+        if !held.hold(|core| placed.cores.as_ref().is_none_or(|cores| cores.contains(&core))) {
+            return Some(Err(WorkHalt::Error("TRYAGAIN this node is stopping; nothing was done".into())));
+        }
+        state.now = unix_ms();
+        held.begin_work(&placed.work, time_of(placed.level, state.now));
         (run_in(state, &placed.work, placed.level, Some(&mut held)), held.release(state))
     };
     core.kick();
@@ -237,7 +270,7 @@ async fn in_cluster(core: &CoreRc, placed: &PlacedWork) -> Result<WorkResult, Wo
             result => return result,
         },
     };
-    if !core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged) {
+    if !core.state.borrow().settings.has_log {
         return Err(WorkHalt::Error(LEADERLESS.into()));
     }
     match at_primary(core, hash, placed.level, placed.work.to_bytes(false)).await {

@@ -40,7 +40,7 @@ use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;
 use crate::{Error, executor};
 
-const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
+pub(crate) const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
 
 /// A core, shared by the tasks of its executor.
 pub(crate) struct Core {

@@ -66,11 +66,28 @@ pub(crate) fn run(
     asker: Asker<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), MalformedTransaction> {
+    let ran = check_and_run(on, room, past, packed, protocol, asker, out);
+    on.store.hold_together(false);
+    ran
+}
+
+fn check_and_run(
+    on: &mut Runner<'_>,
+    room: Option<TransactionRoom<'_>>,
+    past: Option<ShardPast<'_>>,
+    packed: &[u8],
+    protocol: Protocol,
+    asker: Asker<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), MalformedTransaction> {
     let mut transaction = Transaction::new(packed);
     // Check this first: it may evict entries, and a watched key may be among them.
     let full = if on.store.is_disk_full() { Some(StoreError::DiskFull) } else { None };
     let may_evict = past.is_none_or(|past| !past.is_read);
     let full = full.or_else(|| (may_evict && on.store.is_full(on.now)).then_some(StoreError::OutOfMemory));
+    if full.is_none() && on.own.is_some() {
+        on.store.allow_overdraft(packed.len(), on.now);
+    }
     if !transaction.watched(|hash, key, state| is_unchanged(past, key, state, on.store.version(hash, key, on.now)))? {
         Writer::new(protocol, out).null_array();
         return Ok(());
@@ -87,9 +104,7 @@ pub(crate) fn run(
     }
     // A later command must still find what an earlier one has written or read.
     on.store.hold_together(true);
-    let ran = run_steps(on, room, transaction, protocol, asker, out);
-    on.store.hold_together(false);
-    ran
+    run_steps(on, room, transaction, protocol, asker, out)
 }
 
 fn run_steps(

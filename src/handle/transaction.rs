@@ -87,6 +87,7 @@ impl TransactionBuilder {
     }
 
     /// Makes the commit fail with [`Error::Conflict`] if this key changes from now on. Read the key afterwards.
+    /// Without a replicated log, a key that is created and deleted again counts as unchanged.
     pub fn watch(mut self, key: impl AsRef<[u8]>) -> CollectionCall<TransactionBuilder> {
         let key = self.db.names().inner(key.as_ref()).into_owned();
         CollectionCall::of(async move {
@@ -113,9 +114,12 @@ impl TransactionBuilder {
     }
 
     /// Adds a call of a hash, list, set, sorted set or stream. A waiting call answers at once. One that has nothing to
-    /// send, such as the removal of no members, makes the commit fail.
+    /// send, such as the removal of no members, makes the commit fail, and so does the creation of a consumer group.
     pub fn add<T>(&mut self, call: CollectionCall<T>) -> QueuedReply<T> {
-        let unfit = || Error::Reply("ERR a call in a transaction must be one command; nothing was done".into());
+        let number = self.commands.len() + 1;
+        let unfit = move || {
+            Error::Reply(format!("ERR call {number} is empty or no single command: make it outside the transaction"))
+        };
         let (words, read) = call.into_command().unwrap_or_else(|| (Err(unfit()), Box::new(move |_| Err(unfit()))));
         self.queue(words, read)
     }

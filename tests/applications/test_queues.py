@@ -128,12 +128,11 @@ def test_delays_retries_and_workflows(site, library):
 
 
 @pytest.mark.parametrize("library", ["celery", "rq", "bullmq", "sidekiq"])
-def test_workers_are_listed(site, library, request):
+def test_workers_are_listed(site, library):
     queue = QUEUES[library]
     site.start(queue.rule, queue.keys[0])
     site.spawn(queue.worker, site.back)
     far, near = site.clients(queue.program)
     site.until("the worker is listed", lambda: near.call("workers") == 1)
-    if (library, site.target) == ("bullmq", "cluster"):
-        request.applymarker(pytest.mark.xfail(reason="CLIENT LIST covers one node", strict=True))
-    assert far.call("workers") == 1
+    # BullMQ reads CLIENT LIST, which covers one node.
+    assert far.call("workers") == (0 if (library, site.target) == ("bullmq", "cluster") else 1)

@@ -145,3 +145,41 @@ fn a_move_that_finds_no_memory_loses_nothing() {
     ask(client, "CONFIG SET maxmemory 0");
     assert_sums(client);
 }
+
+#[test]
+fn a_long_transaction_fits_into_a_full_cache() {
+    let cores = super::support::cpus().min(2).to_string();
+    let node = Node::start(&["--cores", &cores, "--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru"]);
+    let (client, value) = (&mut node.connect(), "v".repeat(10_000));
+    for round in 0..6 {
+        let replies = multi(client, &(0..300).map(|n| format!("SET {round}:{n} {value}")).collect::<Vec<_>>());
+        assert_eq!(replies.elements().iter().find(|reply| reply.is_error()), None, "round {round}");
+    }
+    until("eviction", || (super::statistic(client, "used_memory") <= 9 << 20).then_some(()));
+}
+
+#[test]
+fn the_wait_for_a_busy_core_is_not_the_time_of_a_transaction() {
+    let node = Node::with_cores(2);
+    let (busy, mut clients) = (&mut node.connect(), [(); 4].map(|()| node.connect()));
+    fill(busy);
+    assert_eq!(ask(busy, "CONFIG SET script-time-limit 1000"), Reply::ok());
+    for (n, client) in clients.iter_mut().enumerate() {
+        busy.send_raw(&super::support::resp::encode(&["EVAL", "while true do end", "1", &format!("q{n}")]));
+        let replies = multi(client, &(1..ACCOUNTS).map(|n| format!("RPOPLPUSH q{n} q{}", n - 1)).collect::<Vec<_>>());
+        assert_eq!(replies.elements().iter().find(|reply| reply.is_error()), None);
+        assert_error(busy.receive(), "script-time-limit");
+    }
+}
+
+#[test]
+fn a_waiting_move_is_served_over_any_cores() {
+    let node = Node::with_cores(2);
+    let (client, waiter) = (&mut node.connect(), &mut node.connect());
+    for n in 0..ACCOUNTS {
+        waiter.send_raw(&super::support::resp::encode(&["BRPOPLPUSH", &format!("q{n}"), "done", "0"]));
+        until("the wait", || (super::statistic(client, "blocked_clients") == 1).then_some(()));
+        eval(client, "redis.call('INCR', 'count') redis.call('RPUSH', KEYS[1], 'job')", &[&format!("q{n}")]);
+        assert_eq!((waiter.receive(), ask(client, "LLEN done")), (Reply::bulk("job"), Reply::Integer(n as i64 + 1)));
+    }
+}

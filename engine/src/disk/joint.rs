@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, PoisonError};
 
@@ -34,7 +35,7 @@ struct LogProgress {
     end: u16,
     /// The last numbers that are appended, and synced.
     reached: [AtomicU64; 2],
-    wake: Wake,
+    wake: AssertUnwindSafe<Wake>,
 }
 
 /// How far the logs of a node have come with their joint changes.
@@ -57,7 +58,7 @@ impl JointProgress {
     }
 
     pub(super) fn add(&self, owned: &Range<u16>, wake: Wake) {
-        let log = LogProgress { end: owned.end, reached: Default::default(), wake };
+        let log = LogProgress { end: owned.end, reached: Default::default(), wake: AssertUnwindSafe(wake) };
         self.logs[usize::from(owned.start)].get_or_init(|| log);
     }
 
@@ -72,7 +73,7 @@ impl JointProgress {
     /// Whether all logs have synced this number. If not, they are asked to.
     pub(super) fn require_synced(&self, number: u64) -> bool {
         if self.wanted.fetch_max(number, Ordering::SeqCst) < number {
-            self.logs().for_each(|log| (log.wake)());
+            self.logs().for_each(|log| (log.wake.0)());
         }
         self.everywhere(true) >= number
     }
@@ -134,7 +135,7 @@ impl Log {
         for (known, reached) in own.reached.iter().zip(reached) {
             if known.load(Ordering::Relaxed) < reached {
                 known.store(reached, Ordering::SeqCst);
-                all.logs().filter(|log| log.end != own.end).for_each(|log| (log.wake)());
+                all.logs().filter(|log| log.end != own.end).for_each(|log| (log.wake.0)());
             }
         }
         self.joint.frames.drain(..(all.everywhere(true) - self.joint.base()) as usize);

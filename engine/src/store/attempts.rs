@@ -69,6 +69,9 @@ impl Store {
     /// Sets whether the next commands are one step: nothing is evicted between them, and a crash leaves all or none.
     pub fn hold_together(&mut self, is_held: bool) {
         self.hold_eviction(is_held);
+        if !is_held {
+            self.overdraft = 0;
+        }
         self.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
     }
 

@@ -31,6 +31,9 @@ const HEADROOM: u64 = 16;
 /// A write that begins below the limit may end so far above it, however small the headroom is.
 const LEAST_HEADROOM: u64 = 64 << 10;
 
+/// Bytes of overdraft for each byte of a request, and the most rounds of eviction for an earlier overdraft.
+const OVERDRAFT_FACTOR: usize = 4;
+const REPAYING_ROUNDS: usize = 256;
 /// Most bytes that the log takes for a removal besides its key, and for an emptied shard.
 const LOGGED_REMOVAL: u64 = 26;
 const LOGGED_CLEARING: u64 = 4;
@@ -270,6 +273,11 @@ impl Store {
         let shard = self.shard_of(hash);
         let gives = self.backend.describe(shard, hash, key).map_or(0, |replaced| replaced.footprint);
         let takes = most.saturating_sub(gives) as u64;
+        if self.overdraft > takes as usize {
+            self.overdraft -= takes as usize;
+            self.eviction.is_owing |= self.eviction.is_on;
+            return Ok(());
+        }
         if !self.eviction.is_on {
             let end = self.limit_and_headroom().max(self.bounds.most.saturating_add(LEAST_HEADROOM));
             // Zero would mean no limit.
@@ -277,6 +285,25 @@ impl Store {
         }
         let may = self.evict_for(takes, Some(hash), now);
         self.refuse_unless(may)
+    }
+
+    /// Lets the transaction or script that begins now exceed the limit, so that it is not refused halfway. Ends with
+    /// [`Store::hold_together`]. It is granted only within the headroom, so overdrafts do not add up.
+    #[doc(hidden)]
+    pub fn allow_overdraft(&mut self, request_bytes: usize, now: Millis) {
+        if self.limit == 0 || self.is_tiered() {
+            return;
+        }
+        let end = self.limit_and_headroom();
+        for _ in 0..REPAYING_ROUNDS {
+            if !self.is_over(end) || !self.evict(now, RECLAIMED_AT_ONCE) {
+                break;
+            }
+        }
+        if !self.is_over(end) {
+            self.overdraft =
+                request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.most / HEADROOM) as usize);
+        }
     }
 
     fn refuse_unless(&mut self, may: bool) -> Result<(), StoreError> {

@@ -272,6 +272,8 @@ pub struct Store {
     disk_full: bool,
     /// Bytes that removals may still add to the log.
     removal_room: u64,
+    /// See [`Store::allow_overdraft`].
+    overdraft: usize,
     log_behind: bool,
     /// Counts changes for the read caches of other threads, if there are any.
     changes: Option<ChangeTracker>,
@@ -345,6 +347,7 @@ impl Store {
             reads: ReadCounts::default(),
             disk_full: false,
             removal_room: u64::MAX,
+            overdraft: 0,
             log_behind: false,
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),

@@ -4,12 +4,12 @@
 //! |---|---|---|
 //! | one shard | its owner | its owner |
 //! | one core | that core | as the next row |
-//! | any | a task, which holds cores | in parts; refused with WATCH, a script or a write to a collection |
+//! | any | a task, which holds cores | in parts, or refused: see `docs/TRANSACTIONS.md` |
 //!
 //! Scripts, messages and commands for all shards need a task, too. A transaction in parts runs its commands in order,
 //! each on its own. That is enough for client libraries that wrap their pipelines in MULTI.
 
-use gridkv_engine::command::{AtomicRole, Flags};
+use gridkv_engine::command::{AtomicRole, Flags, Route};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::together;
 
@@ -59,14 +59,21 @@ pub(super) fn plan(queue: &[Queued], watched: &[Watched], back: &impl Backplane)
     let writes_collection = |step: &Queued| {
         step.spec.flags.contains(Flags::WRITE) && step.spec.shows_elements() && step.spec.group != "hyperloglog"
     };
+    // Such a command fails, and the ones behind it may count on it: RENAME, then DEL.
+    let crosses = |step: &Queued| {
+        let mut shards = step.spec.keys(&step.args).map(|at| keyspace.shard(keyspace.locate(&step.args[at])));
+        step.spec.route == Route::Shard && shards.next().is_some_and(|first| shards.any(|shard| shard != first))
+    };
     let (is_watching, in_parts) = (!watched.is_empty(), ExecPlan::InParts { has_keys: first.is_some() || has_script });
     match (apart, obstacle) {
         (None, _) if !needs_task => ExecPlan::Whole(ExecRunner::Owner(first.map(|(_, hash)| hash))),
         _ if !is_watching && (apart.is_some() || has_script) && back.is_loose() => in_parts,
-        (Some((a, b)), _) if !holds => match is_watching || has_script || queue.iter().any(writes_collection) {
-            true => ExecPlan::Refuse(together::apart(a, b)),
-            false => in_parts,
-        },
+        (Some((a, b)), _) if !holds => {
+            match is_watching || has_script || queue.iter().any(|it| writes_collection(it) || crosses(it)) {
+                true => ExecPlan::Refuse(together::apart(a, b)),
+                false => in_parts,
+            }
+        }
         (_, None) => ExecPlan::Whole(ExecRunner::Task),
         (_, Some(name)) if is_watching => ExecPlan::Refuse(format!(
             "ERR '{name}' works on all shards or on the node; a transaction with WATCH cannot have it: send it apart"

@@ -184,7 +184,7 @@ impl LogRunner<'_> {
         let work = AtomicWork::read(work).ok_or(encoding::MALFORMED)?;
         let past = ShardPast { history: run.history, losses: self.map.placement(run.shard).losses, is_read: false };
         let runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
-        let own = WorkPart::new(runner, work.is_limited.then_some(self.ending.budget));
+        let own = WorkPart::new(runner, work.is_limited.then_some(self.ending.budget), work.packed.len());
         let reach =
             WorkReach::new(own, KeySpan::Shard(run.shard, past), self.ending.settings.for_work(), self.messages);
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(&work, reach)));

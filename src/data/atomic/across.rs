@@ -220,8 +220,8 @@ impl WorkPart<'_> {
             bytes += key.len();
             bytes < SCANNED_BYTES
         });
-        self.room.as_mut().map_or(Ok(()), |room| room.take(MemoryNeed::of(bytes)))?;
         let (keyspace, end) = (store.keyspace(), store.owned().end);
+        self.take_room(bytes)?;
         Ok((next.or((end < keyspace.shards.get()).then(|| keyspace.first_hash(ShardId(end)))), keys))
     }
 

@@ -1,7 +1,7 @@
 //! Holds: one core has siblings stop between two turns, and run only its jobs until it releases them.
 //!
-//! A sibling is held when it is first needed, and all are released together, so the work is one step for everybody
-//! else. Only the core with the node's one permit may hold, so no two wait for each other.
+//! All are held before the work begins, and released together, so it is one step at one time for everybody else. Only
+//! the core with the node's one permit may hold, so no two wait for each other.
 //!
 //! Not here: the permit (`commands/atomic.rs`), and joint changes on disk ([`crate::data::keep`]).
 
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use futures_channel::oneshot;
 use gridkv_engine::Millis;
 
-use super::{WorkHalt, WorkPart};
+use super::{AtomicWork, WorkHalt, WorkPart};
 use crate::data::CoreState;
 use crate::data::keep::JointMoment;
 use crate::data::owners::Owners;
@@ -27,6 +27,11 @@ type JobResult = Box<dyn Any + Send>;
 type HeldJob = Box<dyn FnOnce(&mut WorkPart<'_>) -> Option<JobResult> + Send>;
 
 enum HoldOrder {
+    Begin {
+        now: Millis,
+        is_limited: bool,
+        work_bytes: usize,
+    },
     Run(HeldJob),
     /// The sender is told when the log has what the work has read and written.
     Release(Option<JointMoment>, Option<oneshot::Sender<()>>),
@@ -36,23 +41,24 @@ enum HoldOrder {
 pub(crate) struct HoldRequest {
     orders: Receiver<HoldOrder>,
     results: Sender<JobResult>,
-    now: Millis,
-    is_limited: bool,
 }
 
 impl HoldRequest {
     /// Runs jobs until the hold ends.
     pub(crate) fn serve(self, state: &mut CoreState) {
-        let budget = self.is_limited.then(|| state.mesh.budget().clone());
-        let mut part = WorkPart::new(Runner { now: self.now, ..state.runner() }, budget.as_ref());
-        let (joint, logged) = loop {
-            match receive(&self.orders) {
-                Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
-                Some(HoldOrder::Release(joint, logged)) => break (joint, logged),
-                None => return,
-            }
-        };
-        drop(part);
+        let _ = self.results.send(Box::new(()));
+        let mut order = receive(&self.orders);
+        if let Some(HoldOrder::Begin { now, is_limited, work_bytes }) = order {
+            let budget = is_limited.then(|| state.mesh.budget().clone());
+            let mut part = WorkPart::new(Runner { now, ..state.runner() }, budget.as_ref(), work_bytes);
+            order = loop {
+                match receive(&self.orders) {
+                    Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
+                    other => break other,
+                }
+            };
+        }
+        let Some(HoldOrder::Release(joint, logged)) = order else { return };
         state.keep_joint(joint);
         logged.into_iter().for_each(|logged| state.logging.push(logged));
     }
@@ -75,37 +81,36 @@ pub(crate) struct HeldCores<'a> {
     pub(super) here: usize,
     /// Gives a request to a sibling.
     summon: &'a dyn Fn(usize, HoldRequest),
-    now: Millis,
-    is_limited: bool,
     links: Vec<Option<(Sender<HoldOrder>, Receiver<JobResult>)>>,
-    /// Attempts that each held core has begun: whether each is a script's.
-    attempts: Vec<bool>,
     /// The first core that may have changed a key, and whether another one may have, too.
     writers: (Option<usize>, bool),
 }
 
 impl<'a> HeldCores<'a> {
-    pub(crate) fn new(
-        (owners, here): (&'a Owners, usize),
-        summon: &'a dyn Fn(usize, HoldRequest),
-        now: Millis,
-        is_limited: bool,
-    ) -> HeldCores<'a> {
+    pub(crate) fn new(owners: &'a Owners, here: usize, summon: &'a dyn Fn(usize, HoldRequest)) -> HeldCores<'a> {
         let links = (0..owners.cores()).map(|_| None).collect();
-        HeldCores { owners, here, summon, now, is_limited, links, attempts: Vec::new(), writers: (None, false) }
+        HeldCores { owners, here, summon, links, writers: (None, false) }
     }
 
-    /// A sibling that is gone gives no result.
-    fn send(&mut self, core: usize, job: HeldJob) {
-        let (orders, _) = self.links[core].get_or_insert_with(|| {
+    /// Waits until these cores are held. False if one has ended: the node is stopping.
+    pub(crate) fn hold(&mut self, is_needed: impl Fn(usize) -> bool) -> bool {
+        let is_new = |core: &usize| *core != self.here && self.links[*core].is_none() && is_needed(*core);
+        let cores: Vec<usize> = (0..self.links.len()).filter(is_new).collect();
+        for &core in &cores {
             let ((tell, orders), (results, hear)) = (channel(), channel());
-            for &is_script in &self.attempts {
-                let _ = tell.send(HoldOrder::Run(without_result(move |part| part.begin_attempt(is_script))));
-            }
-            (self.summon)(core, HoldRequest { orders, results, now: self.now, is_limited: self.is_limited });
-            (tell, hear)
-        });
-        let _ = orders.send(HoldOrder::Run(job));
+            (self.summon)(core, HoldRequest { orders, results });
+            self.links[core] = Some((tell, hear));
+        }
+        cores.into_iter().all(|core| self.result::<()>(core).is_ok())
+    }
+
+    /// Has the held cores begin their parts.
+    pub(crate) fn begin_work(&self, work: &AtomicWork, now: Millis) {
+        let (is_limited, work_bytes) = (work.is_limited, work.packed.len());
+        self.links
+            .iter()
+            .flatten()
+            .for_each(|(orders, _)| _ = orders.send(HoldOrder::Begin { now, is_limited, work_bytes }));
     }
 
     /// Has a sibling begin a job. Take its [result](HeldCores::result) before that of the next one.
@@ -114,7 +119,8 @@ impl<'a> HeldCores<'a> {
         core: usize,
         job: impl FnOnce(&mut WorkPart<'_>) -> T + Send + 'static,
     ) {
-        self.send(core, Box::new(|part| Some(Box::new(job(part)))));
+        let (orders, _) = self.links[core].as_ref().expect("the cores of the work are held");
+        let _ = orders.send(HoldOrder::Run(Box::new(|part| Some(Box::new(job(part))))));
     }
 
     pub(super) fn result<T: 'static>(&self, core: usize) -> Result<T, WorkHalt> {
@@ -122,18 +128,8 @@ impl<'a> HeldCores<'a> {
         result.map(|result| *result).ok_or_else(|| WorkHalt::Error(CORE_LOST.into()))
     }
 
-    fn tell_all(&self, job: impl FnOnce(&mut WorkPart<'_>) + Copy + Send + 'static) {
+    pub(super) fn tell_all(&self, job: impl FnOnce(&mut WorkPart<'_>) + Copy + Send + 'static) {
         self.links.iter().flatten().for_each(|(orders, _)| _ = orders.send(HoldOrder::Run(without_result(job))));
-    }
-
-    pub(super) fn begin_attempt(&mut self, is_script: bool) {
-        self.attempts.push(is_script);
-        self.tell_all(move |part| part.begin_attempt(is_script));
-    }
-
-    pub(super) fn end_attempt(&mut self, is_kept: bool) {
-        self.attempts.pop();
-        self.tell_all(move |part| part.end_attempt(is_kept));
     }
 
     pub(super) fn note_write(&mut self, core: usize) {
@@ -142,14 +138,9 @@ impl<'a> HeldCores<'a> {
 
     /// Ends the hold. Returns what must be awaited, besides this core's own log, before a reply leaves.
     pub(crate) fn release(mut self, state: &mut CoreState) -> Vec<oneshot::Receiver<()>> {
-        let (is_kept, here) = (state.kept.is_some(), self.here);
-        let mut joint = None;
-        if is_kept && self.writers.1 {
-            // Each log gets the number, or none does. A core that is lost has ended, and its node is stopping.
-            let mut siblings = (0..self.links.len()).filter(|core| *core != here);
-            siblings.clone().for_each(|core| self.begin(core, |_| ()));
-            joint = siblings.all(|core| self.result::<()>(core).is_ok()).then(JointMoment::now);
-        }
+        let is_kept = state.kept.is_some();
+        // Each log gets the number, or none does.
+        let joint = (is_kept && self.writers.1 && self.hold(|_| true)).then(JointMoment::now);
         state.keep_joint(joint);
         let release = |(orders, _): (Sender<HoldOrder>, _)| {
             let (tell, told) = is_kept.then(oneshot::channel).unzip();

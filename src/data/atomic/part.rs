@@ -5,7 +5,7 @@ use std::sync::Arc;
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{Store, StoreError};
-use gridkv_net::budget::ClientBudget;
+use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::resp::Protocol;
 
 use crate::data::replies::RespReply;
@@ -23,7 +23,7 @@ pub(crate) struct WorkPart<'a> {
     /// `None` if the work is not limited.
     pub(super) budget: Option<&'a Arc<ClientBudget>>,
     terms: ReplyTerms<'a>,
-    pub(super) room: Option<TransactionRoom<'a>>,
+    room: Option<TransactionRoom<'a>>,
     /// Why writes that need memory are refused, as of the beginning.
     pub(super) full: Option<StoreError>,
     /// Whether a command on a scratch store is counted here. One that is the whole work is counted by its task.
@@ -37,9 +37,12 @@ fn reply_limits(budget: Option<&Arc<ClientBudget>>) -> (ReplyTerms<'_>, Option<T
 }
 
 impl<'a> WorkPart<'a> {
-    pub(crate) fn new(runner: Runner<'a>, budget: Option<&'a Arc<ClientBudget>>) -> WorkPart<'a> {
+    pub(crate) fn new(runner: Runner<'a>, budget: Option<&'a Arc<ClientBudget>>, work_bytes: usize) -> WorkPart<'a> {
         let full = runner.store.is_disk_full().then_some(StoreError::DiskFull);
         let full = full.or_else(|| runner.store.is_full(runner.now).then_some(StoreError::OutOfMemory));
+        if full.is_none() {
+            runner.store.allow_overdraft(work_bytes, runner.now);
+        }
         runner.store.hold_together(true);
         let (terms, room) = reply_limits(budget);
         WorkPart { runner, budget, terms, room, full, counts_lent: true, attempts: Vec::new() }
@@ -96,6 +99,12 @@ impl<'a> WorkPart<'a> {
             Some(store) => run(&mut Runner { store, metrics: self.runner.metrics, now: self.runner.now, own: None }),
             None => run(&mut self.runner),
         }
+    }
+
+    /// Takes the memory for a reply that no command has made.
+    pub(super) fn take_room(&mut self, bytes: usize) -> Result<(), String> {
+        let room = self.room.as_mut().filter(|_| !self.attempts.contains(&true));
+        room.map_or(Ok(()), |room| room.take(MemoryNeed::of(bytes)))
     }
 
     /// Whether the open attempts may hold more.

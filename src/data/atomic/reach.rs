@@ -159,11 +159,12 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     ) -> Result<T, E> {
         self.own.begin_attempt(is_script);
         if let KeySpan::Node(held) = &mut self.span {
-            held.begin_attempt(is_script);
+            held.tell_all(move |part| part.begin_attempt(is_script));
         }
         let result = work(self);
         if let KeySpan::Node(held) = &mut self.span {
-            held.end_attempt(result.is_ok());
+            let is_kept = result.is_ok();
+            held.tell_all(move |part| part.end_attempt(is_kept));
         }
         self.own.end_attempt(result.is_ok());
         result

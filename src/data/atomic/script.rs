@@ -29,25 +29,30 @@ const LEAST_MEMORY: usize = 8 << 20;
 const MOST_MEMORY: usize = 64 << 20;
 /// A core of a cluster that is silent for twice as long loses its primaries.
 const TIME_IN_CLUSTER: Duration = Duration::from_millis(200);
+/// For a second after a script has used that up, each gets so much: many endless ones must not silence the core.
+const TIME_AFTER_RUNAWAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(10));
 /// From then on a script counts as slow.
 const MOMENT: Duration = Duration::from_millis(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; nothing was done";
-const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit, or in a cluster than 200 ms, while \
-    other clients waited; nothing was done: work in several calls";
+const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit, or in a cluster than 200 ms (10 ms \
+    just after such a script); nothing was done: work in several calls";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
 
 thread_local! {
     /// It is lost in a panic.
     static INTERPRETER: Cell<Option<Box<Interpreter>>> = const { Cell::new(None) };
+    static LAST_RUNAWAY: Cell<Option<Instant>> = const { Cell::new(None) };
     static WATCH: RefCell<Option<ScriptWatch>> = const { RefCell::new(None) };
 }
 
-/// The time of the running script. Only CPU time counts, so a busy machine ends no script.
+/// The time of the running script. CPU time counts, so that a busy machine ends no short script.
 struct ScriptWatch {
     began: Instant,
     allowed: Duration,
+    /// Other nodes go by the clock: once that is over, a tenth of the CPU time is enough.
+    has_peers: bool,
     known: Option<Arc<KnownScripts>>,
     /// The CPU time and the count of kills when it became slow.
     slow_since: Option<(Duration, u64)>,
@@ -64,7 +69,8 @@ impl ScriptWatch {
         if kills != kills_before {
             return Some(KILLED);
         }
-        (elapsed > self.allowed && cpu_time() - since > self.allowed).then_some(TOO_LONG)
+        let most = if self.has_peers { self.allowed / 10 } else { self.allowed };
+        (elapsed > self.allowed && cpu_time() - since > most).then_some(TOO_LONG)
     }
 }
 
@@ -117,7 +123,13 @@ pub(crate) fn check(source: &ScriptSource, settings: &WorkSettings) -> Result<()
 
 /// Runs the body of a library. Returns its name and its functions.
 pub(crate) fn list_library(code: &[u8], settings: &WorkSettings) -> Result<(String, Vec<StoredFunction>), String> {
-    WATCH.set(Some(ScriptWatch { began: Instant::now(), allowed: TIME_IN_CLUSTER, known: None, slow_since: None }));
+    WATCH.set(Some(ScriptWatch {
+        began: Instant::now(),
+        allowed: TIME_IN_CLUSTER,
+        has_peers: false,
+        known: None,
+        slow_since: None,
+    }));
     let library = with_interpreter(memory_of(settings), |lua| lua.load_library(ScriptHash::of(code), code));
     WATCH.take();
     let stored = |LibraryFunction { name, description, flags }| StoredFunction {
@@ -159,14 +171,22 @@ pub(super) fn run(
     result: &mut WorkResult,
 ) -> Result<(), WorkHalt> {
     let (is_alone, memory) = (matches!(reach.span, KeySpan::Core | KeySpan::Node(_)), memory_of(&reach.settings));
-    let allowed = if is_alone { reach.settings.time } else { reach.settings.time.min(TIME_IN_CLUSTER) };
+    let is_wary = LAST_RUNAWAY.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
+    let in_cluster = if is_wary { TIME_AFTER_RUNAWAY.1 } else { TIME_IN_CLUSTER };
+    let allowed = if is_alone { reach.settings.time } else { reach.settings.time.min(in_cluster) };
     // The scripts of a transaction have one budget.
     let allowed = allowed.saturating_sub(reach.script_time);
     let (began, start) = (Instant::now(), result.reply.len());
     let ran = with_interpreter(memory, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
         let (name, function) = args[1].split_at(args[1].len().min(size_of::<ScriptName>()));
-        WATCH.set(Some(ScriptWatch { began, allowed, known: work.known.clone(), slow_since: None }));
+        WATCH.set(Some(ScriptWatch {
+            began,
+            allowed,
+            has_peers: !is_alone && !is_wary,
+            known: work.known.clone(),
+            slow_since: None,
+        }));
         let (hash, flags) = compiled(lua, name, function, work)?;
         // Compiling does not count.
         WATCH.with_borrow_mut(|watch| watch.iter_mut().for_each(|watch| watch.began = Instant::now()));
@@ -205,6 +225,9 @@ pub(super) fn run(
     match ran {
         Err(ScriptStop::Halted(halt)) => return Err(halt),
         Err(ScriptStop::Refused(text)) => {
+            if text == TOO_LONG && !is_wary {
+                LAST_RUNAWAY.set(Some(Instant::now()));
+            }
             result.reply.truncate(start);
             result.put_error(&text);
         }
