@@ -350,6 +350,7 @@ pub enum Transition {
     },
     /// Accepts the loss of data that no live replica holds. Filling replicas count as they are, slots of ended
     /// lives are removed (except the last), and a move ends where it is. So it leads out of every stage.
+    /// On disk a move turns back instead, if the leaving replica may have the best log.
     AcceptLoss,
 }
 
@@ -779,6 +780,9 @@ impl Map {
                     self.begin_term(shard);
                     // One of them may have what is missing.
                     self.returns.replaced.clear();
+                    if self.needs_leaving_copy(&self.placements[shard]) {
+                        self.placements[shard].normal(epoch);
+                    }
                 }
                 _ => {}
             }

@@ -9,7 +9,8 @@
 //! If there is none, the new primary reports that: the map cannot show it.
 //!
 //! A replica that is back from disk may not count (`returning`). If too few do once all have answered, the new primary
-//! reports that, too. The map then counts a possible loss, and the best of them wins.
+//! reports that, too. The map then counts a possible loss, and the best of them wins. That promotion needs all answers
+//! again, unless the patience has run out before the count.
 //!
 //! Not here: who is named (the map), and the first record of the term (`primary`).
 
@@ -55,6 +56,8 @@ pub(super) struct Promotion {
     pub(super) behind: Option<NodeNo>,
     /// Every complete replica that is left has answered, and none has a log that may be continued.
     pub(super) is_hopeless: bool,
+    /// The term before has waited out the patience, and ended with a counted loss. So torn copies count at once.
+    pub(super) has_waited: bool,
 }
 
 impl Promotion {
@@ -68,6 +71,7 @@ impl Promotion {
             source: None,
             behind: None,
             is_hopeless: false,
+            has_waited: false,
         })
     }
 
@@ -178,7 +182,7 @@ impl Promotion {
         let need = replicas.len() - majority(replicas.len()) + 1;
         let least = match () {
             () if replicas.len() == 1 || planted.has(Bug::ShortCounts) => CopyWorth::Short,
-            () if self.have_all_answered(cx) => CopyWorth::Torn,
+            () if self.has_waited || self.have_all_answered(cx) => CopyWorth::Torn,
             () => CopyWorth::Intact,
         };
         if answers().filter(|answer| answer.1.worth <= least).count() < need && !planted.has(Bug::PromotionAsksNobody) {

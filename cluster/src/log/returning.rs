@@ -98,9 +98,17 @@ impl ShardCopy {
         }
     }
 
-    /// The map has counted a loss: the copy counts as it is.
-    pub(super) fn on_loss(&mut self) {
-        self.returned.iter_mut().for_each(|returned| returned.worth = CopyWorth::Intact);
+    /// The map has counted a loss. If the shard `has_waited` out its patience, the copy counts as it is. Otherwise a
+    /// short or void one counts as a torn one: the replica with the best log may fall silent before it is fetched.
+    pub(super) fn on_loss(&mut self, cx: &ShardContext<'_>, has_waited: bool) {
+        let (placement, life) = (cx.placement(), cx.view.me);
+        let worth = if has_waited { CopyWorth::Intact } else { CopyWorth::Torn };
+        if cx.core.disk.is_some() && self.log.is_void() && placement.names(life) && placement.replicas.len() > 1 {
+            let (epoch, sure) = (placement.epoch, LogPosition::default());
+            self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch, sure, shown: 0 }));
+        } else if let Some(returned) = &mut self.returned {
+            returned.worth = returned.worth.min(worth);
+        }
     }
 
     /// Makes the copy current, if it has caught up.

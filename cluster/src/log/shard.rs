@@ -4,6 +4,7 @@
 //!   Outside ◀──▶ Replica ◀──▶ Promoting ──▶ Primary ──▶ any other, in the next term
 //! ```
 
+use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::ShardRole;
 
@@ -41,6 +42,8 @@ pub(super) struct LoggedShard {
     pub(super) term: u64,
     primary: NodeNo,
     losses: u32,
+    /// When this life has adopted the term.
+    term_began: Millis,
     /// The link to the primary, if that is another node.
     link: Option<LinkIndex>,
     /// Complete replicas in reach.
@@ -66,6 +69,7 @@ impl LoggedShard {
             term: 0,
             primary: NodeNo(0),
             losses: 0,
+            term_began: 0,
             link: None,
             reachable: 0,
             role: LogRole::Outside,
@@ -160,7 +164,7 @@ impl LoggedShard {
 
     /// A life on disk begins. Call it before [`LoggedShard::on_map`].
     pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
-        self.losses = cx.placement().losses;
+        (self.losses, self.term_began) = (cx.placement().losses, cx.now.mono);
         self.copy.on_new_life(cx);
         self.copy.note_state(cx.store, cx.core, self.id);
     }
@@ -181,19 +185,22 @@ impl LoggedShard {
     pub(super) fn on_map(&mut self, cx: &mut ShardContext<'_>) {
         let (placement, me) = (cx.placement(), cx.view.me);
         let former = std::mem::replace(&mut self.primary, placement.primary);
+        let is_loss = std::mem::replace(&mut self.losses, placement.losses) != placement.losses;
+        let has_waited = is_loss && self.term_began + cx.core.limits.patience_ms <= cx.now.mono;
         if std::mem::replace(&mut self.term, cx.term) != cx.term {
+            self.term_began = cx.now.mono;
             self.end_role(cx);
             if cx.core.planted.has(Bug::CutsTailEarly) {
                 self.copy.log.cut(self.copy.log.commit());
             }
         }
-        if std::mem::replace(&mut self.losses, placement.losses) != placement.losses {
+        if is_loss {
             if let Some(sync) = &mut self.copy.sync {
                 // It counts as it is.
                 sync.abandon_page(cx);
                 self.copy = ShardCopy::default();
             }
-            self.copy.on_loss();
+            self.copy.on_loss(cx, has_waited);
             self.copy.note_state(cx.store, cx.core, self.id);
         }
         self.link = cx.core.links.find(self.primary, self.id);
@@ -212,7 +219,9 @@ impl LoggedShard {
                 self.role = LogRole::Outside;
             }
             LogRole::Outside if self.primary == me => {
-                self.role = LogRole::Promoting(Promotion::new(cx.now.mono, former))
+                let mut promotion = Promotion::new(cx.now.mono, former);
+                promotion.has_waited = has_waited;
+                self.role = LogRole::Promoting(promotion);
             }
             LogRole::Outside => self.role = LogRole::Replica(LogReplica::new()),
             LogRole::Primary(primary) => primary.on_map(cx, &mut self.copy),

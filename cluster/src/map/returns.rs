@@ -4,7 +4,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{Candidate, Map, Member, NodeStorage, Standing};
+use super::{Candidate, Map, Member, NodeStorage, Placement, Standing};
 use crate::ids::{NodeId, NodeNo};
 
 /// Most nodes that may return after they were given up.
@@ -46,6 +46,16 @@ impl Map {
     pub(super) fn inherits(&self, candidate: &Candidate, former: &Member) -> bool {
         let is_refilled = candidate.storage == NodeStorage::EmptyDisk && self.can_refill(former.no);
         self.is_on_disk() && former.standing != Standing::Lost && !is_refilled
+    }
+
+    /// Whether a counted loss must keep the replica that leaves the set. The others may have lost their ends, and
+    /// every commit of the move has needed the old set. If too few of that set are left, the joining copy is as good.
+    pub(super) fn needs_leaving_copy(&self, placement: &Placement) -> bool {
+        let is_left = |no: NodeNo| self.member(no).is_some_and(|m| m.standing != Standing::Lost);
+        let complete = || placement.replicas.iter().filter(|r| !r.filling && is_left(r.node));
+        self.is_on_disk()
+            && complete().any(|r| placement.leaving == Some(r.node))
+            && complete().count() >= self.sources(placement.replicas.len())
     }
 
     /// Notes that `next` follows `former`.

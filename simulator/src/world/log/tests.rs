@@ -1,14 +1,14 @@
 //! Stories that are too rare for the seeds of a test run.
 
-use gridkv_cluster::map::{MapChange, ShardStep, Transition};
+use gridkv_cluster::map::{MapChange, ShardStep, Stage, Transition};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::hash::ShardId;
 
 use crate::authority::is_whole;
-use crate::options::Options;
+use crate::options::{DiskOptions, Options};
 use crate::trace::Trace;
-use crate::world::{PATIENCE, World};
+use crate::world::{MS, PATIENCE, World};
 
 fn until(world: &mut World, what: &str, condition: impl Fn(&World) -> bool) {
     let end = world.time + PATIENCE;
@@ -58,4 +58,71 @@ fn a_shard_whose_replicas_have_all_lost_their_source_is_served_again() {
     };
     until(world, "service", serves);
     assert_eq!(world.newest.placement(shard).losses, 2);
+}
+
+const SHARD: ShardId = ShardId(0);
+const REPLACE_AFTER_MS: u64 = 8000;
+
+/// Three nodes at rest with two copies on disk, which a kill leaves short.
+fn two_copies_on_disk() -> World {
+    let (quorums, drawn) = (Quorums { n: 2, w: 2, r: 2 }, Options::of_log_on_disk(1, 1000));
+    let mut options = Options { nodes: 3, quorums, clients: 0, loss: 0, delay_us: 1000, faults: Vec::new(), ..drawn };
+    let log = options.log.as_mut().expect("it is drawn with one");
+    (log.meddle_ms, log.late_news, log.cores) = (0, 0, vec![1]);
+    (options.replace_after_ms, log.limits.patience_ms) = (REPLACE_AFTER_MS, REPLACE_AFTER_MS);
+    log.disks = Some(DiskOptions { interval_ms: Some(200), append_us: 50, sync_us: 200, snapshot_ms: 5000 });
+    let mut world = World::new(&options, Planted::default(), Trace::new());
+    until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS);
+    world
+}
+
+/// The nodes with the shard's primary, with its other copy, and with none.
+fn nodes_by_role(world: &World) -> [usize; 3] {
+    let (placement, mut nodes) = (world.newest.placement(SHARD), [0, 1, 2]);
+    nodes.sort_by_key(|&node| (placement.primary != world.nodes[node].no, !placement.names(world.nodes[node].no)));
+    nodes
+}
+
+/// A short copy must not win alone before the patience has run out. Both replicas are killed and return, so a loss is
+/// counted at once. Then one falls silent, which may have the better log.
+#[test]
+fn a_counted_loss_does_not_end_the_wait_for_the_best_copy() {
+    let world = &mut two_copies_on_disk();
+    let [first, second, _] = nodes_by_role(world);
+    [first, second].into_iter().for_each(|node| world.stop(node));
+    [first, second].into_iter().for_each(|node| world.start(node));
+    until(world, "count", |world| world.newest.placement(SHARD).losses == 1);
+    let ([primary, silent, _], counted_at, term) = (nodes_by_role(world), world.time, world.newest.epoch);
+    world.stop(silent);
+
+    until(world, "promotion", |world| {
+        world.nodes[primary].cores[0].shards.log().is_some_and(|log| log.copy(SHARD).last.term >= term)
+    });
+    let waited_ms = (world.time - counted_at) / MS;
+    assert!((REPLACE_AFTER_MS..2 * REPLACE_AFTER_MS).contains(&waited_ms), "{waited_ms} ms");
+    assert_eq!(world.newest.placement(SHARD).losses, 2);
+}
+
+/// A counted loss must not drop a copy that may have the best log. Both replicas are killed in the last stage of a
+/// move, and return.
+#[test]
+fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
+    let world = &mut two_copies_on_disk();
+    let [staying, leaving, joining] = nodes_by_role(world);
+    let transition =
+        Transition::Begin { joining: Some(world.nodes[joining].no), leaving: Some(world.nodes[leaving].no) };
+    let step = ShardStep { shard: SHARD.0, epoch: world.newest.placement(SHARD).epoch, transition };
+    world.propose(MapChange::Steps(vec![step]));
+    until(world, "last stage", |world| world.newest.placement(SHARD).stage == Stage::ReadNew);
+    let former = world.nodes[staying].no;
+    [staying, leaving].into_iter().for_each(|node| world.stop(node));
+    // In the other order, the planner would abort the move.
+    world.start(staying);
+    until(world, "return", |world| !world.newest.placement(SHARD).names(former));
+    world.start(leaving);
+
+    until(world, "end of the move", |world| world.newest.placement(SHARD).stage != Stage::ReadNew);
+    let placement = world.newest.placement(SHARD);
+    assert_eq!(placement.losses, 1);
+    assert!(placement.names(world.nodes[leaving].no), "{placement:?}");
 }
