@@ -107,7 +107,10 @@ impl LogFollower {
             return;
         }
         (self.rewound_round, self.quiet_since) = (cx.core.links.round(), None);
-        let Some(common) = log.common_with(standing.last, standing.commit) else {
+        // A full sync may have begun at what a returned primary only showed. It takes no page of an earlier commit, and
+        // the commit may need this replica to advance. So it begins again.
+        let syncs_ahead = standing.claim.is_some() && standing.commit.index > log.commit().max(standing.sure.index);
+        let Some(common) = log.common_with(standing.last, standing.commit).filter(|_| !syncs_ahead) else {
             let is_lost = standing.sure.index > log.base() && !log.has(standing.sure) && standing.claim.is_none();
             cx.core.stats.lost_commits += u64::from(is_lost);
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);

@@ -126,3 +126,10 @@ fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
     assert_eq!(placement.losses, 1);
     assert!(placement.names(world.nodes[leaving].no), "{placement:?}");
 }
+
+/// A full sync must not wait for a commit that needs it. In this seed three of five replicas begin one at the tail of a
+/// returned primary, and the next primary has a lower commit.
+#[test]
+fn a_full_sync_ahead_of_the_new_primary_begins_again() {
+    assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
+}
