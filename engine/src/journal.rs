@@ -115,7 +115,7 @@ pub enum JournalChange<'a> {
         /// The shard.
         shard: ShardId,
     },
-    /// The snapshot is complete.
+    /// The snapshot is complete. In a log it has no effect.
     End {
         /// Its number of entries.
         entries: u64,

@@ -67,6 +67,8 @@ fn end_of(frame: &JournalFrame) -> u64 {
 #[derive(Clone, Debug, Default)]
 pub struct CoreFiles {
     snapshot: FrameFile,
+    /// The end of the log when the snapshot took its last slice. In real files a later frame confirms it.
+    pub snapshot_needs: u64,
     /// With the frames that the process has not appended yet.
     pub log: FrameFile,
     /// The end of what the kernel has.
@@ -119,7 +121,9 @@ impl CoreFiles {
     pub fn is_damaged(&self) -> bool {
         let end = self.log.readable_end();
         let mut later = (end..self.log.end()).filter_map(|position| self.log.frame(position));
-        self.snapshot.readable_end() < self.snapshot.end() || later.any(|(frame, _)| frame.synced > end)
+        self.snapshot.readable_end() < self.snapshot.end()
+            || end < self.snapshot_needs
+            || later.any(|(frame, _)| frame.synced > end)
     }
 
     /// Restores a store, and cuts a torn end off. Returns whether there was one.

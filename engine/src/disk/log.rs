@@ -213,6 +213,19 @@ impl Log {
         grown
     }
 
+    /// Syncs the log up to `upto`, and then appends a frame that says so. Returns whether that is done.
+    pub(super) fn confirm_synced(&mut self, upto: u64) -> bool {
+        if self.synced() < upto {
+            self.sync();
+            return false;
+        }
+        // An empty frame would mean that the log is closed. Readers of a log skip this record.
+        let mut records = Vec::new();
+        JournalChange::End { entries: 0 }.write(&mut records);
+        self.append(&mut records, self.latest);
+        true
+    }
+
     /// The time for a frame that follows all present ones, when the store's clock says `hlc`.
     pub(super) fn time_of(&self, hlc: Hlc) -> Hlc {
         hlc.max(self.latest)

@@ -58,6 +58,8 @@ pub struct Snapshot {
     covers: u64,
     /// [`Log::written`] at its last slice of entries.
     needs: u64,
+    /// Up to there the new log has no changes, or says itself that it is on disk.
+    confirmed: u64,
     /// The last joint change at that time.
     needs_joint: u64,
     /// A slice for which the queue had no room.
@@ -129,6 +131,7 @@ impl Snapshot {
             pending: PendingCollections::default(),
             covers: 0,
             needs: 0,
+            confirmed: 0,
             needs_joint: 0,
             waiting: None,
             large: Weak::new(),
@@ -146,6 +149,7 @@ impl Snapshot {
                 self.covers = log.stats.since_snapshot;
                 self.census = log.cold.as_ref().map(|cold| cold.borrow_mut().census()).unwrap_or_default();
                 log.switch(*next, store.last_hlc());
+                self.confirmed = log.written();
                 let first = ShardId(store.owned().start);
                 self.at = Some((first, store.keyspace().first_hash(first)));
                 return Ok(SnapshotStep::More);
@@ -175,6 +179,13 @@ impl Snapshot {
         }
         let (Some((shard, from)), Some(_)) = (self.at, &self.slices) else { return Ok(SnapshotStep::Wait) };
         if shard.0 == store.owned().end && self.pending.is_empty() {
+            // Damage to changes that the snapshot has must not pass for a torn end: it would be ahead of its log.
+            if self.confirmed < self.needs && !log.has_failed() {
+                if !log.confirm_synced(self.needs) {
+                    return Ok(SnapshotStep::Wait);
+                }
+                (self.needs, self.confirmed) = (log.written(), log.written());
+            }
             // The sync at the end covers only what the files have. It fails if the log has.
             if (log.appended() < self.needs || !log.place.joint.require_synced(self.needs_joint)) && !log.has_failed() {
                 return Ok(SnapshotStep::Wait);

@@ -447,6 +447,26 @@ fn files_that_are_set_aside_replace_no_earlier_ones() {
 }
 
 #[test]
+fn damage_to_a_change_that_a_snapshot_has_is_no_torn_end() {
+    let dir = Scratch::new();
+    let mut node = Node::open(&dir, 1).unwrap();
+    node.cores[0].begin_snapshot();
+    while node.cores[0].step() == Some(SnapshotStep::Wait) {
+        std::thread::yield_now();
+    }
+    node.set(b"key", b"in both files");
+    node.keep();
+    node.cores[0].finish_snapshot();
+    drop(node);
+    let path = dir.files("log").pop().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let at = memchr::memmem::find(&bytes, b"in both files").unwrap();
+    bytes[at] ^= 1;
+    fs::write(path, bytes).unwrap();
+    assert!(matches!(Node::open(&dir, 1), Err(DiskError::Damaged { .. })));
+}
+
+#[test]
 fn a_snapshot_that_is_damaged_or_cut_is_refused() {
     let dir = Scratch::new();
     let mut node = Node::open(&dir, 1).unwrap();

@@ -224,6 +224,7 @@ impl World {
             running => {
                 if let Some(snapshot) = running.take_if(|snapshot| snapshot.needs <= files.synced) {
                     files.replace(snapshot.file, snapshot.from);
+                    files.snapshot_needs = snapshot.needs;
                     // Once all is healed, they would only cost time.
                     return self.random.exponential(if self.healed { 5000 } else { options.snapshot_ms } * MS);
                 }
