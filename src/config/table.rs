@@ -548,8 +548,8 @@ pub static SETTINGS: &[Setting] = &[
         name: "script_time_limit",
         group: LIMITS,
         at: Running("script-time-limit", |c| Millis(&mut c.script_time_limit)),
-        help: "A script that takes more CPU time is undone, and gets an error; in a cluster 200 ms at most; 0 is a minute",
-        more: "See [SCRIPTS](SCRIPTS.md).",
+        help: "A script that takes more CPU time is undone, and gets an error; 0 is a minute",
+        more: "In a cluster 200 ms at most. See [SCRIPTS](SCRIPTS.md).",
     },
     Setting {
         name: "max_connections",
