@@ -1,7 +1,7 @@
 //! Drops the tasks that are left when a core ends.
 //!
-//! glommio drops a task with its last waker. A task that holds its core, while the core holds that waker, would stay for
-//! ever, and with it the data and the channels on which callers wait.
+//! glommio drops a task with its last waker. A task that holds its core, while the core holds that waker, would stay
+//! for ever, and with it the data and the channels on which callers wait.
 
 use std::cell::RefCell;
 use std::future::poll_fn;

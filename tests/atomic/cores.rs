@@ -95,7 +95,8 @@ fn commands_over_several_keys_answer_as_within_one_shard() {
     let long = (0..2000).map(|n| n.to_string()).collect::<Vec<_>>().join(" ");
     let story = format!(
         "RPUSH #a {long}, EXPIREAT #a 9999999999, LMOVE #a #b LEFT RIGHT, EXPIRETIME #a, RENAME #a #c, LLEN #c, \
-         EXPIRETIME #c, EXISTS #a, LMPOP 3 #a #b #c LEFT, RPOPLPUSH #b #c, SET #d text, LMOVE #c #d LEFT LEFT, LLEN #c, \
+         EXPIRETIME #c, EXISTS #a, LMPOP 3 #a #b #c LEFT, RPOPLPUSH #b #c, SET #d text, LMOVE #c #d LEFT LEFT, \
+         LLEN #c, \
          MSETNX #e 1 #d 2, EXISTS #e, MSETNX #e 1 #f 2, BITOP OR #g #e #f, GET #g, COPY #d #e REPLACE, LCS #d #e, \
          SADD #h {long}, SMOVE #h #i 7, SUNIONSTORE #d #h #i, SCARD #d, SINTERSTORE #d #h #i, EXISTS #d, \
          ZUNIONSTORE #j 2 #h #i, ZCARD #j, PFADD #k x, PFADD #l y, PFMERGE #m #k #l, PFCOUNT #m #k, \

@@ -63,7 +63,9 @@ pub fn help(container: &str, out: &mut dyn Reply) {
         out.simple("(no subcommand)");
         out.simple(&format!("    {}", spec.summary));
     }
-    for sub in spec.subcommands() {
+    let mut subcommands: Vec<_> = spec.subcommands().iter().collect();
+    subcommands.sort_by_key(|sub| sub.last_name() == "help");
+    for sub in subcommands {
         let mut usage = sub.last_name().to_ascii_uppercase();
         let least = vec![""; usize::from(sub.arity.unsigned_abs())];
         for at in 2..least.len() {

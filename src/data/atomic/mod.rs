@@ -6,8 +6,8 @@
 //!              └▶ script ┘
 //! ```
 //!
-//! Work runs within a [`KeySpan`]. If a script names a key beyond it, all is undone, and the [`WorkHalt`] says where to try
-//! again. So nobody sees the first try.
+//! Work runs within a [`KeySpan`]. If a script names a key beyond it, all is undone, and the [`WorkHalt`] says where to
+//! try again. So nobody sees the first try.
 //!
 //! | file | decides |
 //! |---|---|
