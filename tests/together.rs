@@ -237,6 +237,7 @@ fn a_directory_and_its_backups_keep_their_rules_and_an_import_changes_them() {
 }
 
 #[test]
+#[ignore = "needs redis-server, which scripts/test installs"]
 fn a_follower_repeats_commands_whose_hash_tag_a_rule_overrides() {
     let (redis, node) = (RedisServer::start(&["--repl-diskless-sync-delay", "0"]), start("--together bull:,db:2"));
     let (source, copy) = (&mut redis.connect(), &mut node.connect());

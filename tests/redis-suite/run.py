@@ -13,7 +13,7 @@ an error, so that the list cannot outlive its reasons.
 The suite gives related keys a hash tag. With --without-tags a copy without them runs, so that those keys lie on
 several cores. Its further skips stand under `[UNIT without tags]`.
 
-usage: run.py --port PORT [--source DIR] [--show] [--without-tags] [UNIT ...]
+usage: run.py --port PORT [--source DIR] [--show] [--quick] [--without-tags] [UNIT ...]
 """
 
 import argparse
@@ -70,6 +70,10 @@ UNITS = {
     "unit/acl": 120,
     "unit/acl-v2": 60,
 }
+
+# The units with long stress tests.
+SLOW_UNITS = [f"unit/type/{name}" for name in ("zset", "list", "list-2", "list-3", "stream")]
+SLOW_UNITS += [f"unit/{name}" for name in ("sort", "geo", "hyperloglog")]
 
 # The units that run a second time.
 TAGGED_UNITS = [f"unit/type/{name}" for name in ("string", "set", "zset", "list", "stream", "stream-cgroups")]
@@ -181,7 +185,7 @@ def without_tags(source: Path, units: list[str], copy: Path) -> Path:
             (copy / other.name).symlink_to(other.resolve())
     for unit in units:
         file = copy / "tests" / f"{unit}.tcl"
-        file.write_bytes(file.read_bytes().replace(b"{t}", b"-t"))
+        file.write_bytes(file.read_bytes().replace(b"{t}", b"-t-"))
     return copy
 
 
@@ -192,6 +196,7 @@ def main():
                            help="unpacked source of Redis (see scripts/lib/ensure.sh)")
     arguments.add_argument("--show", action="store_true", help="print all that the suite prints")
     arguments.add_argument("--without-tags", action="store_true", help="remove the hash tags from the keys")
+    arguments.add_argument("--quick", action="store_true", help="leave out the slow units")
     arguments.add_argument("units", nargs="*", help="only these units")
     given = arguments.parse_args()
 
@@ -210,6 +215,7 @@ def main():
         sys.exit(f"skips.txt has a section for a unit that we do not run: {' '.join(stale)}")
 
     units = given.units or (TAGGED_UNITS if given.without_tags else list(UNITS))
+    units = [unit for unit in units if not (given.quick and unit in SLOW_UNITS)]
     copy = tempfile.TemporaryDirectory()
     if given.without_tags:
         source = without_tags(source, units, Path(copy.name))
