@@ -96,6 +96,11 @@ impl CoreLink {
         self.receiving_ms > 0
     }
 
+    /// Whether the peer has been expected, and not heard, for so long.
+    pub(super) fn is_silent_for(&self, ms: Millis) -> bool {
+        self.silent_ms > ms
+    }
+
     /// Whether the peer should not be a primary any more.
     pub(super) fn is_doubted(&self, now: Millis) -> bool {
         self.follows && (self.silent_ms >= SILENT_MS || self.closed_at.is_some_and(|at| at + CLOSED_MS <= now))

@@ -386,13 +386,18 @@ impl OwnRequest {
         runner: &mut impl RequestRunner,
         pass: &mut RequestPass,
     ) -> bool {
-        let is_served = route.primary.is_some() || route.link.is_some_and(|link| cx.core.links[link].is_alive);
+        // Gossip needs seconds to notice that this node is cut off.
+        let (links, replicas) = (&cx.core.links, &cx.placement().replicas);
+        let is_silent = |link: LinkIndex| links[link].is_silent_for(cx.core.limits.timeout_ms * 2 / 3);
+        let heard = replicas.iter().filter(|replica| !links.find(replica.node, cx.shard).is_some_and(is_silent));
+        let is_served =
+            route.primary.is_some() || route.link.is_some_and(|link| links[link].is_alive && !is_silent(link));
         if pass.is_preparing {
             // It needs a timeout of its own afterwards.
             self.deadline = cx.now.mono + cx.core.limits.timeout_ms;
         }
         pass.is_preparing |= is_served
-            && route.reachable >= majority(cx.placement().replicas.len())
+            && route.reachable.min(heard.count()) >= majority(replicas.len())
             && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
             && self.kind == RequestKind::Conditional
             && runner.may_be_prepared(&self.bytes);
@@ -512,6 +517,14 @@ mod tests {
         log.begin(world.now, store, LogRequest { token: 0, hash, kind, level, bytes: &[&key, &vec![0; bytes]] });
         world.delays = [delay; 3];
         world
+    }
+
+    #[test]
+    fn a_node_that_hears_nobody_does_not_wait_for_a_computation() {
+        let mut world = forwarding(0, 10_000);
+        world.runner.computes = true;
+        world.run(1700, 0);
+        assert_eq!(world.runner.last, Some(Err(RequestError::Unknown)));
     }
 
     /// The record does not keep a long reply. It travels in a message of its own, and the record's is lost.

@@ -25,6 +25,8 @@ pub(super) struct KeySetter {
     pub(super) padding: usize,
     /// If not 0, the value goes to the end of a list instead, which keeps so many items.
     pub(super) queued: usize,
+    /// Whether its requests may be computed in slices.
+    pub(super) computes: bool,
     /// The length of the last reply, or why there was none.
     pub(super) last: Option<Result<usize, RequestError>>,
 }
@@ -45,6 +47,10 @@ impl RequestRunner for KeySetter {
         }
         let set = run.store.set(run.store.locate(key), key, &[7; 500], 0, run.wall);
         reply.resize(1 + self.padding, set.is_ok().into());
+    }
+
+    fn may_be_prepared(&mut self, _: &[u8]) -> bool {
+        self.computes
     }
 
     fn refuse_as_too_large(&mut self, _: &mut Vec<u8>) {
