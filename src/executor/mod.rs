@@ -85,7 +85,8 @@ pub(crate) fn spawn_inert(work: impl Future<Output = ()> + 'static) {
 
 /// As [`spawn`], but `work` begins only when the caller awaits.
 pub(crate) fn spawn_later(work: impl Future<Output = ()> + 'static) {
-    spawn(later(work));
+    // Each future around it would double its size, and copy it.
+    spawn(later(Box::pin(work)));
 }
 
 async fn later(work: impl Future<Output = ()>) {

@@ -187,7 +187,7 @@ pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clo
         let mut part = core.cluster_part.borrow_mut();
         let Some(part) = &mut *part else { return };
         let mut state = core.state.borrow_mut();
-        part.take_reports(&state).for_each(|report| core.topology.tell_control(report));
+        part.take_reports(&state).into_iter().for_each(|report| core.topology.tell_control(report));
         part.send(links, &state.gate);
         part.send_letters(&mut state, links);
         if let Some(control) = &mut *core.control.borrow_mut() {

@@ -146,6 +146,10 @@ impl CommandSet {
         self.0[usize::from(id.0 / 64)] >> (id.0 % 64) & 1 == 1
     }
 
+    fn has_all(&self) -> bool {
+        self.0.iter().map(|word| word.count_ones() as usize).sum::<usize>() == table::SPECS.len()
+    }
+
     fn set(&mut self, id: CommandId, on: bool) {
         let (word, bit) = (&mut self.0[usize::from(id.0 / 64)], 1 << (id.0 % 64));
         *word = if on { *word | bit } else { *word & !bit };
@@ -658,8 +662,7 @@ impl Rights {
 
     /// Whether the user may run every command on every key.
     pub fn is_unlimited(&self) -> bool {
-        let has_all = |selector: &RightsSelector| table::SPECS.iter().all(|spec| selector.commands.has(spec.id));
-        self.everywhere().any(|selector| selector.all_keys && has_all(selector))
+        self.everywhere().any(|selector| selector.all_keys && selector.commands.has_all())
     }
 
     /// The rules that make these rights from none, as in `ACL LIST`.

@@ -165,22 +165,31 @@ impl ClusterPart {
     }
 
     /// Takes this core's input for the control plane. The log must have got all changes.
-    pub(crate) fn take_reports(&mut self, state: &CoreState) -> impl Iterator<Item = ControlInput> + use<> {
-        let wanted = Some(self.out.take_wanted()).filter(|epoch| *epoch > 0).map(ControlInput::Wanted);
-        let doubts = Some(self.out.take_doubts()).filter(|doubts| !doubts.is_empty()).map(ControlInput::Doubts);
+    pub(crate) fn take_reports(&mut self, state: &CoreState) -> Vec<ControlInput> {
+        let (wanted, doubts) = (self.out.take_wanted(), self.out.take_doubts());
         let is_syncing = self.looked_at >= self.look_for_room_at && self.log().is_some_and(LogShards::is_catching_up);
         let mut filled = self.out.take_filled();
         if let Some(kept) = &state.kept {
             filled = self.unlogged.synced(&mut kept.log.borrow_mut(), filled);
         }
-        filled
-            .into_iter()
-            .map(|(shard, epoch)| ControlInput::Filled(shard, epoch))
-            .chain(wanted)
-            .chain(doubts)
-            .chain(is_syncing.then_some(ControlInput::Syncing))
-            .chain(self.take_switch_report(&state.store))
-            .chain(self.lacks_room(state).then_some(ControlInput::Full))
+        // No chain of iterators: it would copy these large values in each turn.
+        let mut reports = Vec::from_iter(filled.into_iter().map(|(shard, epoch)| ControlInput::Filled(shard, epoch)));
+        if wanted > 0 {
+            reports.push(ControlInput::Wanted(wanted));
+        }
+        if !doubts.is_empty() {
+            reports.push(ControlInput::Doubts(doubts));
+        }
+        if is_syncing {
+            reports.push(ControlInput::Syncing);
+        }
+        if let Some(ready) = self.take_switch_report(&state.store) {
+            reports.push(ready);
+        }
+        if self.lacks_room(state) {
+            reports.push(ControlInput::Full);
+        }
+        reports
     }
 
     /// Says once in each stage of the switch to the log that this core is ready.
