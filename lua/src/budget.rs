@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
 use std::rc::Rc;
 
-use mlua::{Error, Result};
+use mlua::{Error, Lua, Result};
 
 use crate::host::ScriptEnd;
 
@@ -17,6 +17,9 @@ const STEPS_PER_POLL: usize = 4096;
 /// One instruction may copy or compare the whole heap, so an interrupt costs more steps when the heap is large.
 const HEAP_BYTES_PER_STEP: usize = 256 << 10;
 const COPIED_BYTES_PER_STEP: usize = 256;
+
+/// Values from so many bytes of input need far less than half of the smallest heap.
+const FEW_BYTES: usize = 2 << 10;
 
 pub(crate) struct ScriptBudget {
     /// The limit of Lua's heap, and of each buffer that a script fills outside it.
@@ -102,6 +105,23 @@ impl ScriptBudget {
 
     pub(crate) fn spend_on_bytes(&self, bytes: usize) -> Result<()> {
         self.spend(1 + bytes / COPIED_BYTES_PER_STEP)
+    }
+
+    /// Makes Lua values from `bytes` of input. `make` must not run Lua code.
+    ///
+    /// Under a limit mlua wraps each allocation in a protected call. So the limit is lifted where it cannot be reached.
+    pub(crate) fn making<T>(&self, lua: &Lua, bytes: usize, make: impl FnOnce() -> Result<T>) -> Result<T> {
+        struct LiftedLimit<'a>(&'a Lua, usize);
+        impl Drop for LiftedLimit<'_> {
+            fn drop(&mut self) {
+                self.0.set_memory_limit(self.1).expect("the state has our allocator");
+            }
+        }
+        if bytes > FEW_BYTES || lua.used_memory() > self.memory_bytes / 2 {
+            return make();
+        }
+        let _lifted = LiftedLimit(lua, lua.set_memory_limit(0)?);
+        make()
     }
 
     /// Runs code of the host, unless the script has ended. Keeps a panic away from Lua, where `pcall` would catch it.

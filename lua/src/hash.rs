@@ -2,28 +2,30 @@
 
 use std::fmt;
 
-use data_encoding::HEXLOWER_PERMISSIVE;
+use bstr::ByteSlice;
 use sha1::{Digest, Sha1};
 
 /// The SHA-1 of a source, shebang included. It prints as 40 hexadecimal digits in lower case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ScriptHash([u8; 20]);
+pub struct ScriptHash([u8; 40]);
 
 impl ScriptHash {
     /// Hashes a source.
     pub fn of(source: &[u8]) -> Self {
-        Self(Sha1::digest(source).into())
+        let digest = Sha1::digest(source);
+        Self(std::array::from_fn(|at| b"0123456789abcdef"[usize::from((digest[at / 2] >> (4 - at % 2 * 4)) & 15)]))
     }
 
     /// Reads 40 hexadecimal digits in any case.
     pub fn parse(hex: &[u8]) -> Option<Self> {
-        let mut bytes = [0; 20];
-        (hex.len() == 40 && HEXLOWER_PERMISSIVE.decode_mut(hex, &mut bytes).is_ok()).then_some(Self(bytes))
+        let mut digits = <[u8; 40]>::try_from(hex).ok()?;
+        digits.make_ascii_lowercase();
+        digits.iter().all(u8::is_ascii_hexdigit).then_some(Self(digits))
     }
 }
 
 impl fmt::Display for ScriptHash {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        HEXLOWER_PERMISSIVE.encode_write(&self.0, to)
+        self.0.as_bstr().fmt(to)
     }
 }

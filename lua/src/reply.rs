@@ -37,7 +37,8 @@ impl ReplyFields {
 }
 
 pub(crate) fn to_lua(lua: &Lua, budget: &ScriptBudget, fields: &ReplyFields, reply: &[u8]) -> Result<Value> {
-    ReplyToLua { lua, budget, fields, rest: reply }.value(0)
+    let mut reader = ReplyToLua { lua, budget, fields, rest: reply };
+    if reply.starts_with(b":") { reader.value(0) } else { budget.making(lua, reply.len(), || reader.value(0)) }
 }
 
 struct ReplyToLua<'a> {

@@ -283,11 +283,7 @@ local parts = {
     loading_globals = globals({}, setmetatable(loading_redis, strict), strict),
 }
 
-function parts.run(code, is_function, current_host, key_count, ...)
-    local keys, args = if key_count > 0 then { (...) } else {}, { select(key_count + 1, ...) }
-    for at = 2, key_count do
-        keys[at] = select(at, ...)
-    end
+function parts.run(code, is_function, current_host, keys, args)
     local succeeded, result
     host, register = current_host, nil
     if is_function then

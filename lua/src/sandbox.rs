@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bstr::ByteSlice;
 use mlua::chunk::Compiler;
-use mlua::{BString, Function, Lua, LuaOptions, Result, StdLib, Table, Value, Variadic, VmState};
+use mlua::{BString, Function, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, Variadic, VmState};
 
 use crate::calls::HostCalls;
 use crate::host::{Invocation, ScriptEnd};
@@ -63,11 +63,14 @@ impl Sandbox {
         call: &Invocation,
         mut calls: HostCalls,
     ) -> Result<LuaOutcome> {
-        let serve = |lua: &Lua, (function, values): (u8, Variadic<Value>)| calls.serve(lua, function, &values);
-        // Lua builds the two tables: from here, each element would be a protected call.
-        let words = Variadic::from_iter(call.keys.iter().chain(call.args).map(|word| word.as_bstr()));
+        let serve =
+            |lua: &Lua, (function, mut values): (u8, MultiValue)| calls.serve(lua, function, values.make_contiguous());
+        let table = |words: &[&[u8]]| self.lua.create_sequence_from(words.iter().map(|word| word.as_bstr()));
+        let bytes = call.keys.iter().chain(call.args).map(|word| word.len() + 4).sum();
         self.outcome(self.lua.scope(|scope| {
-            self.run.call((code, is_function, scope.create_function_mut(serve)?, call.keys.len(), words))
+            let inputs =
+                || Ok((code, is_function, scope.create_function_mut(serve)?, table(call.keys)?, table(call.args)?));
+            self.run.call(self.state.budget.making(&self.lua, bytes, inputs)?)
         })?)
     }
 

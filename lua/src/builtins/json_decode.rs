@@ -15,7 +15,7 @@ pub(super) fn decode(call: &LuaCall) -> Result<Value> {
     let (budget, settings) = (&call.state.budget, call.state.settings.get().json);
     budget.spend_on_bytes(text.len())?;
     let mut decoder = JsonDecoder { lua: call.lua, budget, settings, text: &text, at: 0, unescaped: Vec::new() };
-    let value = decoder.value(1)?;
+    let value = budget.making(call.lua, text.len(), || decoder.value(1))?;
     if decoder.peek() == END { Ok(value) } else { Err(decoder.expected("the end")) }
 }
 

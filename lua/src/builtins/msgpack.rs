@@ -83,7 +83,7 @@ fn unpack(call: &LuaCall, limit: i64, offset: i64) -> Result<MultiValue> {
         if values.len() == MOST_RESULTS {
             return Err(Error::runtime("too many return values at once; use unpack_one or unpack_limit instead."));
         }
-        values.push_back(decoder.value(0)?);
+        values.push_back(call.state.budget.making(call.lua, decoder.rest.len(), || decoder.value(0))?);
     }
     if !takes_all {
         let left = decoder.rest.len();

@@ -59,6 +59,9 @@ fn a_greedy_script_runs_out_of_memory() {
         "local s = 'a' while true do s = s .. s end",
         "local s, t = ('a'):rep(11e6) while true do t = {t} end",
         "local s = ('a'):rep(11e6) cjson.decode('[' .. ('[],'):rep(3e5) .. '1]')",
+        // Only small inputs allocate in the second loop.
+        "local t, json = {}, '[' .. ('[],'):rep(600) .. '1]'
+            for i = 1, 2000 do t[i] = 0 end for i = 1, 2000 do t[i] = cjson.decode(json) end",
         &format!("{repeated} cmsgpack.pack(t)"),
         &format!("{repeated} struct.pack(('s'):rep(#t), unpack(t))"),
         &format!("{repeated} redis.pcall('echo', unpack(t))"),
