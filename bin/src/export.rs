@@ -116,6 +116,10 @@ impl Export {
                  give --format valkey-9 or --format redis-7.4\n"
             );
         }
+        // Redis refuses a whole file if one library in it does not compile, and ours are compiled by Luau.
+        if node.has_functions() {
+            text += "warning: this file has no functions; move them with FUNCTION DUMP and FUNCTION RESTORE\n";
+        }
         Ok(text)
     }
 }
@@ -160,6 +164,12 @@ impl ExportedNode<'_> {
                 return Ok(());
             }
         }
+    }
+
+    /// False, too, if the user may not know.
+    fn has_functions(&mut self) -> bool {
+        let Ok(FeedReply::Value(Some(payload))) = self.ask(&[b"FUNCTION", b"DUMP"]) else { return false };
+        DumpPayload::open(&payload).and_then(|it| it.libraries(isize::MAX as usize)).is_some_and(|it| !it.is_empty())
     }
 
     /// `None` if the key has gone since its first part.
