@@ -90,7 +90,8 @@ fn is_separator(character: char) -> bool {
 
 /// The number of parts of a prefix, or why it is none.
 fn count_parts(word: &str) -> Result<u8, &'static str> {
-    let parts = word.strip_suffix(':').ok_or("a prefix ends with a colon")?.split(':');
+    let parts =
+        word.strip_suffix(':').ok_or("a database is written as db:0, and a prefix ends with a colon")?.split(':');
     if word.contains(|it: char| it.is_control() || is_separator(it) || "'\"".contains(it)) {
         return Err("a prefix has no quotes and no control characters");
     }

@@ -154,6 +154,12 @@ mod tests {
                 fixed,
                 "'hot-key-cache') - can't set immutable config; start the node with another `hot_key_cache`",
             ),
+            (
+                "together db:0",
+                fixed,
+                "'together') - can't set immutable config; other rules need a new node or cluster, and `gridkv-node \
+                 export` and `import` for the data",
+            ),
             ("no-such 1", unknown, "'no-such'; CONFIG GET * lists the settings"),
         ] {
             assert_eq!(asked(line), Err(format!("{begin}{advice}")), "{line}");
