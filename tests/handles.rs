@@ -67,6 +67,7 @@ fn a_group_delivers_each_entry_until_it_is_acknowledged() -> Result<(), Error> {
     assert_eq!(group.claim("b", Duration::from_secs(999), 999).wait()?, []);
     assert_eq!(group.claim("b", Duration::ZERO, 280).wait()?, all[10..290]);
     assert_eq!((group.read("a", 999).wait()?.len(), group.read("a", 1).wait()?.len()), (300, 0));
+    assert_eq!(stream.trim(u64::MAX).wait()?, 0);
     assert_eq!((stream.remove(ids[0]).wait()?, stream.trim(9).wait()?, group.delete().wait()?), (true, 590, true));
     Ok(())
 }

@@ -30,7 +30,7 @@ impl<C: Decode> StreamHandle<C> {
 
     /// Keeps only so many of the newest entries. Returns how many were removed.
     pub fn trim(&self, len: u64) -> CollectionCall<u64> {
-        self.key.command("XTRIM").arg("MAXLEN").text(len).count()
+        self.key.command("XTRIM").arg("MAXLEN").text(len.min(i64::MAX as u64)).count()
     }
 
     /// The entries with these IDs, from the oldest.
