@@ -58,10 +58,10 @@ pub struct Snapshot {
     covers: u64,
     /// [`Log::written`] at its last slice of entries.
     needs: u64,
-    /// Up to there the new log has no changes, or says itself that it is on disk.
-    confirmed: u64,
     /// The last joint change at that time.
     needs_joint: u64,
+    /// Up to there the new log has no changes, or says itself that it is on disk.
+    confirmed: u64,
     /// A slice for which the queue had no room.
     waiting: Option<Slice>,
     /// The last slice that was as large as half of a usual queue. No further one is made until it is written.
