@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use gridkv_engine::command::Spec;
 use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
@@ -26,7 +26,7 @@ use gridkv_net::session::{
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
-use crate::clients::{About, Caller, Clients, CoreParts, Question, listening};
+use crate::clients::{About, Caller, Clients, CoreParts, Question, ScriptCall, listening};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::blocked::callers::CallRecipient;
@@ -395,12 +395,26 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     }
 
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        let is_script = spec.atomic_role() == AtomicRole::Script;
+        if is_script
+            && let Some(Question { conn, about: About::Scripts(_, calls), .. }) = self.questions.last_mut()
+            && *conn == self.conn
+        {
+            return calls.push(ScriptCall::new(slot, spec, args));
+        }
         let Client { id, protocol, database, scans_cluster, ref user, .. } = *client;
         let is_at_core = client.is_at_core && !scans_cluster;
         let caller =
             Caller { client: id, protocol, level: self.level, database, is_at_core, scans_cluster, user: user.clone() };
-        let args = args.iter().map(|arg| arg.to_vec()).collect();
-        self.questions.push(Question { conn: self.conn, slot, about: About::Command { caller, spec, args } });
+        let about = match is_script {
+            true => About::Scripts(caller, vec![ScriptCall::new(slot, spec, args)]),
+            false => About::Command { caller, spec, args: args.iter().map(|arg| arg.to_vec()).collect() },
+        };
+        self.questions.push(Question { conn: self.conn, slot, about });
+    }
+
+    fn batches_scripts(&self) -> bool {
+        !self.is_short_of_memory()
     }
 
     fn can_block(&self) -> bool {

@@ -29,6 +29,7 @@ use gridkv_net::trust::TlsKeys;
 use crate::cluster::ClusterPart;
 use crate::config::TlsMode;
 use crate::data::CoreState;
+use crate::data::atomic::{fields, joined};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
 use crate::data::owners::Owners;
@@ -56,12 +57,35 @@ pub(crate) struct Question {
 pub(crate) enum About {
     /// A command about the node.
     Command { caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>> },
+    /// Scripts that follow each other in a pipeline.
+    Scripts(Caller, Vec<ScriptCall>),
     /// The error of a refused login, which the client gets later.
     RefusedLogin(&'static str),
     /// An HTTP page.
     Page(http::HttpRequest),
     /// A call of the web page.
     Web(Box<http::connection::WebQuestion>),
+}
+
+/// An `EVAL`, an `FCALL` or their like, and the place of its reply.
+pub(crate) struct ScriptCall {
+    pub(crate) slot: u32,
+    pub(crate) spec: &'static Spec,
+    args: Vec<u8>,
+}
+
+impl ScriptCall {
+    fn new(slot: u32, spec: &'static Spec, args: &[&[u8]]) -> ScriptCall {
+        ScriptCall { slot, spec, args: joined(args) }
+    }
+
+    pub(crate) fn args(&self) -> Vec<&[u8]> {
+        fields(&self.args).expect("`new` has joined them")
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.args.capacity()
+    }
 }
 
 /// The sender of a command.

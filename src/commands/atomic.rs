@@ -6,13 +6,15 @@
 //! | is alone | are on several | here, with the permit to hold siblings |
 //! | has a replicated log | | on the primary of the first one, or of the first that a script uses |
 //!
+//! On a node that is alone, scripts of one pipeline that need the same place share a round: one hop, or one hold.
+//!
 //! Not here: running it ([`crate::data::atomic`]).
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{AtomicRole, Spec, script_keys};
 use gridkv_engine::hash::KeyHash;
@@ -24,10 +26,10 @@ use gridkv_net::session::ClientAccess;
 use gridkv_net::session::transaction::{Packer, Watched};
 
 use super::{audit, scripts};
-use crate::clients::Caller;
+use crate::clients::{Caller, ScriptCall};
 use crate::clock::unix_ms;
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, level_of};
-use crate::cores::gather::on_core;
+use crate::cores::gather::on_core_promptly;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, NO_LOG};
 use crate::data::CoreState;
@@ -35,6 +37,7 @@ use crate::data::atomic::hold::{CORE_LOST, HeldCores, HoldRequest};
 use crate::data::atomic::{
     self, AtomicWork, KeySpan, WorkHalt, WorkPart, WorkReach, WorkResult, WorkStep, read_result,
 };
+use crate::data::pace::SLICE;
 use crate::data::run::time_of;
 use crate::executor;
 
@@ -44,17 +47,45 @@ const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys
 const SHORT_REPLY: usize = 64;
 /// How often, and after which pause, work is tried again while the cores begin or cease to share their shards.
 const TRIES: (u32, Duration) = (200, Duration::from_millis(10));
+/// A round ends when its replies have so many bytes.
+const ROUND_BYTES: usize = 32 << 10;
+
 /// After so many holds a core logs, once, how to do without.
 const MANY_HOLDS: u64 = 100_000;
 
 /// Work, and where it is likely to succeed.
 struct PlacedWork {
-    work: Arc<AtomicWork>,
+    work: AtomicWork,
     level: u32,
     first_key: Option<KeyHash>,
-    needs_holds: bool,
+    /// Its core on a node that is alone; `None` if it needs holds.
+    home: Option<usize>,
     /// The cores of its keys; `None` if it may need all.
     cores: Option<BTreeSet<usize>>,
+}
+
+/// Work that runs in one place, in order. Only scripts share one.
+type WorkRound = Arc<[PlacedWork]>;
+
+/// The results of the first works of a round, at least one, each with its time.
+type RoundResults = Vec<(Result<WorkResult, WorkHalt>, Duration)>;
+
+/// Runs the first script, and maybe further ones. Returns their replies and times.
+pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]) -> Vec<(Vec<u8>, Duration)> {
+    let most = if core.topology.flushes.is_shared() { 1 } else { calls.len() };
+    let mut round = Vec::<PlacedWork>::with_capacity(most);
+    for call in &calls[..most] {
+        let placed = place(core, caller, None, vec![WorkStep::Command(call.spec, call.args(), caller.database)]);
+        if round.first().is_some_and(|first| first.home != placed.home) {
+            break;
+        }
+        round.push(placed);
+    }
+    let (round, mut replies) = (round.into(), Vec::with_capacity(most));
+    for (result, took) in anywhere(core, &round).await {
+        replies.push((reply_of(core, caller, result, round[0].work.is_limited).await, took));
+    }
+    replies
 }
 
 /// Runs a script, or a command with inner keys of any cores. Returns its reply.
@@ -121,8 +152,9 @@ fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec
         known: (!sources.is_empty()).then(|| core.topology.scripts.clone()),
         sources,
     };
-    let (needs_holds, cores) = (cores.len() > 1 || strays, (!strays && work.sources.is_empty()).then_some(cores));
-    PlacedWork { work: Arc::new(work), level: caller.level, first_key, needs_holds, cores }
+    let home = (cores.len() <= 1 && !strays).then(|| cores.first().copied().unwrap_or(core.id.index()));
+    let cores = (!strays && work.sources.is_empty()).then_some(cores);
+    PlacedWork { work, level: caller.level, first_key, home, cores }
 }
 
 fn error(caller: &Caller, text: &str) -> Vec<u8> {
@@ -132,7 +164,13 @@ fn error(caller: &Caller, text: &str) -> Vec<u8> {
 }
 
 async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
-    let result = anywhere(core, &placed).await;
+    let round = WorkRound::from([placed]);
+    let (result, _) = anywhere(core, &round).await.swap_remove(0);
+    reply_of(core, caller, result, round[0].work.is_limited).await
+}
+
+/// Runs the deferred commands of a result.
+async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, WorkHalt>, is_limited: bool) -> Vec<u8> {
     let WorkResult { reply, deferred, mut counted } = match result {
         Ok(result) if result.deferred.is_empty() => return result.reply,
         Ok(result) => result,
@@ -143,7 +181,7 @@ async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
         let mut its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
         if let Some(at) = command.at {
             let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(its.len()));
-            if placed.work.is_limited && its.len() > SHORT_REPLY && !budget.grant(&mut counted, need, Urgency::Next) {
+            if is_limited && its.len() > SHORT_REPLY && !budget.grant(&mut counted, need, Urgency::Next) {
                 its = error(caller, &budget.refusal(&counted, need));
             }
             whole.extend_from_slice(&reply[std::mem::replace(&mut copied, at)..at]);
@@ -154,17 +192,47 @@ async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
     whole
 }
 
-async fn anywhere(core: &CoreRc, placed: &PlacedWork) -> Result<WorkResult, WorkHalt> {
+async fn anywhere(core: &CoreRc, round: &WorkRound) -> RoundResults {
     for _ in 0..TRIES.0 {
-        if let Some(result) = while_alone(core, placed).await {
-            return result;
+        if let Some(results) = while_alone(core, round).await {
+            return results;
         }
-        match in_cluster(core, placed).await {
+        let began = Instant::now();
+        match in_cluster(core, round).await {
             Err(WorkHalt::Error(text)) if text == NO_LOG => executor::sleep(TRIES.1).await,
-            result => return result,
+            result => return vec![(result, began.elapsed())],
         }
     }
-    Err(WorkHalt::Error(NO_LOG.into()))
+    failed(1, NO_LOG)
+}
+
+fn failed(works: usize, text: &str) -> RoundResults {
+    (0..works).map(|_| (Err(WorkHalt::Error(text.into())), Duration::ZERO)).collect()
+}
+
+/// Runs works until one halts or defers commands, or they have used their time or bytes.
+fn run_round(state: &mut CoreState, works: &[PlacedWork], mut held: Option<&mut HeldCores<'_>>) -> RoundResults {
+    let (began, mut spent, mut bytes, mut results) =
+        (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
+    for PlacedWork { work, level, .. } in works {
+        state.now = unix_ms();
+        if let Some(held) = &held {
+            count_hold(state);
+            held.begin_work(work, time_of(*level, state.now));
+        }
+        let result = run_in(state, work, *level, held.as_deref_mut());
+        if let Some(held) = &mut held {
+            held.end_work(state);
+        }
+        let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
+        bytes += result.as_ref().map_or(0, |result| result.reply.len());
+        let before = std::mem::replace(&mut spent, began.elapsed());
+        results.push((result, spent - before));
+        if !is_complete || spent > SLICE || bytes > ROUND_BYTES {
+            break;
+        }
+    }
+    results
 }
 
 fn run_in(
@@ -187,17 +255,16 @@ fn run_in(
     )
 }
 
-/// Runs work on one core, without holds.
-async fn on_one_core(core: &CoreRc, home: usize, placed: &PlacedWork) -> Result<WorkResult, WorkHalt> {
-    let (work, level) = (placed.work.clone(), placed.level);
+/// Runs up to `most` works on one core, without holds.
+async fn on_one_core(core: &CoreRc, home: usize, round: &WorkRound, most: usize) -> RoundResults {
+    let round = round.clone();
     let run = move |core: &CoreRc| {
-        core.state.borrow_mut().now = unix_ms();
-        let result = run_in(&mut core.state.borrow_mut(), &work, level, None);
+        let results = run_round(&mut core.state.borrow_mut(), &round[..most], None);
         core.kick();
-        (result, core.logged())
+        (results, core.logged())
     };
-    let (result, logged) = on_core(core, home, run).await.ok_or_else(lost)?;
-    if result.is_err() || logged.await { result } else { Err(lost()) }
+    let Some((results, logged)) = on_core_promptly(core, home, run).await else { return failed(most, CORE_LOST) };
+    if results[0].0.is_err() || logged.await { results } else { failed(results.len(), CORE_LOST) }
 }
 
 fn lost() -> WorkHalt {
@@ -205,41 +272,38 @@ fn lost() -> WorkHalt {
 }
 
 /// `None` if other nodes have data, and nothing was done.
-async fn while_alone(core: &CoreRc, placed: &PlacedWork) -> Option<Result<WorkResult, WorkHalt>> {
+async fn while_alone(core: &CoreRc, round: &WorkRound) -> Option<RoundResults> {
     let topology = &core.topology;
     if topology.flushes.is_shared() {
         return None;
     }
-    if !placed.needs_holds {
-        let home = placed.first_key.map_or(core.id, |hash| topology.owners.owner_of(hash));
-        match on_one_core(core, home.index(), placed).await {
-            Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)) => {
-                placed.work.sources.iter().for_each(|source| source.strays.store(true, Ordering::Relaxed));
-            }
-            result => return Some(result),
+    if let Some(home) = round[0].home {
+        let mut results = on_one_core(core, home, round, round.len()).await;
+        if results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)))).is_some() {
+            round[results.len()].work.sources.iter().for_each(|source| source.strays.store(true, Ordering::Relaxed));
+        }
+        if !results.is_empty() {
+            return Some(results);
         }
     }
-    let (result, logs) = {
+    let (results, logs) = {
         let _permit = topology.holding.take().await;
         // No map shares a shard before this is dropped.
         let _alone = topology.flushes.begin(1).then(|| topology.flushes.part())?;
         let state = &mut *core.state.borrow_mut();
-        count_hold(state);
         let summon = |to: usize, request| _ = topology.inboxes[to].send_blocking(hold_message(request), None);
         let mut held = HeldCores::new(&topology.owners, core.id.index(), &summon);
-        if !held.hold(|core| placed.cores.as_ref().is_none_or(|cores| cores.contains(&core))) {
-            return Some(Err(WorkHalt::Error("TRYAGAIN this node is stopping; nothing was done".into())));
+        if !held.hold(|core| round[0].cores.as_ref().is_none_or(|cores| cores.contains(&core))) {
+            return Some(failed(1, "TRYAGAIN this node is stopping; nothing was done"));
         }
-        state.now = unix_ms();
-        held.begin_work(&placed.work, time_of(placed.level, state.now));
-        (run_in(state, &placed.work, placed.level, Some(&mut held)), held.release(state))
+        (run_round(state, round, Some(&mut held)), held.release(state))
     };
     core.kick();
     let mut is_logged = core.logged().await;
     for log in logs {
         is_logged &= log.await.is_ok();
     }
-    Some(if is_logged { result } else { Err(lost()) })
+    Some(if is_logged { results } else { failed(results.len(), CORE_LOST) })
 }
 
 fn hold_message(request: HoldRequest) -> CoreMessage {
@@ -261,11 +325,12 @@ fn count_hold(state: &mut CoreState) {
     }
 }
 
-async fn in_cluster(core: &CoreRc, placed: &PlacedWork) -> Result<WorkResult, WorkHalt> {
-    let owners = &core.topology.owners;
+/// Runs the first work only.
+async fn in_cluster(core: &CoreRc, round: &WorkRound) -> Result<WorkResult, WorkHalt> {
+    let (owners, placed) = (&core.topology.owners, &round[0]);
     let hash = match placed.first_key {
         Some(hash) => hash,
-        None => match on_one_core(core, core.id.index(), placed).await {
+        None => match on_one_core(core, core.id.index(), round, 1).await.swap_remove(0).0 {
             Err(WorkHalt::Beyond(key)) => owners.keyspace().locate(&key),
             result => return result,
         },
@@ -285,5 +350,5 @@ async fn at_primary(core: &CoreRc, hash: KeyHash, level: u32, work: Vec<u8>) -> 
     }
     let (shard, owner) = (core.topology.owners.keyspace().shard(hash), core.topology.owners.owner_of(hash));
     let order = move |core: &CoreRc| core.order_shard(shard, ShardOrder::Work(&work), level_of(level));
-    read_result(&on_core(core, owner.index(), order).await.ok_or_else(lost)?.await.map_err(WorkHalt::Error)?)
+    read_result(&on_core_promptly(core, owner.index(), order).await.ok_or_else(lost)?.await.map_err(WorkHalt::Error)?)
 }

@@ -18,6 +18,7 @@
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
 //! | `atomic`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
+//! | `script_batch` | the scripts of a pipeline |
 //! | `functions` | `FUNCTION` |
 //! | `audit` | the log's lines about orders |
 //! | `clients` | `CLIENT LIST`, `INFO`, `KILL` |
@@ -77,6 +78,7 @@ mod replication;
 mod restart;
 pub(crate) mod saving;
 pub(crate) mod scans;
+mod script_batch;
 mod scripts;
 pub(crate) mod shutdown;
 pub(crate) mod slow;
@@ -150,17 +152,27 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mu
         debug_assert!(out.is_empty(), "a refused command has written nothing");
         Writer::new(caller.protocol, &mut out).error(&refused.0);
     }
-    let took = started.elapsed();
+    count(&core, &caller, spec, || args, started.elapsed(), &out);
+    out
+}
+
+fn count<'a>(
+    core: &CoreRc,
+    caller: &Caller,
+    spec: &'static Spec,
+    args: impl FnOnce() -> Vec<&'a [u8]>,
+    took: Duration,
+    reply: &[u8],
+) {
     let is_slow = {
         let state = &mut *core.state.borrow_mut();
-        state.metrics.record_call(spec.id, took, out.strip_prefix(b"-"));
+        state.metrics.record_call(spec.id, took, reply.strip_prefix(b"-"));
         state.settings.is_slow(took)
     };
     if is_slow {
-        let (addr, name) = clients::names(&core, caller.client);
-        core.state.borrow_mut().notes().note(spec, took, &args, &addr, &name);
+        let (addr, name) = clients::names(core, caller.client);
+        core.state.borrow_mut().notes().note(spec, took, &args(), &addr, &name);
     }
-    out
 }
 
 async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Answered {

@@ -11,7 +11,7 @@ use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
 use crate::clients::{About, Question};
-use crate::commands::{self, readiness, restart, web};
+use crate::commands::{self, readiness, restart, script_batch, web};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::error::PANIC_REPLY;
@@ -27,6 +27,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
         About::Command { caller, spec, args } => {
             answer_later(core, conn, slot, commands::answer(core.clone(), caller, spec, args));
         }
+        About::Scripts(caller, calls) => script_batch::answer(core, conn, caller, calls),
         About::RefusedLogin(text) => answer_later(core, conn, slot, refused_login(text)),
         About::Page(request) => answer_later(core, conn, slot, page(core.clone(), request)),
         About::Web(question) => answer_later(core, conn, slot, web::answer(core.clone(), *question)),
@@ -35,21 +36,28 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
 
 /// Runs a task that makes the answer to `slot` of `conn`. If it panics, the answer is an error.
 fn answer_later(core: &CoreRc, conn: ConnId, slot: u32, work: impl Future<Output = Vec<u8>> + 'static) {
-    let core = core.clone();
+    let (core, work) = (core.clone(), Box::pin(work));
     let counted = Counted::new(&core);
     executor::spawn_later(async move {
         let _counted = counted;
-        let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| {
-            core.state.borrow_mut().metrics.panics += 1;
-            let mut out = Vec::new();
-            Writer::new(Protocol::Resp2, &mut out).error(PANIC_REPLY);
-            out
-        });
-        if let Some(connections) = &mut *core.connections.borrow_mut() {
-            connections.made(conn, slot, bytes);
-        }
-        core.kick();
+        let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| after_panic(&core));
+        give(&core, conn, slot, bytes);
     });
+}
+
+/// Counts the panic of a task, and returns the reply for its client.
+pub(super) fn after_panic(core: &CoreRc) -> Vec<u8> {
+    core.state.borrow_mut().metrics.panics += 1;
+    let mut out = Vec::new();
+    Writer::new(Protocol::Resp2, &mut out).error(PANIC_REPLY);
+    out
+}
+
+pub(super) fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {
+    if let Some(connections) = &mut *core.connections.borrow_mut() {
+        connections.made(conn, slot, answer);
+    }
+    core.kick();
 }
 
 /// The error of a refused login, after a pause: nobody can try many passwords on one connection.

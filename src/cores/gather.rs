@@ -53,20 +53,42 @@ pub(crate) async fn on_core<T: Send + 'static>(
     ask(core, to, f).await.await.ok()
 }
 
+/// As [`on_core`], for a task that serves a client. The answer returns through the inbox, so this core must run its
+/// turns: an executor notices a wake-up from another thread only when it is idle, or after a long slice.
+pub(crate) async fn on_core_promptly<T: Send + 'static>(
+    core: &CoreRc,
+    to: usize,
+    f: impl FnOnce(&CoreRc) -> T + Send + 'static,
+) -> Option<T> {
+    let from = core.id.index();
+    if to == from {
+        return Some(f(core));
+    }
+    let (answer, receiver) = oneshot::channel();
+    let run = move |core: &CoreRc| {
+        let Some(found) = guarded(core, f) else { return };
+        let give = CoreMessage::Run(Box::new(move |_| drop(answer.send(found))));
+        if let Err(flume::TrySendError::Full(CoreMessage::Run(give))) = core.topology.inboxes[from].try_send(give) {
+            give(core);
+        }
+    };
+    core.topology.inboxes[to].send(CoreMessage::Run(Box::new(run))).await;
+    receiver.await.ok()
+}
+
+/// A panic ends only this question, not the core. The asking task sees that no answer came.
+fn guarded<T>(core: &CoreRc, f: impl FnOnce(&CoreRc) -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(|| f(core))).map_err(|_| core.state.borrow_mut().metrics.panics += 1).ok()
+}
+
 async fn ask<T: Send + 'static>(
     core: &CoreRc,
     to: usize,
     f: impl FnOnce(&CoreRc) -> T + Send + 'static,
 ) -> oneshot::Receiver<T> {
     let (answer, receiver) = oneshot::channel();
-    let run = move |core: &CoreRc| {
-        // A panic ends only this question, not the core. The asking task sees that no answer came.
-        match catch_unwind(AssertUnwindSafe(|| f(core))) {
-            // Nobody waits any more if the asking task was dropped.
-            Ok(found) => drop(answer.send(found)),
-            Err(_) => core.state.borrow_mut().metrics.panics += 1,
-        }
-    };
+    // Nobody waits any more if the asking task was dropped.
+    let run = move |core: &CoreRc| _ = guarded(core, f).map(|found| answer.send(found));
     core.topology.inboxes[to].send(CoreMessage::Run(Box::new(run))).await;
     receiver
 }

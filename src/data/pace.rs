@@ -12,7 +12,7 @@ use gridkv_engine::command::Spec;
 use crate::data::run::is_heavy;
 
 /// How long one connection, or one sibling, may run commands in a turn. A command that has begun runs to its end.
-const SLICE: Duration = Duration::from_millis(1);
+pub(crate) const SLICE: Duration = Duration::from_millis(1);
 /// How long a turn works on long replies, and how long on writes that are computed ahead.
 pub(crate) const LONG_WORK_SLICE: Duration = Duration::from_micros(250);
 /// Short commands between two readings of the clock.

@@ -1,8 +1,9 @@
 //! One node with two cores, and keys without hash tags.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::support::resp::{Client, Reply, ask};
+use super::support::resp::{Client, Reply, ask, encode};
 use super::support::{Node, until};
 use super::{ACCOUNTS, assert_error, eval, multi};
 
@@ -15,7 +16,14 @@ fn transfer(mut client: Client, seed: usize, acknowledged: &AtomicU64) -> Option
         let [from, to] = [step * 7 % ACCOUNTS, step / 3 % ACCOUNTS];
         let (a, b) = (format!("a{from}"), format!("a{to}"));
         let reply = if step % 2 == 0 {
-            client.try_call(&["EVAL", TRANSFER, "0", &a, &b])?
+            // The scripts of a pipeline share a hold.
+            let script = encode(&["EVAL", TRANSFER, "0", &a, &b]);
+            client.socket().write_all(&script.repeat(1 + step % 3)).ok()?;
+            for _ in 0..step % 3 {
+                assert!(!client.try_receive()?.is_error());
+                acknowledged.fetch_add(1, Ordering::SeqCst);
+            }
+            client.try_receive()?
         } else {
             for line in [&["MULTI"][..], &["DECR", &a], &["INCR", &b], &["INCR", "moves"]] {
                 client.try_call(line)?;

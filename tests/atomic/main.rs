@@ -1,5 +1,6 @@
 //! Transactions, scripts and commands are atomic: over the cores of a node, across a kill, and in a cluster's shard.
 
+mod batches;
 mod cores;
 mod embedded;
 mod scripts;

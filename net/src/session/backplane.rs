@@ -184,6 +184,10 @@ pub trait Backplane {
     /// Starts a command of [`Route::Node`]. Pass its reply to [`Session::answer`]. The one argument of an EXEC is a
     /// [`transaction`].
     fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]);
+    /// Whether [`Backplane::node`] takes a further script right after one, and runs and answers them in order.
+    fn batches_scripts(&self) -> bool {
+        false
+    }
     /// Whether [`Backplane::block`] is provided. Otherwise blocking commands answer at once.
     fn can_block(&self) -> bool {
         false

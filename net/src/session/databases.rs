@@ -35,7 +35,8 @@ pub(super) fn numbered(text: &[u8]) -> Result<Database, &'static str> {
 
 /// Whether a command can name a key of another database than the selected one.
 #[inline]
-pub(super) fn names_another(spec: &Spec) -> bool {
+#[doc(hidden)]
+pub fn names_another(spec: &Spec) -> bool {
     spec.route == Route::Shard && matches!(spec.name, "move" | "copy")
 }
 

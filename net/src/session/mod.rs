@@ -42,6 +42,7 @@ mod memory;
 mod reads;
 mod replies;
 mod route;
+mod scripts;
 pub mod sentinel;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -68,7 +69,7 @@ use crate::resp::{
 
 pub use backplane::Backplane;
 pub use blocking::PausedCommands;
-pub use databases::{InnerArguments, inner_arguments};
+pub use databases::{InnerArguments, inner_arguments, names_another};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
@@ -595,6 +596,9 @@ impl Session {
                     }
                     let step = self.dispatch(&spans, &input[at..], back, out);
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
+                    if self.barrier.is_some() && is_open && at < input.len() {
+                        at += self.batch_scripts(&input[at..], &mut spans, back, out);
+                    }
                     step
                 }
                 Ok(ParsedInput::Line { consumed }) => {

@@ -72,7 +72,8 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        if self.replies.open() > 0 {
+        // Only a further script of a batch comes here behind a barrier.
+        if self.replies.open() > 0 && self.barrier.is_none() {
             return CommandOutcome::Later;
         }
         let need = back.need_of_node(spec, args);

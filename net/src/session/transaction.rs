@@ -121,6 +121,7 @@ impl Packer {
 
     /// Adds a command.
     pub fn command(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
+        self.bytes.reserve(6 + args.iter().map(|arg| 4 + arg.as_ref().len()).sum::<usize>());
         self.bytes.extend_from_slice(&spec.id.0.to_le_bytes());
         self.bytes.extend_from_slice(&(args.len() as u32).to_le_bytes());
         for arg in args {

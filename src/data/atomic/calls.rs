@@ -12,7 +12,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_lua::{ScriptAbort, ScriptFlags, ScriptHost};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::inner_arguments;
+use gridkv_net::session::{inner_arguments, names_another};
 
 use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
@@ -142,6 +142,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     ) -> Result<(), ScriptStop> {
         let start = reply.len();
         match spec.atomic_role() {
+            AtomicRole::Keyed if self.has_inner_keys(spec, args) => self.reach.command(spec, args, protocol, reply)?,
             AtomicRole::Keyed => match inner_arguments(spec, args, self.database, &self.reach.settings.together) {
                 Ok(inner) if spec.keys(&inner).any(|at| inner[at].len() > self.reach.settings.max_key) => {
                     Writer::new(protocol, reply)
@@ -163,6 +164,14 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             _ => self.has_written |= spec.flags.contains(Flags::WRITE),
         }
         why_stop().map_or(Ok(()), |why| Err(why.to_owned().into()))
+    }
+
+    /// Whether the keys of a command are valid inner keys as they are.
+    fn has_inner_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        let settings = &self.reach.settings;
+        let is_inner =
+            |key: &[u8]| key.len() <= settings.max_key && settings.together.mark(self.database, key).is_none();
+        !names_another(spec) && spec.keys(args).all(|at| is_inner(args[at]))
     }
 
     fn without_keys(&mut self, spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {

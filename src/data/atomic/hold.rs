@@ -20,6 +20,8 @@ use crate::data::run::Runner;
 
 /// How long a core looks for the next message before it sleeps.
 const SPIN: Duration = Duration::from_micros(50);
+/// Reading the clock takes longer than a look, and so delays each answer.
+const LOOKS_PER_CLOCK: usize = 64;
 pub(crate) const CORE_LOST: &str =
     "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
 
@@ -33,8 +35,9 @@ enum HoldOrder {
         work_bytes: usize,
     },
     Run(HeldJob),
+    End(Option<JointMoment>),
     /// The sender is told when the log has what the work has read and written.
-    Release(Option<JointMoment>, Option<oneshot::Sender<()>>),
+    Release(Option<oneshot::Sender<()>>),
 }
 
 /// The end of a hold that a sibling gets.
@@ -47,30 +50,38 @@ impl HoldRequest {
     /// Runs jobs until the hold ends.
     pub(crate) fn serve(self, state: &mut CoreState) {
         let _ = self.results.send(Box::new(()));
-        let mut order = receive(&self.orders);
-        if let Some(HoldOrder::Begin { now, is_limited, work_bytes }) = order {
-            let budget = is_limited.then(|| state.mesh.budget().clone());
-            let mut part = WorkPart::new(Runner { now, ..state.runner() }, budget.as_ref(), work_bytes);
-            order = loop {
-                match receive(&self.orders) {
-                    Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
-                    other => break other,
-                }
-            };
+        loop {
+            let mut order = receive(&self.orders);
+            if let Some(HoldOrder::Begin { now, is_limited, work_bytes }) = order {
+                let budget = is_limited.then(|| state.mesh.budget().clone());
+                let mut part = WorkPart::new(Runner { now, ..state.runner() }, budget.as_ref(), work_bytes);
+                order = loop {
+                    match receive(&self.orders) {
+                        Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
+                        other => break other,
+                    }
+                };
+            }
+            match order {
+                Some(HoldOrder::End(joint)) => state.keep_joint(joint),
+                Some(HoldOrder::Release(Some(logged))) => return state.logging.push(logged),
+                _ => return,
+            }
         }
-        let Some(HoldOrder::Release(joint, logged)) = order else { return };
-        state.keep_joint(joint);
-        logged.into_iter().for_each(|logged| state.logging.push(logged));
     }
 }
 
 fn receive<T>(from: &Receiver<T>) -> Option<T> {
-    let began = Instant::now();
+    let mut began = None;
     loop {
-        match from.try_recv() {
-            Err(TryRecvError::Empty) if began.elapsed() < SPIN => std::hint::spin_loop(),
-            Err(TryRecvError::Empty) => return from.recv().ok(),
-            other => return other.ok(),
+        for _ in 0..LOOKS_PER_CLOCK {
+            match from.try_recv() {
+                Err(TryRecvError::Empty) => std::hint::spin_loop(),
+                other => return other.ok(),
+            }
+        }
+        if began.get_or_insert_with(Instant::now).elapsed() >= SPIN {
+            return from.recv().ok();
         }
     }
 }
@@ -136,15 +147,21 @@ impl<'a> HeldCores<'a> {
         self.writers.1 |= *self.writers.0.get_or_insert(core) != core;
     }
 
-    /// Ends the hold. Returns what must be awaited, besides this core's own log, before a reply leaves.
-    pub(crate) fn release(mut self, state: &mut CoreState) -> Vec<oneshot::Receiver<()>> {
-        let is_kept = state.kept.is_some();
+    /// Has the held cores end their parts. Further work may follow.
+    pub(crate) fn end_work(&mut self, state: &mut CoreState) {
+        let (_, is_joint) = std::mem::take(&mut self.writers);
         // Each log gets the number, or none does.
-        let joint = (is_kept && self.writers.1 && self.hold(|_| true)).then(JointMoment::now);
+        let joint = (state.kept.is_some() && is_joint && self.hold(|_| true)).then(JointMoment::now);
         state.keep_joint(joint);
+        self.links.iter().flatten().for_each(|(orders, _)| _ = orders.send(HoldOrder::End(joint)));
+    }
+
+    /// Ends the hold. Returns what must be awaited, besides this core's own log, before a reply leaves.
+    pub(crate) fn release(self, state: &CoreState) -> Vec<oneshot::Receiver<()>> {
+        let is_kept = state.kept.is_some();
         let release = |(orders, _): (Sender<HoldOrder>, _)| {
             let (tell, told) = is_kept.then(oneshot::channel).unzip();
-            let _ = orders.send(HoldOrder::Release(joint, tell));
+            let _ = orders.send(HoldOrder::Release(tell));
             told
         };
         self.links.into_iter().flatten().filter_map(release).collect()

@@ -37,4 +37,4 @@ mod work;
 pub(crate) use part::WorkPart;
 pub(crate) use reach::{KeySpan, WorkReach};
 pub(crate) use steps::run;
-pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, WorkStep, read_result, write_result};
+pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, WorkStep, fields, joined, read_result, write_result};

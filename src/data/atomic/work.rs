@@ -21,6 +21,10 @@ use gridkv_net::session::transaction::{Transaction, TransactionStep, Watched};
 use super::sources::{KnownScripts, ScriptSource};
 use crate::users::whole_rules;
 
+/// Most calls of scripts fit into these without growing.
+const USUAL_BYTES: usize = 256;
+const USUAL_ARGUMENTS: usize = 16;
+
 /// A transaction, or a single command.
 #[derive(Debug)]
 pub(crate) struct AtomicWork {
@@ -84,8 +88,9 @@ impl WorkStep<'_> {
             true
         };
         packed.watched(add).ok()?;
-        for _ in 0..packed.steps().ok()? {
-            let mut args = Vec::new();
+        let count = packed.steps().ok()?;
+        for _ in 0..count {
+            let mut args = Vec::with_capacity(if count == 1 { USUAL_ARGUMENTS } else { 0 });
             steps.push(match packed.step(&mut args).ok()? {
                 TransactionStep::Raw(reply) => WorkStep::Reply(reply),
                 TransactionStep::Command(spec) => {
@@ -198,8 +203,8 @@ pub(super) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
     args.iter().map(|arg| arg.to_vec()).collect()
 }
 
-pub(super) fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
-    let mut bytes = Vec::new();
+pub(crate) fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
     for field in fields {
         bytes.extend_from_slice(&(field.as_ref().len() as u32).to_le_bytes());
         bytes.extend_from_slice(field.as_ref());
@@ -207,8 +212,8 @@ pub(super) fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<
     bytes
 }
 
-pub(super) fn fields(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut fields = Vec::new();
+pub(crate) fn fields(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut fields = Vec::with_capacity(USUAL_ARGUMENTS);
     while !bytes.is_empty() {
         let (len, rest) = bytes.split_first_chunk()?;
         let (field, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
