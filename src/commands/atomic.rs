@@ -79,7 +79,12 @@ pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]
         if round.first().is_some_and(|first| first.home != placed.home) {
             break;
         }
+        // An unknown script must be answered before a later `EVAL` makes it known.
+        let is_refused = placed.work.sources.is_empty();
         round.push(placed);
+        if is_refused {
+            break;
+        }
     }
     let (round, mut replies) = (round.into(), Vec::with_capacity(most));
     for (result, took) in anywhere(core, &round).await {

@@ -73,16 +73,59 @@ fn scripts_wait_for_a_client_that_reads_late() {
     (0..16).for_each(|_| assert_eq!(client.receive().bytes().len(), 3_000_000));
 }
 
-#[test]
-fn a_pause_stops_a_pipeline_of_scripts() {
-    let node = Node::with_cores(1);
-    let (client, other) = (&mut node.connect(), &mut node.connect());
+/// Pauses a node amid 16 scripts of the user `ann`. Returns her connection, another one, and how many have run.
+fn amid_a_pipeline(node: &Node) -> (Client, Client, i64) {
+    let (mut client, mut other) = (node.connect(), node.connect());
+    ask(&mut other, "ACL SETUSER ann on >secret ~* +@all");
+    assert_eq!(ask(&mut client, "AUTH ann secret"), Reply::ok());
     let line = script("for n = 1, 2e5 do end return redis.call('INCR', KEYS[1])", "1 count");
     client.send_raw(&encode(&line).repeat(16));
-    until("the first script", || (count(other) > 0).then_some(()));
-    assert_eq!(ask(other, "CLIENT PAUSE 600000 WRITE"), Reply::ok());
-    let at_pause = count(other);
-    (0..20).for_each(|_| assert_eq!(count(other), at_pause));
-    ask(other, "CLIENT UNPAUSE");
-    (1..=16).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+    assert_eq!(client.receive(), Reply::Integer(1));
+    assert_eq!(ask(&mut other, "CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    let done = count(&mut other);
+    (2..=done).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+    (client, other, done)
+}
+
+#[test]
+fn a_pause_stops_a_pipeline_of_scripts_and_a_half_closed_connection_does_not() {
+    let node = Node::with_cores(1);
+    let (mut client, mut other, done) = amid_a_pipeline(&node);
+    (0..20).for_each(|_| assert_eq!(count(&mut other), done));
+    ask(&mut other, "CLIENT UNPAUSE");
+    client.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    (done + 1..=16).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+}
+
+#[test]
+fn a_kill_and_changed_rights_reach_the_rest_of_a_pipeline() {
+    for order in ["CLIENT KILL USER ann", "ACL DELUSER ann", "ACL SETUSER ann -eval", "ACL SETUSER ann -incr"] {
+        let node = Node::with_cores(1);
+        let (mut client, mut other, done) = amid_a_pipeline(&node);
+        assert!(!ask(&mut other, order).is_error());
+        ask(&mut other, "CLIENT UNPAUSE");
+        assert!((done..16).map_while(|_| client.try_receive()).all(|reply| reply.is_error()), "{order}");
+        assert_eq!(count(&mut other), done, "{order}");
+    }
+}
+
+#[test]
+fn a_node_that_stops_refuses_the_rest_of_a_pipeline() {
+    let node = Node::with_cores(1);
+    let (mut client, _other, done) = amid_a_pipeline(&node);
+    node.signal(libc::SIGTERM);
+    (done..16).for_each(|_| assert_error(client.receive(), "nothing was done"));
+}
+
+#[test]
+fn a_script_is_unknown_before_its_eval() {
+    let node = Node::with_cores(1);
+    let client = &mut node.connect();
+    let name = client.call(&["SCRIPT", "LOAD", "return 1"]);
+    ask(client, "SCRIPT FLUSH");
+    let by_name = words(&format!("EVALSHA {} 0", name.bytes().escape_ascii()));
+    let lines = [script("for n = 1, 2e5 do end", "0"), by_name.clone(), script("return 1", "0"), by_name];
+    let mut replies = client.pipeline(&lines);
+    assert_eq!(replies[3], Reply::Integer(1));
+    assert_error(replies.remove(1), "NOSCRIPT");
 }

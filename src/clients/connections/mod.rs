@@ -500,12 +500,12 @@ impl Connections {
         std::mem::take(&mut self.table.questions)
     }
 
-    /// Whether a client must read before its next request may run; `None` if it is gone.
+    /// Whether a client must read before its next request may run; `None` if it is gone, or being closed.
     pub(crate) fn waits_for_client(&mut self, id: ConnId) -> Option<bool> {
         let conn = live(&mut self.table.conns, id)?;
         let ConnectionKind::Resp(session) = &conn.kind else { return None };
         let high_water = limits_of(session, &self.table.limits).output_high_water;
-        Some(session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
+        (!session.is_closing()).then(|| session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
     }
 
     /// Stores the answer to a question, for the next turn.
