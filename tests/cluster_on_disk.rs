@@ -329,6 +329,7 @@ fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
     fill(&first);
     // Without a pause, so that some APPEND waits for its cold value when the map changes.
     let write = |mut client: Client, keys: &[usize]| {
+        let (mut rounds, mut unknown) = (vec![0; KEYS], vec![0; KEYS]);
         let batches = keys.chunks(100).cycle().take_while(|_| !HAS_MOVED.load(Ordering::Relaxed));
         for (batch, round) in batches.zip(1..) {
             let both = |&key| [format!("APPEND k{key} x"), format!("SET k{key} {}", value(key, round))];
@@ -336,10 +337,28 @@ fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
             let commands: Vec<_> = lines.map(|line| line.split(' ').map(Vec::from).collect()).collect();
             // A SET that is refused leaves what its APPEND has made.
             let replies = until("a batch is written", || {
-                Some(client.pipeline(&commands)).filter(|all| !all.iter().any(Reply::is_error))
+                let all = client.pipeline(&commands);
+                // Such an APPEND may still run, also after the next try.
+                for (&key, reply) in batch.iter().zip(all.iter().step_by(2)) {
+                    unknown[key] += usize::from(matches!(reply, Reply::Error(text) if text.starts_with("UNKNOWN")));
+                }
+                (!all.iter().any(Reply::is_error)).then_some(all)
             });
-            let mut lengths = replies[2 * batch.len()..].iter().map(Reply::integer);
-            assert!(lengths.all(|len| len == 1000), "SET overtook APPEND");
+            for (&key, len) in batch.iter().zip(&replies[2 * batch.len()..]) {
+                assert!((1000..=1000 + unknown[key]).contains(&(len.integer() as usize)), "SET overtook APPEND");
+                rounds[key] = round;
+            }
+        }
+        for batch in keys.chunks(100) {
+            let replies = until("a batch is read", || {
+                Some(for_keys(&mut client, batch, |key| format!("GET k{key}")))
+                    .filter(|all| !all.iter().any(Reply::is_error))
+            });
+            for (&key, reply) in batch.iter().zip(replies) {
+                let is_right = |late| reply == Reply::bulk(value(key, rounds[key]) + &"x".repeat(late));
+                let found = reply.bytes().escape_ascii();
+                assert!((0..=unknown[key]).any(is_right), "k{key} after round {}: {found}", rounds[key]);
+            }
         }
     };
     let writers = [0, 1, 2, 3, 4, 5].map(|no| {
@@ -350,7 +369,6 @@ fn a_pipeline_keeps_its_order_when_the_first_move_begins() {
     until("shards have moved", || (member(&first, &a)["shards"] == 16).then_some(()));
     HAS_MOVED.store(true, Ordering::Relaxed);
     assert!(writers.into_iter().all(|writer| writer.join().is_ok()));
-    assert_all(&first, &[0; KEYS]);
 }
 
 /// The move waited for ever, and no key of its shards could be read.
