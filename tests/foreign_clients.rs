@@ -6,7 +6,7 @@
 //! the programs and runs them.
 //!
 //! `redis_crate.rs` tests the `redis` crate, which needs no installation. Redis's own test suite is a step of
-//! `scripts/test` (`tests/redis-suite/run.py`).
+//! `scripts/test-long` (`tests/redis-suite/run.py`).
 
 mod support;
 
