@@ -20,8 +20,6 @@ use crate::data::run::Runner;
 
 /// How long a core looks for the next message before it sleeps.
 const SPIN: Duration = Duration::from_micros(50);
-/// Reading the clock takes longer than a look, and so delays each answer.
-const LOOKS_PER_CLOCK: usize = 64;
 pub(crate) const CORE_LOST: &str =
     "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
 
@@ -72,16 +70,12 @@ impl HoldRequest {
 }
 
 fn receive<T>(from: &Receiver<T>) -> Option<T> {
-    let mut began = None;
+    let began = Instant::now();
     loop {
-        for _ in 0..LOOKS_PER_CLOCK {
-            match from.try_recv() {
-                Err(TryRecvError::Empty) => std::hint::spin_loop(),
-                other => return other.ok(),
-            }
-        }
-        if began.get_or_insert_with(Instant::now).elapsed() >= SPIN {
-            return from.recv().ok();
+        match from.try_recv() {
+            Err(TryRecvError::Empty) if began.elapsed() < SPIN => std::hint::spin_loop(),
+            Err(TryRecvError::Empty) => return from.recv().ok(),
+            other => return other.ok(),
         }
     }
 }

@@ -50,18 +50,14 @@ impl<'a> WorkPart<'a> {
 
     /// Call it before each use of a key.
     pub(super) fn touch(&mut self, key: &[u8]) -> KeyHash {
-        let hash = self.runner.store.locate(key);
-        self.touch_at(hash, key);
-        hash
-    }
-
-    pub(super) fn touch_at(&mut self, hash: KeyHash, key: &[u8]) {
         let Runner { store, now, own, .. } = &mut self.runner;
+        let hash = store.locate(key);
         store.attempt_on(hash);
         if own.is_none() && store.has_expired(hash, key, *now) {
             // The next primary's clock may be behind. If the backend fails, so does the command.
             let _ = store.remove_expired(hash, key, *now);
         }
+        hash
     }
 
     /// Runs a command whose keys are all here, and appends its reply. Returns the number that it sets besides.

@@ -140,16 +140,6 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
-        if matches!(self.span, KeySpan::Core) {
-            // The usual call of a script: each key is hashed once for both checks.
-            for key in spec.keys(args).map(|at| args[at]) {
-                let store = &self.own.runner.store;
-                let hash = Some(store.locate(key)).filter(|hash| store.owns(*hash));
-                self.own.touch_at(hash.ok_or_else(|| WorkHalt::Beyond(key.to_vec()))?, key);
-            }
-            self.own.run_on(None, spec, args, protocol, out);
-            return Ok(());
-        }
         let Some(core) = self.sole_owner(spec, args)? else { return self.across(spec, args, protocol, out) };
         self.note_use(core, spec);
         if core == self.here() {
