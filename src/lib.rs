@@ -107,6 +107,9 @@ mod users;
 
 #[cfg(feature = "fault-injection")]
 mod fault;
+#[cfg(test)]
+#[path = "../cluster/tests/golden/recorded.rs"]
+mod recorded;
 
 pub use bytes::Bytes;
 pub use cluster::Level;

@@ -50,6 +50,9 @@ pub mod outbox;
 pub mod planner;
 pub mod planted;
 pub mod quorum;
+#[cfg(test)]
+#[path = "../tests/golden/recorded.rs"]
+mod recorded;
 pub mod register;
 pub mod replication;
 mod switch;

@@ -1,14 +1,24 @@
 //! The bytes of maps and control messages never change within a cluster version.
 //!
 //! An archive of rkyv does not describe its layout: a new field or variant can move all others without a compiler
-//! error. If a test here fails for a released version, mend the types, never the file.
+//! error. If a test here fails for a released version, mend the types, never the file. The other files in `golden/`
+//! belong to the tests beside their messages.
 
+#[path = "golden/recorded.rs"]
+mod recorded;
 #[path = "golden/samples.rs"]
 mod samples;
 
 use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
-use gridkv_cluster::ids::{LogPosition, NodeNo};
-use gridkv_cluster::map::{LOG_VERSION, Map, SwitchStage};
+use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
+use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
+use gridkv_cluster::register::RegisterMessage;
+use gridkv_engine::cold::ColdPlace;
+use gridkv_engine::hash::ShardId;
+use gridkv_engine::hlc::{Hlc, Version};
+use gridkv_engine::journal::{JournalChange, OF_COLLECTION};
+use gridkv_engine::record::Meta;
+use recorded::{assert_each_variant, assert_recorded};
 use samples::section;
 
 /// The maps of version 7: after an upgrade, and with the log.
@@ -26,16 +36,21 @@ fn newer_sections() -> String {
         let bytes = map.encode();
         section(&format!("additions of a map in the stage {stage:?}"), &bytes[samples::map().encode().len()..])
     });
+    let messages = newer_messages().into_iter().map(|(name, body)| section(name, &samples::envelope(body).encode()));
+    maps.into_iter().chain(messages).collect()
+}
+
+fn newer_messages() -> Vec<(&'static str, Body)> {
     let doubt = ShardDoubt { shard: 3, term: 4, last: Some(LogPosition { term: 5, index: 6 }), best: Some(NodeNo(7)) };
-    let messages = [
+    vec![
         ("switch: working", Body::Switch(SwitchReport::Working)),
         ("switch: ready", Body::Switch(SwitchReport::Ready { expired_until: 77 })),
         ("switch: wrong clock", Body::Switch(SwitchReport::WrongClock)),
         ("switch: stopping", Body::Switch(SwitchReport::Stopping)),
         ("doubts", Body::Doubts { doubts: vec![doubt], is_unfit: true }),
         ("syncing", Body::Syncing),
-    ];
-    maps.concat() + &messages.map(|(name, body)| section(name, &samples::envelope(body).encode())).concat()
+        ("call", Body::Call(vec![6, 7, 8])),
+    ]
 }
 
 #[test]
@@ -60,6 +75,80 @@ fn version_7_has_its_recorded_bytes() {
     for (_, map) in newer_maps() {
         assert_eq!((Map::version_of(&map.encode()), Map::decode(&map.encode())), (7, Ok(map)));
     }
+}
+
+#[test]
+fn each_variant_of_a_message_or_a_map_has_a_sample() {
+    assert_each_variant!(
+        samples::messages().into_iter().chain(newer_messages()).map(|(_, body)| body),
+        Body::Register { message: RegisterMessage::Prepare { .. }, .. },
+        Body::Register { message: RegisterMessage::Promise { .. }, .. },
+        Body::Register { message: RegisterMessage::Accept { .. }, .. },
+        Body::Register { message: RegisterMessage::Accepted { .. }, .. },
+        Body::Register { message: RegisterMessage::Refused { .. }, .. },
+        Body::Gossip(_),
+        Body::Hello(_),
+        Body::Join { .. },
+        Body::JoinAgain { .. },
+        Body::Refused { .. },
+        Body::Taken { .. },
+        Body::MapWanted,
+        Body::Map(_),
+        Body::Status { .. },
+        Body::ClockAsked { .. },
+        Body::ClockTold { .. },
+        Body::Switch(SwitchReport::Working),
+        Body::Switch(SwitchReport::Ready { .. }),
+        Body::Switch(SwitchReport::WrongClock),
+        Body::Switch(SwitchReport::Stopping),
+        Body::Doubts { .. },
+        Body::Syncing,
+        Body::Call(_),
+    );
+    let Map { members, placements, .. } = samples::map();
+    use {NodeStorage::*, Stage::*, Standing::*};
+    assert_each_variant!(members.iter().map(|member| member.standing), Up, Draining, Lost, Away);
+    assert_each_variant!(members.iter().map(|member| member.about.storage), Memory, Scratch, EmptyDisk, UsedDisk);
+    assert_each_variant!(placements.iter().map(|placement| placement.stage), Normal, WriteBoth, ReadNew);
+}
+
+#[test]
+fn a_map_that_follows_a_server_has_its_recorded_bytes() {
+    assert_recorded("following-7.txt", &[ClusterFollowing { by: NodeId(9), is_whole: true }], |following, to| {
+        let map = Map { version: LOG_VERSION, following: Some(*following), ..samples::map() };
+        to.extend(&map.encode()[samples::map().encode().len()..]);
+    });
+}
+
+/// The records of the replicated log carry them from node to node.
+#[test]
+fn changes_have_their_recorded_bytes() {
+    use JournalChange as Change;
+    let (key, meta) = (&b"key"[..], Meta { version: Version { hlc: Hlc(5), node: 6 }, ..Meta::default() });
+    let changes = [
+        Change::Put { key, value: b"value", meta },
+        Change::Put { key, value: b"", meta: Meta { tombstone: true, ..meta } },
+        Change::Meta { key, meta: Meta { expires_at: 7, ..meta } },
+        Change::Patch { key, at: 8, bytes: b"part", meta },
+        Change::Patch { key, at: OF_COLLECTION, bytes: b"edits", meta },
+        Change::Cold { key, len: 9, meta, place: ColdPlace::from_bits(10) },
+        Change::Remove { key },
+        Change::Clear { shard: ShardId(11) },
+        Change::End { entries: 12 },
+        Change::After { length: 13 },
+    ];
+    assert_each_variant!(
+        changes,
+        Change::Put { .. },
+        Change::Meta { .. },
+        Change::Patch { .. },
+        Change::Cold { .. },
+        Change::Remove { .. },
+        Change::Clear { .. },
+        Change::End { .. },
+        Change::After { .. },
+    );
+    assert_recorded("changes-7.txt", &changes, |change, to| change.write(to));
 }
 
 #[test]

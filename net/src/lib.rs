@@ -36,6 +36,9 @@ pub mod gossip;
 pub mod line;
 pub mod mesh;
 pub mod peer;
+#[cfg(test)]
+#[path = "../../cluster/tests/golden/recorded.rs"]
+mod recorded;
 pub mod request;
 pub mod resp;
 pub mod returns;

@@ -254,6 +254,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::recorded::assert_recorded;
 
     const SOMEWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7380);
 
@@ -359,5 +360,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_datagram_has_its_recorded_bytes() {
+        let secret = "gridkv-secret-1 3C553Y3X5E6PKJGSZTKJNCWNEQGUGJXNMLUMMXSGMNGICYY7VVXZZRNQ";
+        assert_recorded("sealed-6.txt", &["ping"], |datagram, to| {
+            let mut seal = Seal::new(&ClusterSecret::parse(secret).unwrap()).unwrap();
+            seal.salt = [1; 16];
+            seal.own = key(&seal.roots[0], &seal.salt);
+            seal.seal(datagram.as_bytes(), to);
+        });
     }
 }

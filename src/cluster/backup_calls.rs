@@ -156,6 +156,7 @@ impl BackupMail {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
     fn a_node_takes_part_in_one_backup_and_a_late_step_does_not_replace_a_newer_one() {
@@ -179,5 +180,43 @@ mod tests {
             mail.on_call(NodeNo(from), BackupCall::Answer { id, rank, answer: Ok(StepDone::Done) });
         }
         assert_eq!(Vec::from_iter(mail.take_answers().into_keys()), [NodeNo(1)]);
+    }
+
+    #[test]
+    fn each_call_has_its_recorded_bytes() {
+        use {BackupStep::*, StepDone::*};
+        let steps = [
+            Prepare { name: "monday".into(), made: 1, has_history: true },
+            Hold { epoch: 2 },
+            Release { epoch: 3 },
+            Link,
+            Seal { manifest: "text".into() },
+            Finish { kept: Some(4) },
+            Abort,
+        ];
+        let answers = [
+            Ok(Done),
+            Ok(Held(vec![(1, 2, 3)])),
+            Ok(Linked { path: "/backups/monday".into(), files: 4, bytes: 5 }),
+            Err(StepFailure::passing("why")),
+        ];
+        assert_each_variant!(
+            &steps,
+            Prepare { .. },
+            Hold { .. },
+            Release { .. },
+            Link,
+            Seal { .. },
+            Finish { .. },
+            Abort
+        );
+        assert_each_variant!(&answers, Ok(Done), Ok(Held(_)), Ok(Linked { .. }), Err(_));
+        let mut calls = Vec::new();
+        for (step, answer) in steps.into_iter().zip(answers.into_iter().cycle()) {
+            calls.push(BackupCall::Answer { id: 7, rank: step.rank(), answer });
+            calls.push(BackupCall::Step { id: 7, step });
+        }
+        assert_each_variant!(&calls, BackupCall::Step { .. }, BackupCall::Answer { .. });
+        assert_recorded("backup-calls-7.txt", &calls, |call, to| serde_json::to_writer(to, call).unwrap());
     }
 }

@@ -124,6 +124,7 @@ impl ShutdownMail {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     const ME: NodeNo = NodeNo(2);
 
@@ -153,5 +154,14 @@ mod tests {
         assert!(!mail.is_due(LINGER_MS));
         mail.finish();
         assert!(!mail.begin(9) && !mail.is_due(LINGER_MS) && mail.is_due(2 * LINGER_MS));
+    }
+
+    #[test]
+    fn each_call_has_its_recorded_bytes() {
+        use ShutdownCall::*;
+        let (id, report) = (7, ShutdownReport { held: 1, counted: 2, is_embedded: true });
+        let calls = [Ask { id }, Report { id, report }, Stop { id, to: 3 }, Stopping { id }];
+        assert_each_variant!(calls, Ask { .. }, Report { .. }, Stop { .. }, Stopping { .. });
+        assert_recorded("shutdown-calls-7.txt", &calls, |call, to| serde_json::to_writer(to, call).unwrap());
     }
 }

@@ -163,6 +163,9 @@ mod tests {
     use gridkv_engine::store::StoreConfig;
 
     use super::*;
+    use crate::data::flush;
+    use crate::recorded::assert_recorded;
+    use gridkv_engine::store::ValueType;
 
     fn key(number: u32) -> Vec<u8> {
         format!("{{a}}{number:03}").into_bytes()
@@ -217,5 +220,27 @@ mod tests {
         assert_walks_find(&(49..300).map(key).collect::<Vec<_>>(), 14, |question| {
             merge(keyspace, &stores.each_mut().map(|store| stamped_page(store, shard, question, 9).unwrap())).unwrap()
         });
+    }
+
+    #[test]
+    fn scans_and_deletions_have_their_recorded_bytes() {
+        let choice = KeyChoice {
+            slots: vec![1..=2],
+            prefix: "p".into(),
+            only_type: ValueType::named(b"hash"),
+            pattern: Some("*z".into()),
+            ..KeyChoice::of(Database::new(3).unwrap())
+        };
+        let (all, mut store) = (KeyChoice::default(), store(0..1));
+        let shard = store.keyspace().shard(store.locate(&key(0)));
+        let question = PageLimits::MOST.question(KeyHash::MIN, &all.to_bytes());
+        let samples = [
+            PageLimits { keys: 4, entries: 5, bytes: 6 }.question(KeyHash(7), &choice.to_bytes()),
+            run_order(&mut store, shard, &question, 1).unwrap(),
+            stamped_page(&mut store, shard, &question, 1).unwrap(),
+            flush::slice_order(&all, KeyHash(8)),
+            flush::run_order(&mut store, shard, &flush::slice_order(&all, KeyHash::MIN), 1).unwrap(),
+        ];
+        assert_recorded("scans-7.txt", &samples, |bytes, to| to.extend(bytes));
     }
 }

@@ -105,6 +105,7 @@ pub(super) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
     fn a_letter_is_read_whole_or_not_at_all() {
@@ -113,5 +114,35 @@ mod tests {
         assert_eq!(bytes, b"\0\x02\0\0\0\0\0\0\0\0\x01\0\0\0a\x02\0\0\0bc");
         assert_eq!(Letter::take(&mut &bytes[..]), Some(letter));
         assert!((0..bytes.len()).all(|len| Letter::take(&mut &bytes[..len]).is_none()));
+    }
+
+    #[test]
+    fn each_letter_has_its_recorded_bytes() {
+        use Letter::*;
+        let mut letters = vec![
+            Want { kind: TopicKind::Pattern, name: b"a*", count: 1 },
+            Ask(2),
+            Answer(3),
+            Greet { wants_yours: true },
+            Notify { stamp: 4, letters: b"KEA" },
+            Functions(b"libraries"),
+            EndStream(5),
+        ];
+        letters.extend(TopicKind::ALL.map(|kind| Publish { kind, name: b"a", body: b"bc" }));
+        assert_each_variant!(
+            &letters,
+            Publish { .. },
+            Want { .. },
+            Ask(_),
+            Answer(_),
+            Greet { .. },
+            Notify { .. },
+            Functions(_),
+            EndStream(_),
+        );
+        assert_recorded("letters-7.txt", &letters, |letter, to| {
+            to.extend(FRAME_HEAD);
+            letter.write(to);
+        });
     }
 }

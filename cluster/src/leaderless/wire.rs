@@ -647,6 +647,7 @@ pub(crate) fn send_entries(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
     use proptest::prelude::*;
     use rkyv::util::AlignedVec;
 
@@ -748,5 +749,40 @@ mod tests {
                 prop_assert!(packed.iter().count() <= bytes.len());
             }
         }
+    }
+
+    #[test]
+    fn each_message_has_its_recorded_bytes() {
+        use {Message::*, Why::*};
+        let (version, mut items, mut entries) = (Version { hlc: Hlc(1), node: 2 }, Vec::new(), Vec::new());
+        pack_item(&mut items, Item { hash: KeyHash(3), version });
+        pack(&mut entries, KeyHash(4), &Entry { key: b"k", value: b"value", version, expires_at: 5, tombstone: false });
+        let reasons = [Stale, Behind, Filling, NotHere, Full, Ahead, BelowFloor, Busy, Broken, DiskFull, Unreadable];
+        let (mut messages, ask) = (all(&items, &entries), Ask { op: 1, shard: ShardId(2), epoch: 3, left_ms: 4 });
+        messages.extend(reasons.map(|why| Refused(ask, why)));
+        assert_each_variant!(
+            reasons, Stale, Behind, Filling, NotHere, Full, Ahead, BelowFloor, Busy, Broken, DiskFull, Unreadable
+        );
+        assert_each_variant!(
+            &messages,
+            Write(..),
+            Wrote(_),
+            Read(..),
+            Found(..),
+            Order(..),
+            Ordered(..),
+            Refused(..),
+            Message::Digest(_),
+            Digested(..),
+            List(..),
+            Listed(..),
+            Fetch(..),
+            Stream(..),
+            Entries(..),
+            Fence(..),
+            Purge(..),
+            Inherit(..),
+        );
+        assert_recorded("leaderless-6.txt", &messages, |message, to| message.write(to));
     }
 }

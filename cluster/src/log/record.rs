@@ -98,6 +98,7 @@ impl<'a> LogRecord<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
     fn the_bytes_of_a_record_stay_as_they_are() {
@@ -107,5 +108,13 @@ mod tests {
         assert_eq!(bytes, b"\x01\0\0\0\x07\0\x02\0\x02\x01\0\0\0\0\0\x01okc");
         assert_eq!(LogRecord::read(&bytes), Some((record, 19)));
         assert!((0..bytes.len()).all(|cut| LogRecord::read(&bytes[..cut]).is_none()));
+    }
+
+    #[test]
+    fn each_kind_has_its_recorded_bytes() {
+        use RecordKind::*;
+        let kinds = [Request, LongRequest, Upkeep, Epoch, Check, Sync];
+        assert_each_variant!(kinds, Request, LongRequest, Upkeep, Epoch, Check, Sync);
+        assert_recorded("log-records-7.txt", &kinds, |kind, to| LogRecord::own(*kind, 1, b"one word", b"c").write(to));
     }
 }

@@ -476,6 +476,7 @@ mod tests {
     use rkyv::util::AlignedVec;
 
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     fn each_kind_of_section() -> [LogSection<'static>; 18] {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
@@ -509,24 +510,67 @@ mod tests {
         ]
     }
 
-    /// If this fails for a released version, mend the code, never the file.
+    /// Each kind of section, and each value of their flags.
+    fn sections() -> Vec<LogSection<'static>> {
+        use {CopyWorth::*, ReplyKind::*, RequestKind::*};
+        let (kinds, demands) = (
+            [Read, Blind, Conditional, Clear, Check, Barrier, Sync],
+            [Demand::Commit, Demand::Applied, Demand::Copies(1)],
+        );
+        let (replies, worths) = ([Final, AtCommit, Lost, Unknown, Skipped], [Current, Intact, Torn, Short]);
+        assert_each_variant!(kinds, Read, Blind, Conditional, Clear, Check, Barrier, Sync);
+        assert_each_variant!(demands, Demand::Commit, Demand::Applied, Demand::Copies(_));
+        assert_each_variant!(replies, Final, AtCommit, Lost, Unknown, Skipped);
+        assert_each_variant!(worths, Current, Intact, Torn, Short);
+        let [commit, last, sure] = [2, 4, 6].map(|term| LogPosition { term, index: term + 1 });
+        let forward = |(kind, demand)| Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, bytes: b"" };
+        let standing = |worth| LogStanding { base: 1, commit, last, claim: None, sure, worth };
+        let mut sections = each_kind_of_section().to_vec();
+        sections.extend(kinds.into_iter().zip(demands.into_iter().cycle()).map(forward).map(LogSection::Forward));
+        sections.extend(replies.map(|kind| LogSection::Reply { id: 1, index: 2, kind, bytes: b"" }));
+        sections.extend(worths.map(standing).map(LogSection::Standing));
+        sections.push(LogSection::PageWanted { number: 1, from: KeyHash(2), until: Some(KeyHash(3)), versions: b"" });
+        sections
+    }
+
     #[test]
     fn version_7_has_its_recorded_bytes() {
-        let line = |write: &dyn Fn(&mut Vec<u8>)| {
-            let mut bytes = Vec::new();
-            write(&mut bytes);
-            bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat() + "\n"
-        };
+        assert_each_variant!(
+            sections(),
+            LogSection::Append(_),
+            LogSection::Ack(_),
+            LogSection::Probe,
+            LogSection::Standing(_),
+            LogSection::Restart { .. },
+            LogSection::Fetch { .. },
+            LogSection::PageWanted { .. },
+            LogSection::Page { .. },
+            LogSection::PieceWanted { .. },
+            LogSection::Piece { .. },
+            LogSection::Forward(_),
+            LogSection::Reply { .. },
+            LogSection::Where,
+            LogSection::Await { .. },
+            LogSection::Changed { .. },
+            LogSection::Reads { .. },
+            LogSection::At { .. },
+        );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
         let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: -8, wants_echo: true };
-        let sections = each_kind_of_section().map(|section| line(&|to| section.write(ShardId(200), 6, to)));
-        let written = line(&|to| head.write(to)) + &sections.concat();
-        assert!(written == include_str!("../../tests/golden/log-7.txt"), "this program writes\n{written}");
+        let parts = Vec::from_iter([None].into_iter().chain(sections().into_iter().map(Some)));
+        assert_recorded("log-7.txt", &parts, |part, to| match part {
+            None => head.write(to),
+            Some(section) => section.write(ShardId(200), 6, to),
+        });
+        let origins = pack_origins(&OriginTable { last: vec![(NodeNo(2), 3)], forgotten: NodeNo(1) });
+        let mut versions = Vec::new();
+        pack_version(&mut versions, KeyHash(1), Version { hlc: Hlc(2), node: 3 });
+        assert_recorded("log-payloads-7.txt", &[origins, versions], |payload, to| to.extend(payload));
     }
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in each_kind_of_section() {
+        for section in sections() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

@@ -83,6 +83,7 @@ mod tests {
     use super::*;
     use crate::map::testing::three;
     use crate::map::{MapChange, MapProposal, Replica};
+    use crate::recorded::assert_recorded;
 
     fn on_disk() -> Map {
         let mut map = three().with_log();
@@ -127,5 +128,13 @@ mod tests {
         assert_eq!(on_disk().after(&MapProposal::Replicas(1)).unwrap().check(), Ok(()));
         assert!(on_disk().after(&MapProposal::Replicas(8)).is_err());
         assert!(three().after(&MapProposal::Replicas(3)).is_err());
+    }
+
+    #[test]
+    fn returns_have_their_recorded_bytes() {
+        let returns = NodeReturns { former: vec![(NodeNo(4), NodeNo(2))], replaced: vec![NodeId(9)] };
+        assert_recorded("returns-7.txt", &[returns], |returns, to| {
+            to.extend_from_slice(&rkyv::to_bytes::<rkyv::rancor::Error>(returns).unwrap());
+        });
     }
 }

@@ -112,3 +112,55 @@ fn read_members(body: &mut &[u8]) -> Result<Vec<Member<Identity>>, Malformed> {
     // No memory is reserved for a count that may be wrong.
     (0..count).map(|_| Wire.decode_member(&mut *body)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{NodeId, NodeNo};
+    use crate::recorded::{assert_each_variant, assert_recorded};
+    use foca::State;
+
+    fn identity(peer: &str) -> Identity {
+        Identity { id: NodeId(1), boot: 2, bump: 3, peer: peer.parse().unwrap(), no: NodeNo(4) }
+    }
+
+    #[test]
+    fn each_packet_has_its_recorded_bytes() {
+        use Message::*;
+        let (src, dst, probe_number) = (identity("10.0.0.1:7380"), identity("[2001:db8::2]:7380"), 5);
+        let messages = [
+            Ping(probe_number),
+            Ack(probe_number),
+            PingReq { target: src, probe_number },
+            IndirectPing { origin: src, probe_number },
+            IndirectAck { target: src, probe_number },
+            ForwardedAck { origin: src, probe_number },
+            Announce,
+            Feed,
+            Gossip,
+            Broadcast,
+            TurnUndead,
+        ];
+        assert_each_variant!(
+            &messages,
+            Ping(_),
+            Ack(_),
+            PingReq { .. },
+            IndirectPing { .. },
+            IndirectAck { .. },
+            ForwardedAck { .. },
+            Announce,
+            Feed,
+            Gossip,
+            Broadcast,
+            TurnUndead,
+        );
+        assert_recorded("gossip-headers-6.txt", &messages, |message, to| {
+            Wire.encode_header(&Header { src, src_incarnation: 6, dst, message: message.clone() }, to).unwrap();
+        });
+        let kinds = [PacketKind::Gossip, PacketKind::Ask, PacketKind::Answer];
+        assert_each_variant!(kinds, PacketKind::Gossip, PacketKind::Ask, PacketKind::Answer);
+        let list = write_list([State::Alive, State::Suspect, State::Down].map(|it| Member::new(src, 7, it)).iter());
+        assert_recorded("gossip-frames-6.txt", &kinds, |kind, to| to.extend(frame(8, *kind, &list)));
+    }
+}

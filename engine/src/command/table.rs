@@ -499,12 +499,12 @@ const ROWS: &[Spec] = &commands! {
 mod tests {
     use super::*;
 
-    /// Nodes send each other the index of a row, also to those of a327891.
+    /// Nodes send each other the index of a row, also to those of the releases.
     #[test]
     fn released_rows_keep_their_places() {
-        let names: Vec<_> = SPECS[..165].iter().map(|spec| spec.name).collect();
+        let names: Vec<_> = SPECS[..362].iter().map(|spec| spec.name).collect();
         let sum = names.join(" ").bytes().fold(0u32, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-        assert_eq!(sum, 2330678395, "a new row belongs at the end of the table");
+        assert_eq!(sum, 3860274084, "a new row belongs at the end of the table");
         assert_eq!(SPECS[usize::from(FIRST_OF_TYPES)].name, "hset");
     }
 

@@ -289,6 +289,7 @@ enum FoundFrame<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
     use proptest::prelude::*;
 
     fn drain(reader: &mut FrameReader, mut bytes: &[u8], into: &mut Vec<Vec<u8>>) -> Result<(), LinkFrameError> {
@@ -383,5 +384,13 @@ mod tests {
                 prop_assert!(reader.held() <= frame_len(1000));
             }
         }
+    }
+
+    #[test]
+    fn each_kind_has_its_recorded_bytes() {
+        use LinkFrameKind::*;
+        let kinds = [Hello, Welcome, Refuse, Ping, Message, Renew, Drained, Control, Offer, Move];
+        assert_each_variant!(kinds, Hello, Welcome, Refuse, Ping, Message, Renew, Drained, Control, Offer, Move);
+        assert_recorded("link-frames-7.txt", &kinds, |kind, to| FrameWriter { seq: 3 }.push(to, *kind, b"body"));
     }
 }

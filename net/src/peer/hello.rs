@@ -177,6 +177,7 @@ pub(super) fn refusal(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::assert_recorded;
     use proptest::prelude::*;
     use rkyv::util::AlignedVec;
 
@@ -241,5 +242,11 @@ mod tests {
             let _ = Hello::decode(&bytes);
             prop_assert_eq!(Hello::decode(&bytes[..cut]).is_ok() && cut < HELLO_LEN, false);
         }
+    }
+
+    #[test]
+    fn a_greeting_has_its_recorded_bytes() {
+        let greetings = ["10.1.2.3:7000", "[fe80::1]:7000"].map(hello);
+        assert_recorded("greetings-7.txt", &greetings, |hello, to| to.extend(hello.encode()));
     }
 }

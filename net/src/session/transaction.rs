@@ -240,6 +240,7 @@ impl<'a> Transaction<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
     use proptest::prelude::*;
 
     #[test]
@@ -287,5 +288,20 @@ mod tests {
                 while transaction.step(&mut args).is_ok() {}
             }
         }
+    }
+
+    #[test]
+    fn a_transaction_has_its_recorded_bytes() {
+        use WatchedState::*;
+        let states = [Absent, Present(Version { hlc: Hlc(1), node: 2 }), AbsentAt { index: 3, losses: 4 }];
+        assert_each_variant!(states, Absent, Present(_), AbsentAt { .. });
+        assert_recorded("transactions-7.txt", &states, |state, to| {
+            let mut packer = Packer::new(&[Watched { key: b"w".to_vec(), hash: KeyHash(5), state: *state }], 3);
+            for words in [&[&b"hset"[..], b"k", b"f", b"v"][..], &[b"dbsize"]] {
+                packer.command_in(Database::new(6).unwrap(), command::resolve(words).unwrap(), words);
+            }
+            packer.raw(b"+PONG\r\n");
+            to.extend(packer.into_bytes());
+        });
     }
 }

@@ -241,6 +241,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
 
     fn encoded(request: Request<'_>, is_client: bool) -> Vec<u8> {
         let mut batch = Batch::new();
@@ -269,6 +270,65 @@ mod tests {
             let read = with_request(&encoded(request, is_client), |read| format!("{:?}", read.unwrap()));
             assert_eq!(read, format!("{:?}", LoggedRequest::Keyed(request, is_client)));
         }
+    }
+
+    /// A leaderless node forwards a request as its frame.
+    #[test]
+    fn requests_have_their_recorded_bytes_in_the_log_and_as_frames() {
+        use Request::*;
+        let words = [&b"incr"[..], b"key"];
+        let incr = |protocol| Command(command::resolve(&words).unwrap(), &words, protocol);
+        let requests = [
+            Get(b"key"),
+            Set(b"key", b"value", 0),
+            Set(b"key", b"value", 9),
+            Delete(b"key"),
+            Version(b"key"),
+            incr(None),
+            incr(Some(Protocol::Resp2)),
+            Exec(b"packed", Protocol::Resp3),
+        ];
+        assert_each_variant!(requests, Get(_), Set(..), Delete(_), Version(_), Command(..), Exec(..));
+        let head = FrameHead { conn: 1, hash: 2, slot: 3, index: 4, level: OF_PRIMARY, ..FrameHead::default() };
+        assert_recorded("requests-7.txt", &requests, |request, to| {
+            let mut batch = Batch::new();
+            request.write(head, &mut batch);
+            let of_followed = RequestPrefix::of(&batch.frames().next().unwrap().unwrap(), false).unwrap();
+            to.extend([&encoded(*request, true), of_followed.bytes(), batch.bytes()].concat());
+        });
+        let forms = [8, 9, 10, 12].map(|form| [form]);
+        let kind = |form: &[u8; 1]| {
+            with_request(form, |request| match request.unwrap() {
+                LoggedRequest::Keyed(..) => "keyed",
+                LoggedRequest::Order(_) => "order",
+                LoggedRequest::Scan(_) => "scan",
+                LoggedRequest::Feed(_) => "feed",
+                LoggedRequest::Work(_) => "work",
+            })
+        };
+        assert_eq!(forms.each_ref().map(kind), ["order", "scan", "feed", "work"]);
+    }
+
+    #[test]
+    fn replies_have_their_recorded_bytes() {
+        use ReplyStatus::*;
+        let replies = [
+            (Nil, &b""[..], 0, (0, 1)),
+            (Value, b"value", 0, (1, 0)),
+            (Integer, b"", 1, (0, 0)),
+            (Integer, b"", -2, (0, 0)),
+            (Integer, b"", 1 << 40, (0, 0)),
+            (Done, b"", 0, (0, 0)),
+            (Error, b"ERR why", 0, (0, 0)),
+            (Encoded, OK, 0, (0, 0)),
+            (Encoded, b"*0\r\n", 0, (2, 3)),
+            (Values, b"", 0, (0, 0)),
+        ];
+        assert_each_variant!(replies.map(|reply| reply.0), Nil, Value, Integer, Done, Error, Encoded, Values);
+        assert_recorded("replies-7.txt", &replies, |&(status, bytes, aux, reads), to| {
+            to.extend(bytes);
+            end_reply(to, 0, status, aux, reads);
+        });
     }
 
     #[test]

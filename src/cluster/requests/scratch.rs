@@ -661,3 +661,15 @@ fn quorums(lent: &RequestContext<'_>, head: &FrameHead) -> (usize, usize) {
     let view = lent.shards.view();
     view.map.quorums.of(view.placement_of(KeyHash(head.hash)).replicas.len())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recorded::assert_recorded;
+
+    #[test]
+    fn the_answer_of_an_orderer_and_the_mark_of_a_poll_have_their_recorded_bytes() {
+        let answer = pack_answer(RemoteAnswer { status: ReplyStatus::Encoded, aux: 2, bytes: b":3\r\n" });
+        assert_recorded("orders-6.txt", &[&answer, FOR_ANY_REPLICA], |bytes, to| to.extend(*bytes));
+    }
+}

@@ -228,6 +228,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::recorded::assert_recorded;
 
     fn result_with(at: usize, args: &[&[u8]]) -> Vec<u8> {
         let deferred = vec![DeferredCommand { at: Some(at), spec: command::resolve(args).unwrap(), args: owned(args) }];
@@ -257,5 +258,32 @@ mod tests {
                 prop_assert!(!matches!(step, WorkStep::Command(spec, args, _) if !spec.accepts(args.len())));
             }
         }
+    }
+
+    #[test]
+    fn work_and_its_results_have_their_recorded_bytes() {
+        let mut rights = Rights::default();
+        for rule in ["~k*", "%R~r*", "&news", "+@read", "-keys", "(~a +set)"] {
+            rights.apply(rule.as_bytes()).unwrap();
+        }
+        let words = [&b"evalsha"[..], &[b'a'; 40], b"1", b"key", b"argument"];
+        let work = AtomicWork {
+            packed: gridkv_net::session::transaction::packed(&[(command::resolve(&words).unwrap(), &words)]),
+            is_transaction: false,
+            protocol: Protocol::Resp3,
+            is_limited: true,
+            is_read_only: false,
+            user: Some(Arc::new(SessionUser { id: 0, name: "ann".into(), rights })),
+            sources: vec![ScriptSource::new([b'a'; 40], b"return 1")],
+            known: None,
+        };
+        let samples = [
+            work.to_bytes(true),
+            AtomicWork { is_transaction: true, user: None, ..work }.to_bytes(false),
+            write_result(Ok(WorkResult { reply: b":1\r\n".to_vec(), ..WorkResult::default() })).unwrap(),
+            result_with(4, &[b"time"]),
+            write_result(Err(WorkHalt::NoSource)).unwrap(),
+        ];
+        assert_recorded("work-7.txt", &samples, |bytes, to| to.extend(bytes));
     }
 }

@@ -107,6 +107,9 @@ mod tests {
     use gridkv_cluster::ids::LogPosition;
 
     use super::*;
+    use crate::recorded::{assert_each_variant, assert_recorded};
+    use gridkv_engine::hash::KeyHash;
+    use gridkv_engine::store::PiecePlace;
 
     #[test]
     fn the_bytes_between_nodes_stay_as_they_are() {
@@ -122,5 +125,18 @@ mod tests {
         assert_eq!(bytes, [b'c', 7, 2, 130, 1, 5, 9, 0, 0, 0, 1, 5]);
         assert_eq!(FeedAnswer::read(&bytes), Some(FeedAnswer { changes, mark, progress }));
         assert!((2..bytes.len()).all(|cut| FeedAnswer::read(&bytes[cut..]).is_none()));
+    }
+
+    #[test]
+    fn each_question_and_answer_has_its_recorded_bytes() {
+        use ShardProgress::*;
+        let pieces = Some(PiecePlace { version: 5, elements: 6, scan: 7 });
+        let mark = ShardMark { at: LogPosition { term: 1, index: 2 }, offset: 3, copy: Some(KeyHash(4)), pieces };
+        let asks = [FeedAsk::Changes(None), FeedAsk::Changes(Some(mark)), FeedAsk::Now];
+        let states = [Through, More(8), Awaiting(9), Lost];
+        assert_each_variant!(asks, FeedAsk::Changes(_), FeedAsk::Now);
+        assert_each_variant!(states, Through, More(_), Awaiting(_), Lost);
+        assert_recorded("feed-questions-7.txt", &asks, |&ask, to| *to = FeedQuestion { ask, room: 10 }.to_bytes());
+        assert_recorded("feed-answers-7.txt", &states, |&state, to| *to = FeedAnswer::finish(vec![11], mark, state));
     }
 }
