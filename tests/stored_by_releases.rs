@@ -1,6 +1,6 @@
 //! What users stored with a release opens, whole, in this one. `tests/releases/stored/` has directories that the
 //! releases themselves wrote (`tests/releases/record_stored.py`); the tests work on copies. If one fails, mend the
-//! node: a recording never changes. `tests/stored/` has directories of later formats (`tests/stored/record`).
+//! node: a recording never changes.
 
 mod support;
 
@@ -15,7 +15,7 @@ use serde_json::Value;
 use support::resp::{Client, Reply};
 use support::{Node, cpus, node_command, root, until};
 
-/// Values and expiries (0: none) by database and key.
+/// Values and expiries (0: none) by database and key. A collection has the text of [`value_of`].
 type Keys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, i64)>;
 
 /// A part of the warning about keys in doubt.
@@ -72,11 +72,10 @@ impl Recording {
         Recording { path, about: serde_json::from_slice(&about).unwrap() }
     }
 
-    /// Those of all releases and formats. A failure names the last one in the test's output.
+    /// Those of all releases. A failure names the last one in the test's output.
     fn all(kind: &'static str) -> impl Iterator<Item = Recording> {
-        let folders = ["tests/releases/stored", "tests/stored"].map(|folder| root().join(folder));
-        let paths =
-            folders.into_iter().flat_map(|folder| files(&folder).into_keys().map(move |path| folder.join(path)));
+        let folder = root().join("tests/releases/stored");
+        let paths = files(&folder).into_keys().map(move |path| folder.join(path));
         let paths = paths.filter(|path| path.ends_with("recording.json"));
         let all = paths.map(|path| Recording::at(path.parent().unwrap().to_owned()));
         all.filter(move |found| found.about["kind"] == kind).inspect(|found| println!("{}", found.path.display()))
@@ -106,6 +105,14 @@ impl Recording {
     fn start(&self, dir: &str, cores: usize) -> Node {
         let cores = cores.min(cpus()).to_string();
         Node::start(&[&["--dir", dir, "--cores", &cores][..], &words(&self.about["flags"])].concat())
+    }
+
+    /// Asserts that a node has the libraries of functions that were recorded, if any.
+    fn assert_functions(&self, node: &Node) {
+        if self.about["functions"] == true {
+            assert_eq!(node.connect().call(&["FCALL", "greet", "0", "you"]), Reply::bulk("hello you"));
+            assert_eq!(node.connect().call(&["FUNCTION", "LIST"]).elements().len(), 1);
+        }
     }
 
     /// The keys of a table that have not expired.
@@ -150,6 +157,39 @@ fn in_database(node: &Node, database: u8) -> Client {
     client
 }
 
+fn flat(reply: &Reply) -> Vec<Vec<u8>> {
+    match reply {
+        Reply::Array(parts) => parts.iter().flat_map(flat).collect(),
+        Reply::Integer(number) => vec![number.to_string().into()],
+        Reply::Null => vec![Vec::new()],
+        text => vec![text.bytes().to_vec()],
+    }
+}
+
+/// A string; or the type and all parts of a collection, with colons between them, as `record_stored.py` writes them.
+fn value_of(client: &mut Client, key: &[u8]) -> Vec<u8> {
+    let mut ask = |command: &str, words: &str| {
+        let words = words.split_whitespace().map(str::as_bytes);
+        flat(&client.call(&Vec::from_iter([command.as_bytes(), key].into_iter().chain(words))))
+    };
+    let sorted = |words: Vec<Vec<u8>>| Vec::from_iter(BTreeSet::from_iter(words));
+    let kind = ask("TYPE", "");
+    let parts = match &kind[0][..] {
+        b"hash" => {
+            let fields = sorted(ask("HKEYS", ""));
+            let names = String::from_utf8(fields.join(&b' ')).unwrap();
+            let expiries = ask("HPEXPIRETIME", &format!("FIELDS {} {names}", fields.len()));
+            [fields, ask("HMGET", &names), expiries].concat()
+        }
+        b"set" => sorted(ask("SMEMBERS", "")),
+        b"list" => ask("LRANGE", "0 -1"),
+        b"zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
+        b"stream" => [ask("XRANGE", "- +"), ask("XPENDING", "group")].concat(),
+        _ => return ask("GET", "").concat(),
+    };
+    [kind, parts].concat().join(&b':')
+}
+
 /// Asserts that the nodes list these keys and no others, and that the first one has their values and expiries.
 #[track_caller]
 fn assert_keys(nodes: &[&Node], expected: &Keys) {
@@ -165,11 +205,10 @@ fn assert_keys(nodes: &[&Node], expected: &Keys) {
     assert!(missing.is_empty() && others.is_empty(), "missing: {missing:#?}, too many: {others:#?}");
     let mut client = nodes[0].connect();
     for (name @ (database, key), (value, expiry)) in expected {
-        let of_key = |command: &str| vec![command.into(), key.clone()];
-        let select = vec!["SELECT".into(), database.to_string().into()];
-        let found = client.pipeline(&[select, of_key("GET"), of_key("PEXPIRETIME")]);
+        assert_eq!(client.call(&["SELECT", &database.to_string()]), Reply::ok());
+        let found = [Reply::bulk(value_of(&mut client, key)), client.call(&[b"PEXPIRETIME", &key[..]])];
         let expiry = Reply::Integer(if *expiry == 0 { -1 } else { *expiry });
-        assert_eq!(found, [Reply::ok(), Reply::bulk(value), expiry], "{}", show(name));
+        assert_eq!(found, [Reply::bulk(value), expiry], "{}", show(name));
     }
 }
 
@@ -209,6 +248,7 @@ fn assert_lasting(recording: &Recording, dir: &str, cores: usize, mut keys: Keys
     run(&["check", dir]);
     let node = recording.start(dir, cores);
     assert_keys(&[&node], &keys);
+    recording.assert_functions(&node);
     assert!(!node.output().contains(WARNING));
 }
 
@@ -230,9 +270,14 @@ fn no_recording_is_gone() {
     for name in later.split(' ') {
         Recording::named(&format!("a327891/{name}"));
     }
-    for name in ["alone/dir", "cluster/node0"] {
-        let layout = fs::read_to_string(root().join(format!("tests/stored/format-2/{name}/data/layout"))).unwrap();
-        assert!(layout.contains("format = 2"), "{layout}");
+    let later = "file file-flushed file-backup tiered tiered-backup tiered-collections access format-05-backup \
+                 format-11-backup cluster-in-memory cluster-on-disk cluster-replicated cluster-leaderless cluster-backup";
+    for name in later.split(' ') {
+        Recording::named(&format!("1152e539/{name}"));
+    }
+    for format in 1..=16 {
+        let layout = Recording::named(&format!("1152e539/format-{format:02}")).path.join("dir/data/layout");
+        assert!(fs::read_to_string(layout).unwrap().starts_with(&format!("format = {format}\n")));
     }
 }
 
@@ -267,12 +312,37 @@ fn backups_are_checked_restored_and_imported_as_of_their_moment() {
     }
 }
 
+#[test]
+fn backups_of_clusters_are_checked_and_imported() {
+    for recording in Recording::all("cluster-backup") {
+        let copy = recording.copy();
+        run(&["check", &copy.at("dir")]);
+        assert_imported(&copy.at("dir"), &recording.table("keys"));
+    }
+}
+
+/// Asserts that the change feed goes on from a recorded cursor, with the keys of database 0 that its reader lacked.
+fn assert_feed_goes_on(node: &Node, recorded: &Value) {
+    let (mut cursor, mut changed) = (Vec::from(recorded["cursor"].as_str().unwrap()), BTreeSet::new());
+    until("the reader is current", || {
+        let reply = Some(node.connect().call(&[b"CHANGES", &cursor[..]])).filter(|reply| !reply.is_error())?;
+        let [next, state, changes] = reply.elements() else { panic!("{reply:?}") };
+        for change in changes.elements().iter().map(flat) {
+            assert!(change[0] != b"reset", "the cursor is not understood");
+            changed.extend((change[1] == b"0").then(|| String::from_utf8(change[2].clone()).unwrap()));
+        }
+        cursor = next.bytes().to_vec();
+        (state.bytes() == b"current").then_some(())
+    });
+    assert_eq!(changed, words(&recorded["lacks"]).into_iter().map(String::from).collect());
+}
+
 fn ask(node: &Node, what: &str) -> Value {
     serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("the answer is JSON")
 }
 
 #[test]
-fn clusters_come_back_with_their_members_and_their_keys() {
+fn clusters_come_back_with_their_members_keys_functions_and_cursors() {
     // The nodes listen where their maps say, so one such test runs on a machine at a time.
     let addresses = File::create(std::env::temp_dir().join("gridkv-recorded-addresses.lock")).unwrap();
     addresses.lock().unwrap();
@@ -305,6 +375,10 @@ fn clusters_come_back_with_their_members_and_their_keys() {
             assert!(!lives.is_empty() && lives.iter().all(|life| is_same(life) && life["cores"] == 1), "{found:#}");
         }
         assert_keys(&Vec::from_iter(&nodes), &keys);
+        for (node, cursor) in nodes.iter().zip(recording.about["cursors"].as_array().into_iter().flatten()) {
+            assert_feed_goes_on(node, cursor);
+        }
+        nodes.iter().for_each(|node| recording.assert_functions(node));
         let is_on_disk = !keys.is_empty();
         write_over(&nodes[1], &mut keys);
         if is_on_disk {

@@ -303,7 +303,7 @@ def source_of(lines: list[Line]) -> str:
 def refused(lines: list[Line], source: Path) -> dict[Line, str]:
     """The lines that the release in `source` does not compile, each with the compiler's reason."""
     (source / "tests/api.rs").write_text(source_of(lines))
-    command = ["cargo", "check", "--quiet", "--test", "api", "--message-format", "json"]
+    command = ["cargo", "check", "--quiet", "--features", "quic", "--test", "api", "--message-format", "json"]
     run = subprocess.run(command, cwd=source, capture_output=True, text=True, check=False)
     first = source_of([]).count("\n") + 1
     reasons: dict[Line, str] = {}

@@ -6,7 +6,7 @@
 // No lint applies to a record.
 #![allow(warnings, clippy::all)]
 
-// The examples name their shared library so.
+// The examples name their shared library so. It is the same in both releases that have one.
 extern crate self as measured;
 pub use a327891::shared::*;
 
@@ -22,6 +22,24 @@ mod a327891 {
     #[path = "examples/shared/lib.rs"] pub mod shared;
     #[path = "examples/embedded.rs"] mod embedded;
     #[path = "examples/custom_backend.rs"] mod custom_backend;
+    #[path = "examples/01_high_concurrency/main.rs"] mod high_concurrency;
+    #[path = "examples/02_strong_consistency/main.rs"] mod strong_consistency;
+    #[path = "examples/03_high_availability/main.rs"] mod high_availability;
+    #[path = "examples/04_low_latency/main.rs"] mod low_latency;
+    #[path = "examples/05_large_cluster/main.rs"] mod large_cluster;
+    #[path = "examples/06_dev_testing/tests.rs"] mod dev_testing;
+}
+
+#[rustfmt::skip]
+#[path = "1152e539"]
+mod r1152e539 {
+    mod api;
+    #[path = "examples/embedded.rs"] mod embedded;
+    #[path = "examples/custom_backend.rs"] mod custom_backend;
+    #[path = "examples/custom_transport.rs"] mod custom_transport;
+    #[path = "examples/kubernetes.rs"] mod kubernetes;
+    #[path = "examples/leaderboard.rs"] mod leaderboard;
+    #[path = "examples/mirror.rs"] mod mirror;
     #[path = "examples/01_high_concurrency/main.rs"] mod high_concurrency;
     #[path = "examples/02_strong_consistency/main.rs"] mod strong_consistency;
     #[path = "examples/03_high_availability/main.rs"] mod high_availability;

@@ -4,13 +4,14 @@
     record_stored.py RELEASE PROGRAM                  into tests/releases/stored/RELEASE
     record_stored.py RELEASE PROGRAM --first PROGRAM  also directories that the first release began
 
-Run it once for each release, with that release's gridkv-node, on Linux with two CPUs. Never record a release again:
+scripts/record-release runs it, with that release's gridkv-node, on Linux with two CPUs. Never record a release again:
 its files are the promise. A recording is a folder with
 
-    recording.json   its kind, the flags of its nodes, and their directories and peer addresses
+    recording.json   its kind, the flags of its nodes, their directories and peer addresses, and cursors of the feed
     keys.tsv         what clients stored: database, key, expiry in Unix ms or 0, and the value as count and pattern
 
-keys.tsv comes from the commands that were sent, and is compared with what the release itself answers.
+keys.tsv comes from the commands that were sent, and is compared with what the release itself answers. For a
+collection it has the text of `Node.value`, as the release answered right after the last write.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ YEAR_9999 = 253_402_300_799_999
 # Maps keep their nodes' addresses, so the test listens on these again: below the ports that the kernel gives away.
 PEER_PORT = 17931
 
+LIBRARY = "#!lua name=%s\nredis.register_function('%s', function(keys, words) return 'hello ' .. words[1] end)"
+
 Word = bytes | str | int
 # (database, key) -> (value, expiry)
 Keys = dict[tuple[int, bytes], tuple[bytes, int]]
@@ -58,6 +61,12 @@ def until(what: str, condition: Callable[[], Any]) -> None:
 
 def now() -> int:
     return time.time_ns() // 1_000_000
+
+
+def flat(reply: Any) -> list[bytes]:
+    if isinstance(reply, list):
+        return [word for part in reply for word in flat(part)]
+    return [b"%d" % reply if isinstance(reply, int) else reply or b""]
 
 
 class Node:
@@ -109,6 +118,33 @@ class Node:
         value, expiry = self.keys[self.database, key]
         self.keys[self.database, key] = (value[:at].ljust(at, b"\0") + part + value[at + len(part) :], expiry)
 
+    def value(self, key: bytes) -> Any:
+        """A string; or the type and all parts of a collection, with colons between them."""
+        match kind := self.call("TYPE", key):
+            case b"hash":
+                fields = sorted(self.call("HKEYS", key))
+                ask: list[Word] = ["FIELDS", len(fields), *fields]
+                parts = [fields, self.call("HMGET", key, *fields), self.call("HPEXPIRETIME", key, *ask)]
+            case b"set":
+                parts = sorted(self.call("SMEMBERS", key))
+            case b"list":
+                parts = self.call("LRANGE", key, 0, -1)
+            case b"zset":
+                parts = self.call("ZRANGE", key, 0, -1, "WITHSCORES")
+            case b"stream":
+                parts = [self.call("XRANGE", key, "-", "+"), self.call("XPENDING", key, "group")]
+            case _:
+                return self.call("GET", key)
+        return b":".join([kind, *flat(parts)])
+
+    def edit(self, command: str, key: bytes, *words: Word) -> None:
+        """Writes to a collection."""
+        self.call(command, key, *words)
+        self.note(key)
+
+    def note(self, key: bytes) -> None:
+        self.keys[self.database, key] = (self.value(key), max(self.call("PEXPIRETIME", key), 0))
+
     def flush(self) -> None:
         self.call("FLUSHDB")
         for name in [name for name in self.keys if name[0] == self.database]:
@@ -130,7 +166,7 @@ class Node:
         for database in range(databases):
             self.call("SELECT", database)
             for key in self.call("KEYS", "*") + [key for of, key in self.keys if of == database]:
-                value, expiry = self.call("GET", key), self.call("PEXPIRETIME", key)
+                value, expiry = self.value(key), self.call("PEXPIRETIME", key)
                 if value is not None and expiry != -2:
                     found[database, key] = (value, max(expiry, 0))
         self.select(self.database)
@@ -160,6 +196,8 @@ class Release:
         self.program, self.to = program.resolve(), to
         # The first release has one database, and none of the later kinds of files.
         self.is_first = b"tiered" not in self.run("--help")
+        # With them came the replicated log, rules, joint writes, functions and the change feed.
+        self.has_collections = b"--together" in self.run("--help")
         self.databases = 1 if self.is_first else 16
 
     def run(self, *words: str | Path) -> bytes:
@@ -187,7 +225,9 @@ class Release:
         to = self.to / name
         to.mkdir(parents=True)
         for folder, directory in directories.items():
-            shutil.copytree(directory, to / folder, ignore=shutil.ignore_patterns("LOCK", "backups"))
+            shutil.copytree(
+                directory, to / folder, ignore=shutil.ignore_patterns("LOCK", "backups", "history", "reserve")
+            )
         (to / "recording.json").write_text(json.dumps(about) + "\n")
         for table, keys in tables.items():
             (to / f"{table}.tsv").write_text("".join(row(name, keys[name]) for name in sorted(keys)))
@@ -231,6 +271,60 @@ def write_databases(node: Node, mark: bytes) -> None:
         for key in (b"same", b"\xff", b"\xff\x01same", b"\xff\x80"):
             node.set(key + mark, b"%d" % database + key, YEAR_2100 + database)
         node.delete(b"\xff\x80" + mark)
+
+
+def write_collections(node: Node, mark: bytes, count: int) -> None:
+    """One of each type with so many elements. Above 128 they have their large form."""
+    numbers = range(count)
+    node.edit("HSET", mark + b":hash", *(word for n in numbers for word in (n, n * n)))
+    if count > 128:
+        node.edit("HSET", mark + b":hash", "long", "." * 8000)
+    node.edit("HPEXPIREAT", mark + b":hash", YEAR_2100, "FIELDS", 1, 1)
+    node.edit("RPUSH", mark + b":list", b"", b"\0\xff", *numbers)
+    node.edit("SADD", mark + b":set", b"word", *numbers)
+    node.edit("ZADD", mark + b":zset", "-inf", b"least", *(word for n in numbers for word in (str(n / 4), n)))
+    node.expire(mark + b":set", YEAR_9999)
+    for n in numbers:
+        node.call("XADD", mark + b":stream", f"{n + 1}-1", "f", n)
+    node.call("XGROUP", "CREATE", mark + b":stream", "group", 0)
+    node.call("XREADGROUP", "GROUP", "group", "ann", "COUNT", 2, "STREAMS", mark + b":stream", ">")
+    node.note(mark + b":stream")
+
+
+def edit_collections(node: Node, mark: bytes) -> None:
+    """Causes every kind of edit, in collections that an earlier file has."""
+    node.edit("HSET", mark + b":hash", 0, "again", "new", "field")
+    node.edit("HDEL", mark + b":hash", 2)
+    node.edit("LINSERT", mark + b":list", "BEFORE", 1, "inserted")
+    node.edit("LTRIM", mark + b":list", 1, -2)
+    node.edit("SREM", mark + b":set", 1)
+    node.edit("ZINCRBY", mark + b":zset", "0.5", 1)
+    node.edit("ZPOPMAX", mark + b":zset")
+    node.edit("XACK", mark + b":stream", "group", "1-1")
+    node.edit("XDEL", mark + b":stream", "3-1")
+    node.expire(mark + b":list", YEAR_2100)
+
+
+def write_strings(node: Node, mark: bytes) -> None:
+    """A few keys: of no rule, of a prefix and of a database that `RULES` names."""
+    for database, key in ((2, mark), (0, b"app:shop:" + mark), (0, mark)):
+        node.select(database)
+        node.set(key, b"value of " + key, YEAR_2100 * (database // 2))
+
+
+def write_jointly(node: Node, mark: bytes) -> None:
+    """One transaction with keys of both cores."""
+    node.call("MULTI")
+    for n in range(8):
+        node.set(b"%s:joint:%d" % (mark, n), mark)
+    node.call("EXEC")
+
+
+def load_functions(node: Node) -> None:
+    """The function `greet`, and the name of a deleted library."""
+    for name in ("greet", "deleted"):
+        node.call("FUNCTION", "LOAD", LIBRARY % (name, name))
+    node.call("FUNCTION", "DELETE", "deleted")
 
 
 def record_file(release: Release, work: Path) -> None:
@@ -307,6 +401,95 @@ def record_tiered(release: Release, work: Path) -> None:
     release.keep("tiered-backup", {"kind": "backup", "flags": TIERED}, {"dir": backup}, keys=backed_up)
 
 
+RULES = ["--together", "db:2 app:*:"]
+
+
+def record_format(release: Release, work: Path, number: int) -> None:
+    """A directory of this format, killed, with a snapshot and a log. Some have a backup, too."""
+    has_notes, has_collections, has_rules, has_joint = ((number - 1) >> bit & 1 for bit in range(4))
+    directory, name = work / f"format-{number}", f"format-{number:02}"
+    flags = ["--backend", "file", "--shards", "32", *RULES * has_rules]
+    keys: Keys = {}
+    peer = f"127.0.0.1:{PEER_PORT}" if has_notes else "none"
+    with release.node(directory, flags, keys, cores=1 + has_joint, peer=peer) as node:
+        write_strings(node, b"a")
+        if has_collections:
+            write_collections(node, b"a", 130 if number == 3 else 4)
+        if has_joint:
+            write_jointly(node, b"a")
+        node.snapshot()
+        write_strings(node, b"b")
+        node.delete(b"a")
+        if has_collections:
+            edit_collections(node, b"a")
+        if has_joint:
+            write_jointly(node, b"b")
+        load_functions(node)
+        backup = node.back_up(release) if number in (5, 11) else None
+        node.verify(release.databases)
+        node.end(signal.SIGKILL)
+    assert f"format = {number}\n" in (directory / "data/layout").read_text(), f"{name} has another format"
+    about = {"flags": flags, "functions": True}
+    release.keep(name, {"kind": "node", **about}, {"dir": directory}, keys=keys)
+    if backup:
+        release.keep(f"{name}-backup", {"kind": "backup", **about}, {"dir": backup[0]}, keys=backup[1])
+
+
+def record_cold_collections(release: Release, work: Path) -> None:
+    """Collections in a cold file, and edits of them in a log."""
+    directory = work / "cold-collections"
+    keys: Keys = {}
+    with release.node(directory, TIERED, keys) as node:
+        for mark in (b"a", b"b"):
+            write_collections(node, mark, 28)
+        # The hash and the set of `write_collections` do not leave memory.
+        node.edit("HSET", b"c:hash", "field", "long " * 40)
+        node.edit("SADD", b"c:set", "member", "long " * 40)
+    # After a start no value counts as often read.
+    with release.node(directory, TIERED, keys) as node:
+        cool(node)
+        cold = b"".join(file.read_bytes() for file in directory.glob("data/*.cold"))
+        assert all(kind in cold for kind in (b":hash", b":list", b":set", b":zset")), "a type has stayed in memory"
+        edit_collections(node, b"a")
+        node.verify(release.databases)
+    release.keep("tiered-collections", {"kind": "node", "flags": TIERED}, {"dir": directory}, keys=keys)
+
+
+def cursor_within_copy(node: Node) -> dict[str, Any]:
+    """The cursor of a reader that has begun its copy, and the keys of database 0 that it lacks."""
+    cursor, lacking = b"0", {key for database, key in node.keys if database == 0}
+    while len(lacking) > 6:
+        cursor, state, changes = node.call("CHANGES", cursor, "BYTES", 1024)
+        lacking -= {change[2] for change in changes if change[0] in (b"set", b"new") and change[1] == 0}
+    assert state == b"copying", "the copy has ended"
+    return {"cursor": cursor.decode(), "lacks": sorted(key.decode() for key in lacking)}
+
+
+def fill_replicas(release: Release, nodes: list[Node]) -> dict[str, Any]:
+    """Fills three copies on disk, and records their backup. Returns what recording.json says besides."""
+    first = nodes[0]
+    write_strings(first, b"a")
+    write_collections(first, b"a", 4)
+    for n in range(6):
+        first.set(b"long:%d" % n, b"." * 400)
+    load_functions(first)
+    first.snapshot()
+    cursors = [cursor_within_copy(first), {"cursor": first.call("CHANGES", "$")[0].decode(), "lacks": []}]
+    edit_collections(first, b"a")
+    backed_up = first.back_up(release)[1]
+    parts = {f"dir/{n}": node.directory / "data/backups/recorded" for n, node in enumerate(nodes)}
+    release.keep("cluster-backup", {"kind": "cluster-backup", "flags": []}, parts, keys=backed_up)
+    # One node stops cleanly and misses writes.
+    nodes.pop().end(signal.SIGTERM)
+    write_strings(first, b"b")
+    for cursor in cursors:
+        cursor["lacks"] = sorted(
+            {*cursor["lacks"], "a:hash", "a:list", "a:set", "a:stream", "a:zset", "app:shop:b", "b"}
+        )
+    first.verify(release.databases)
+    return {"functions": True, "cursors": cursors}
+
+
 def record_cluster(release: Release, work: Path, name: str, flags: list[str], count: int) -> None:
     """A cluster whose machines all stop at once. In memory it keeps its members, and no keys."""
     network = zlib.crc32(f"{release.to.name} {name}".encode()).to_bytes(4, "big")
@@ -320,13 +503,20 @@ def record_cluster(release: Release, work: Path, name: str, flags: list[str], co
             seed = ["--seed", peers[0]] if n else []
             nodes.append(stack.enter_context(release.node(directory, flags + own[n] + seed, keys, peer=peers[n])))
         until("the shards are spread", lambda: all(node.is_whole(count) for node in nodes))
-        if "file" in flags:
+        if "leaderless" in flags:
+            release.run("admin", "--node", f"127.0.0.1:{nodes[0].port}", "upgrade")
+            identities = [directory / "identity" for directory in directories.values()]
+            until("all have the version", lambda: all("version = 7" in file.read_text() for file in identities))
+        members = json.loads(nodes[0].call("CLUSTER", "GRIDKV", "MEMBERS"))
+        more = {}
+        if name == "cluster-replicated":
+            more = fill_replicas(release, nodes)
+        elif "file" in flags:
             write_round(nodes[0], b"a")
             write_databases(nodes[1], b"a")
             nodes[1].snapshot()
             write_over(nodes[0], b"a")
             nodes[0].verify(release.databases)
-        members = json.loads(nodes[0].call("CLUSTER", "GRIDKV", "MEMBERS"))
         ids = {member["peer"]: member["id"] for member in members}
         for how in (signal.SIGSTOP, signal.SIGKILL):
             for node in nodes:
@@ -334,7 +524,7 @@ def record_cluster(release: Release, work: Path, name: str, flags: list[str], co
         for node in nodes:
             node.process.wait()
     about = [{"dir": f"node{n}", "peer": peers[n], "id": ids[peers[n]], "flags": own[n]} for n in range(count)]
-    release.keep(name, {"kind": "cluster", "flags": flags, "nodes": about}, directories, keys=keys)
+    release.keep(name, {"kind": "cluster", "flags": flags, "nodes": about, **more}, directories, keys=keys)
 
 
 def record_access(release: Release, work: Path) -> None:
@@ -438,6 +628,12 @@ def main() -> None:
             record_cluster(release, work, "cluster-on-disk", on_disk, 2)
             record_tiered(release, work)
             record_access(release, work)
+        if release.has_collections:
+            for number in range(1, 17):
+                record_format(release, work, number)
+            record_cold_collections(release, work)
+            record_cluster(release, work, "cluster-replicated", ["--shards", "32", "--backend", "file", *RULES], 3)
+            record_cluster(release, work, "cluster-leaderless", ["--shards", "32", "--replication", "leaderless"], 2)
         if told.first:
             record_marked(Release(told.first, work), release, work)
         shutil.copytree(release.to, to)
