@@ -208,7 +208,7 @@ impl<'a> CommandCall<'a> {
         let words: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
         match spec.route_of(&words) {
             Route::Shard
-                if spec.flags.contains(Flags::BLOCKING)
+                if spec.awaits_keys()
                     && (command::blocking::may_wait(spec, &words)
                         || self.db.topology().flushes.is_shared() && spec.keys(&words).count() > 1) =>
             {

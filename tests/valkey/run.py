@@ -2,7 +2,7 @@
 
 It starts both servers itself. Each seed is a round of its own (commands.py), which ends at its first difference.
 Replies must have the same RESP types and texts, except that unspecified order is compared as sets, random picks by
-membership, and doubles as numbers.
+membership, and doubles as numbers. Before the rounds, descriptions.py compares COMMAND INFO and its like.
 """
 
 import argparse
@@ -15,6 +15,8 @@ import tempfile
 import time
 from collections.abc import Iterator
 from typing import NamedTuple
+
+import descriptions
 
 from commands import KEYS, READ_WHOLE, Round
 
@@ -231,10 +233,13 @@ def main() -> None:
     given = parser.parse_args()
     alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--cores", given.cores]
     with server(given.node, *alone) as node, server(given.valkey, "--port", "0", "--save", "") as valkey:
+        are_described_alike = descriptions.agree(node, valkey)
         failed = sum(not play(node, valkey, given.first + number, given.show) for number in range(given.seeds))
     print(f"valkey: {given.seeds - failed} rounds agree, {failed} differ")
     if failed:
         sys.exit("to see one again: --first SEED --seeds 1 --show")
+    if not are_described_alike:
+        sys.exit("mend the row in engine/src/command/table.rs, or the exceptions in descriptions.py")
 
 
 if __name__ == "__main__":

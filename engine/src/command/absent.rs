@@ -50,7 +50,6 @@ pub(super) static ABSENT: &[Absence] = &[
         "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots", "trimslots",
     ] },
     Absence { why: "the backend `file` keeps data on disk by itself; BGSAVE takes a snapshot", names: &["save"] },
-    Absence { why: "MEMORY STATS and INFO memory show how memory is used", names: &["memory|malloc-stats"] },
     Absence { why: "it is a joke of Redis", names: &["lolwut"] },
 ];
 

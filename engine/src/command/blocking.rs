@@ -32,7 +32,7 @@ pub(super) fn keys_before_timeout<'a>(args: &'a [&'a [u8]], now: Millis) -> Resu
     timeout_ms(args[args.len() - 1], now).map(|_| &args[1..args.len() - 1])
 }
 
-/// Whether a command with the flag `blocking` may wait with these arguments.
+/// Whether a command that [awaits keys](Spec::awaits_keys) may wait with these arguments.
 pub fn may_wait(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.group != "stream"
         || stream::StreamsRequest::parse(&args[1..], spec.name == "xreadgroup", 0).is_ok_and(|it| it.block.is_some())
@@ -51,7 +51,7 @@ pub enum AwaitedElements {
     Entries,
 }
 
-/// A command with the flag `blocking`. Its methods number the keys that it waits for from 0.
+/// A command that awaits keys. Its methods number the keys that it waits for from 0.
 #[derive(Debug)]
 pub struct BlockingCommand {
     /// Its row.

@@ -1,4 +1,4 @@
-//! Flags and ACL categories of commands: bit sets with Redis's names, written as words in the table.
+//! Flags of commands and of their keys, and ACL categories: bit sets with Redis's names, written as words in the table.
 //!
 //! Words are read at compile time; an unknown word does not compile.
 
@@ -10,23 +10,37 @@ pub struct Flags(u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Categories(u32);
 
-const FLAG_NAMES: [&str; 15] = [
+/// What a command does to a key.
+///
+/// `RO`, `RW`, `OW` (overwritten unread) and `RM` (removed unread) describe the whole entry. The words after them
+/// describe what the client sees of the value, or what happens to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct KeyFlags(u16);
+
+/// In the order of `COMMAND INFO`, as are those of keys.
+const FLAG_NAMES: [&str; 18] = [
     "write",
-    "denyoom",
     "readonly",
+    "denyoom",
     "admin",
     "pubsub",
     "noscript",
     "blocking",
     "loading",
     "stale",
-    "skip_slowlog",
+    "skip_monitor",
+    "skip_commandlog",
     "fast",
     "no_auth",
+    "no_mandatory_keys",
+    "no_async_loading",
     "no_multi",
-    "allow_busy",
     "movablekeys",
+    "allow_busy",
 ];
+
+const KEY_FLAG_NAMES: [&str; 10] =
+    ["RO", "RW", "OW", "RM", "access", "update", "insert", "delete", "not_key", "variable_flags"];
 
 /// In the order of `ACL CAT`. Categories of features that GridKV does not have are there too, without commands: rules
 /// written for Redis name them.
@@ -63,7 +77,7 @@ impl Flags {
     pub const READONLY: Flags = Flags::of("readonly");
     /// Allowed while the data is being loaded.
     pub const LOADING: Flags = Flags::of("loading");
-    /// May wait for data.
+    /// May wait, for data or for replicas.
     pub const BLOCKING: Flags = Flags::of("blocking");
     /// For operators.
     pub const ADMIN: Flags = Flags::of("admin");
@@ -93,6 +107,32 @@ impl Flags {
     }
 }
 
+impl KeyFlags {
+    pub(super) const NONE: KeyFlags = KeyFlags(0);
+    /// The argument is a sharded channel.
+    pub(super) const NOT_KEY: KeyFlags = KeyFlags::of("not_key");
+    /// The arguments decide; the other flags are the most that the command may do.
+    pub(super) const VARIABLE: KeyFlags = KeyFlags::of("variable_flags");
+
+    pub(super) const fn of(words: &str) -> KeyFlags {
+        KeyFlags(bits(words, &KEY_FLAG_NAMES) as u16)
+    }
+
+    /// Whether all of `other` are set.
+    pub(super) const fn contains(self, other: KeyFlags) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// Whether any of `other` is set.
+    pub(super) const fn intersects(self, other: KeyFlags) -> bool {
+        self.0 & other.0 != 0
+    }
+
+    pub(super) fn names(self) -> impl Iterator<Item = &'static str> + Clone {
+        names(self.0.into(), &KEY_FLAG_NAMES)
+    }
+}
+
 impl Categories {
     /// The categories that the words name, and those that follow from flags and group.
     pub(super) const fn of(words: &str, flags: Flags, group: &str) -> Categories {
@@ -100,7 +140,8 @@ impl Categories {
         if flags.contains(Flags::WRITE) {
             all |= bits("write", &CATEGORY_NAMES);
         }
-        if flags.contains(Flags::READONLY) {
+        // `+@read` must not let a user run scripts.
+        if flags.contains(Flags::READONLY) && !matches!(group.as_bytes(), b"scripting") {
             all |= bits("read", &CATEGORY_NAMES);
         }
         if flags.contains(Flags::ADMIN) {
@@ -108,6 +149,8 @@ impl Categories {
         }
         all |= bits(if flags.contains(Flags::FAST) { "fast" } else { "slow" }, &CATEGORY_NAMES);
         let of_group = match group.as_bytes() {
+            // A container has no flags, and only its subcommands belong to a type.
+            _ if flags.0 == 0 => "",
             b"string" | b"bitmap" | b"hash" | b"list" | b"set" | b"stream" | b"geo" | b"hyperloglog" => group,
             b"sorted-set" => "sortedset",
             b"transactions" => "transaction",

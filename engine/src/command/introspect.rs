@@ -1,10 +1,9 @@
 //! Descriptions of commands: the answers of COMMAND and of `… HELP`, made from the table.
 //!
 //! The formats are those of Redis 7.0, with which clients find the keys of a command that they do not know. The
-//! texts are our own, and DOCS lists no arguments. The table does not say what a command does to its keys;
-//! `accesses` below does.
+//! texts are our own, and DOCS lists no arguments.
 
-use super::{Flags, KeyLayout, Merge, Route, Spec, all, glob, lookup};
+use super::{KeyFlags, KeyLayout, Spec, all, glob, lookup};
 use crate::reply::Reply;
 
 const SYNTAX: &str = "ERR syntax error";
@@ -131,12 +130,12 @@ fn describe(spec: &Spec, out: &mut dyn Reply) {
     [first, last, step].into_iter().for_each(|place| out.integer(i64::from(place)));
     out.set(spec.categories.names().count());
     spec.categories.names().for_each(|name| out.simple(&format!("@{name}")));
-    let tips = tips(spec);
-    out.set(tips.len());
-    tips.iter().for_each(|tip| out.bulk(tip.as_bytes()));
+    let tips = spec.tips.split_whitespace();
+    out.set(tips.clone().count());
+    tips.for_each(|word| out.bulk(tip(word).as_bytes()));
     let specs = key_specs(spec);
     out.set(specs.len());
-    specs.iter().for_each(|(keys, access)| keys.tell(access, out));
+    specs.iter().for_each(|(keys, access)| keys.tell(*access, out));
     if spec.is_container() {
         out.array(spec.subcommands().len());
         spec.subcommands().iter().for_each(|sub| describe(sub, out));
@@ -167,17 +166,14 @@ fn words(words: impl Iterator<Item = &'static str> + Clone, out: &mut dyn Reply)
     words.for_each(|word| out.simple(word));
 }
 
-/// Hints for clients that know several nodes: how to split a command, and how to merge the replies.
-fn tips(spec: &Spec) -> &'static [&'static str] {
-    match spec.route {
-        _ if spec.name == "flushdb" => &["request_policy:all_shards", "response_policy:all_succeeded"],
-        Route::Split(Merge::Sum) => &["request_policy:multi_shard", "response_policy:agg_sum"],
-        Route::Split(Merge::Ok) => &["request_policy:multi_shard", "response_policy:all_succeeded"],
-        Route::Split(_) => &["request_policy:multi_shard"],
-        Route::Every(Merge::Sum) => &["request_policy:all_shards", "response_policy:agg_sum"],
-        Route::Every(Merge::Ok) => &["request_policy:all_shards", "response_policy:all_succeeded"],
-        Route::Every(_) => &["request_policy:all_shards", "nondeterministic_output_order"],
-        Route::Session | Route::Key | Route::Shard | Route::Node => &[],
+/// The tip that a word of the table stands for.
+fn tip(word: &str) -> String {
+    match word.split_at(1) {
+        (">", policy) => format!("request_policy:{policy}"),
+        ("<", policy) => format!("response_policy:{policy}"),
+        _ if word == "varies" => "nondeterministic_output".to_owned(),
+        _ if word == "unordered" => "nondeterministic_output_order".to_owned(),
+        _ => unreachable!("the table has the unknown tip {word}"),
     }
 }
 
@@ -195,10 +191,10 @@ enum KeySpec {
 }
 
 impl KeySpec {
-    fn tell(self, access: &'static str, out: &mut dyn Reply) {
+    fn tell(self, access: KeyFlags, out: &mut dyn Reply) {
         out.map(3);
         out.bulk(b"flags");
-        words(access.split(' '), out);
+        words(access.names(), out);
         out.bulk(b"begin_search");
         match self {
             KeySpec::Range { first: at, .. } | KeySpec::Counted { count: at, .. } => {
@@ -242,30 +238,31 @@ fn located(out: &mut dyn Reply, kind: &str, fields: &[(&str, i16)]) {
 /// First key, last key and step, as reported to clients. All 0 if an argument gives the number of keys. The second
 /// key of MOVE stands for a database, and is left out.
 fn places(spec: &Spec) -> (i16, i16, i16) {
-    match spec.last_key {
-        0 => (0, 0, 0),
-        _ if spec.name == "move" => (spec.first_key, spec.first_key, spec.step),
-        last => (spec.first_key, last, spec.step),
+    match spec.places {
+        (_, 0, _) => (0, 0, 0),
+        (first, _, step) if spec.name == "move" => (first, first, step),
+        places => places,
     }
 }
 
-fn key_specs(spec: &Spec) -> Vec<(KeySpec, &'static str)> {
-    let ((first, last, step), accesses) = (places(spec), accesses(spec));
-    let (one, others) = ((KeySpec::Range { first, last: 0, step }, accesses[0]), accesses[accesses.len() - 1]);
+fn key_specs(spec: &Spec) -> Vec<(KeySpec, KeyFlags)> {
+    let ((first, last, step), [of_first, others]) = (places(spec), spec.access);
+    let one = (KeySpec::Range { first, last: 0, step }, of_first);
     match spec.layout {
-        KeyLayout::Script => vec![(KeySpec::Counted { count: 2, step: 1 }, others)],
-        _ if spec.first_key == 0 => Vec::new(),
-        KeyLayout::Fixed if accesses.len() == 1 => {
+        KeyLayout::Fixed if first == 0 => Vec::new(),
+        KeyLayout::Fixed if of_first == others => {
             vec![(KeySpec::Range { first, last: if last < 0 { last } else { last - first }, step }, others)]
         }
         KeyLayout::Fixed => vec![one, (KeySpec::Range { first: first + 1, last: last.min(0), step }, others)],
+        KeyLayout::Script => vec![(KeySpec::Counted { count: 2, step: 1 }, others)],
         KeyLayout::Counted => vec![(KeySpec::Counted { count: spec.first_key - 1, step: spec.step }, others)],
         KeyLayout::StoreCounted => vec![one, (KeySpec::Counted { count: 2, step }, others)],
-        KeyLayout::Streams => {
-            let from = if spec.name == "xread" { 1 } else { 4 };
-            vec![(KeySpec::Behind { word: "STREAMS", from, is_half: true }, others)]
+        KeyLayout::Streams(from) => {
+            vec![(KeySpec::Behind { word: "STREAMS", from: from.into(), is_half: true }, others)]
         }
-        KeyLayout::Sort => [one].into_iter().chain(accesses.iter().map(|access| (KeySpec::Unknown, *access))).collect(),
+        // The keys of its patterns, and the one behind STORE.
+        KeyLayout::Sort if of_first == others => vec![one, (KeySpec::Unknown, of_first)],
+        KeyLayout::Sort => vec![one, (KeySpec::Unknown, of_first), (KeySpec::Unknown, others)],
         KeyLayout::Radius(from) => {
             let behind = |word| (KeySpec::Behind { word, from: from.into(), is_half: false }, others);
             vec![one, behind("STORE"), behind("STOREDIST")]
@@ -273,72 +270,35 @@ fn key_specs(spec: &Spec) -> Vec<(KeySpec, &'static str)> {
     }
 }
 
-/// How a command accesses its keys, in Redis's words: one text for all keys, or for the first and the others.
-///
-/// `RO`, `RW`, `OW` (overwritten unread) and `RM` (removed unread) describe the whole entry. The words after them
-/// describe what the client sees of the value, or what happens to it.
-pub(super) fn accesses(spec: &Spec) -> &'static [&'static str] {
-    match spec.name {
-        "rename" => &["RW access delete", "OW update"],
-        "renamenx" => &["RW access delete", "OW insert"],
-        "copy" => &["RO access", "OW update"],
-        "bitop" => &["OW update", "RO access"],
-        "del" | "unlink" => &["RM delete"],
-        "getdel" => &["RW access delete"],
-        "setnx" | "msetnx" => &["OW insert"],
-        "setex" | "psetex" | "mset" | "msetex" | "restore" => &["OW update"],
-        "delex" | "delifeq" => &["RW access delete"],
-        "append" => &["RW insert"],
-        "setrange" | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => &["RW update"],
-        "set" => &["RW access update variable_flags"],
-        "exists" | "touch" | "type" | "strlen" | "watch" => &["RO"],
-        "lmove" | "rpoplpush" | "smove" | "blmove" | "brpoplpush" => &["RW access delete", "RW insert"],
-        "blmpop" | "blpop" | "brpop" | "bzmpop" | "bzpopmax" | "bzpopmin" => &["RW access delete"],
-        "lmpop" | "lpop" | "rpop" | "spop" | "zmpop" | "zpopmax" | "zpopmin" | "hgetdel" => &["RW access delete"],
-        "geoadd" | "hmset" | "hset" | "lset" | "xack" | "xadd" | "xclaim" | "xgroup|setid" | "xsetid" | "zadd"
-        | "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => &["RW update"],
-        "xinfo|consumers" | "xinfo|groups" | "xinfo|stream" | "xreadgroup" => &["RO access"],
-        "georadius" | "georadiusbymember" | "sort" => &["RO access", "OW update"],
-        "geosearchstore" | "sdiffstore" | "sinterstore" | "sunionstore" | "zdiffstore" | "zinterstore"
-        | "zrangestore" | "zunionstore" => &["OW update", "RO access"],
-        "hdel" | "lrem" | "ltrim" | "srem" | "xautoclaim" | "xdel" | "xtrim" | "zrem" | "zremrangebylex"
-        | "zremrangebyrank" | "zremrangebyscore" => &["RW delete"],
-        "xgroup|delconsumer" | "xgroup|destroy" => &["RW delete"],
-        "hexists" | "hlen" | "hstrlen" | "llen" | "scard" | "sismember" | "xlen" | "zcard" => &["RO"],
-        "hsetnx" | "hsetex" | "linsert" | "lpush" | "lpushx" | "pfadd" | "rpush" | "rpushx" | "sadd" => &["RW insert"],
-        "xgroup|create" | "xgroup|createconsumer" => &["RW insert"],
-        "eval" | "evalsha" | "fcall" => &["RW access update"],
-        "pfmerge" => &["RW access insert", "RO access"],
-        name if name.contains('|') => &["RO"],
-        _ if spec.flags.contains(Flags::WRITE) => &["RW access update"],
-        _ => &["RO access"],
-    }
+/// The keys of a command line: the place of each, and what the command does to it.
+pub(super) fn accessed_keys(spec: &Spec, line: &[&[u8]]) -> impl Iterator<Item = (usize, KeyFlags)> + Clone {
+    let [first, others] = spec.access;
+    let first = if first.contains(KeyFlags::VARIABLE) { variable_flags(spec, line) } else { first };
+    let places = spec.keys(line).take(if spec.name == "move" { 1 } else { usize::MAX });
+    places.zip(std::iter::once(first).chain(std::iter::repeat(others)))
 }
 
-/// As [`accesses`], for a command line: `SET` reads with `GET` only, and `BITFIELD` may only read. A condition on the
-/// value reads it: its result tells whether a guess was right.
-pub(super) fn accesses_of<A: AsRef<[u8]>>(spec: &Spec, line: &[A]) -> &'static [&'static str] {
-    let is = |at: usize, word: &str| line.get(at).is_some_and(|arg| arg.as_ref().eq_ignore_ascii_case(word.as_bytes()));
+/// What a command with [`KeyFlags::VARIABLE`] does to its one key.
+fn variable_flags(spec: &Spec, line: &[&[u8]]) -> KeyFlags {
+    const CHANGES: KeyFlags = KeyFlags::of("RW access update");
+    let is = |at: usize, word: &str| line[at].eq_ignore_ascii_case(word.as_bytes());
     match spec.name {
-        "set"
-            if (3..line.len()).any(|at| ["get", "ifeq", "ifne", "ifdeq", "ifdne"].iter().any(|word| is(at, word))) =>
-        {
-            &["RW access update"]
-        }
-        "set" => &["OW update"],
-        "delex" if line.len() == 2 => &["RM delete"],
+        "set" if (3..line.len()).any(|at| is(at, "get")) => CHANGES,
+        "set" => const { KeyFlags::of("OW update") },
+        "delex" if line.len() == 2 => const { KeyFlags::of("RM delete") },
+        "delex" => const { KeyFlags::of("RW access delete") },
         "bitfield" => {
             let mut at = 2;
             loop {
                 at += match line.len().saturating_sub(at) {
-                    0 => return &["RO access"],
+                    0 => return const { KeyFlags::of("RO access") },
                     3.. if is(at, "get") => 3,
                     2.. if is(at, "overflow") => 2,
-                    _ => return &["RW access update"],
+                    _ => return CHANGES,
                 };
             }
         }
-        _ => accesses(spec),
+        _ => spec.access[0],
     }
 }
 
@@ -359,16 +319,15 @@ fn keys(line: &[&[u8]], flags: bool, out: &mut dyn Reply) {
     if spec.keys(line).next().is_none() && !is_script {
         return out.error("ERR Invalid arguments specified for command");
     }
-    let accesses = accesses_of(spec, line);
-    let keys = spec.keys(line).take(if spec.name == "move" { 1 } else { usize::MAX });
+    let keys = accessed_keys(spec, line);
     out.array(keys.clone().count());
-    for (nth, at) in keys.enumerate() {
+    for (at, access) in keys {
         if flags {
             out.array(2);
         }
         out.bulk(line[at]);
         if flags {
-            words(accesses[nth.min(accesses.len() - 1)].split(' '), out);
+            words(access.names(), out);
         }
     }
 }
@@ -414,6 +373,22 @@ mod tests {
         assert!(mset.contains(r#"~"request_policy:multi_shard", "response_policy:all_succeeded"~"#), "{mset}");
         assert!(run("command info object").contains(r#"["object|encoding", (integer) 3, ~readonly~, (integer) 2"#));
         assert!(run("command info OBJECT|ENCODING").starts_with(r#"[["object|encoding", (integer) 3"#));
+    }
+
+    #[test]
+    fn clients_learn_where_they_may_send_a_command() {
+        for (name, facts) in [
+            ("eval_ro", "~readonly, noscript, stale, skip_monitor, no_mandatory_keys, movablekeys~"),
+            ("eval_ro", "~@slow, @scripting~"),
+            ("fcall", "~noscript, stale, skip_monitor, no_mandatory_keys, movablekeys~"),
+            ("spublish", "(integer) 1, (integer) 1, (integer) 1, ~@pubsub, @fast~, ~~, ~{\"flags\": ~not_key~"),
+            ("wait", r#"~@slow, @blocking, @connection~, ~"request_policy:all_shards", "response_policy:agg_min"~"#),
+            ("keys", r#"~"request_policy:all_shards", "nondeterministic_output_order"~"#),
+            ("spop", r#"~"nondeterministic_output"~"#),
+        ] {
+            let info = run(&format!("command info {name}"));
+            assert!(info.contains(facts), "{info}");
+        }
     }
 
     #[test]

@@ -65,6 +65,7 @@ use crate::database::Database;
 use crate::hot::KeyUse;
 use crate::reply::Reply;
 use crate::store::Store;
+use flags::KeyFlags;
 use movable::{KeyLayout, KeyPlaces};
 
 pub use find::lookup;
@@ -181,6 +182,12 @@ pub struct Spec {
     pub complexity: &'static str,
     subcommands: (u16, u16),
     layout: KeyLayout,
+    /// First, last and step as the row has them. Sharded channels have places here, although they are no keys.
+    places: (i16, i16, i16),
+    /// What it does to its first key, and to the others.
+    access: [KeyFlags; 2],
+    /// In the words of the table.
+    tips: &'static str,
 }
 
 impl Spec {
@@ -225,6 +232,13 @@ impl Spec {
             | "mset" | "memory|usage" | "object|freq" => false,
             _ => true,
         }
+    }
+
+    /// Whether it may wait for a change of its keys. `WAIT` has the flag `blocking` too, but waits for replicas.
+    #[doc(hidden)]
+    #[inline]
+    pub fn awaits_keys(&self) -> bool {
+        self.flags.contains(Flags::BLOCKING) && self.first_key != 0
     }
 
     /// Whether it counts for the hot keys. Commands that inspect how a key is stored do not.

@@ -23,27 +23,12 @@ pub(super) enum KeyLayout {
     Fixed,
     Counted,
     StoreCounted,
-    Streams,
+    /// With the first place at which the word `STREAMS` may stand.
+    Streams(u8),
     Sort,
     Script,
     /// With the place of the first option.
     Radius(u8),
-}
-
-impl KeyLayout {
-    /// The layout of a row with this name, first key and last key.
-    pub(super) const fn of(name: &str, first: i16, last: i16) -> KeyLayout {
-        match name.as_bytes() {
-            b"zunionstore" | b"zinterstore" | b"zdiffstore" => KeyLayout::StoreCounted,
-            b"xread" | b"xreadgroup" => KeyLayout::Streams,
-            b"eval" | b"evalsha" | b"eval_ro" | b"evalsha_ro" | b"fcall" | b"fcall_ro" => KeyLayout::Script,
-            b"sort" | b"sort_ro" => KeyLayout::Sort,
-            b"georadius" => KeyLayout::Radius(6),
-            b"georadiusbymember" => KeyLayout::Radius(5),
-            _ if first != 0 && last == 0 => KeyLayout::Counted,
-            _ => KeyLayout::Fixed,
-        }
-    }
 }
 
 /// Indices of keys among the arguments: one anywhere, and the others at equal distances.
@@ -104,7 +89,7 @@ pub(super) fn find<A: AsRef<[u8]>>(spec: &Spec, args: &[A]) -> Result<KeyPlaces,
         }
         KeyLayout::StoreCounted => return counted(spec.name, args, 3, 1).map(KeyPlaces::first_and),
         KeyLayout::Script => return Ok(KeyPlaces::every(1, super::script_keys(args).map_err(CommandFailure::Text)?)),
-        KeyLayout::Streams => return streams(spec.name, args).map(|keys| KeyPlaces::every(1, keys)),
+        KeyLayout::Streams(_) => return streams(spec.name, args).map(|keys| KeyPlaces::every(1, keys)),
         KeyLayout::Sort if spec.name == "sort" => sort_options(args).filter(|(word, _)| *word == "store").last(),
         KeyLayout::Radius(from) => options(args, from.into(), &[("store", 1), ("storedist", 1)]).last(),
         KeyLayout::Sort | KeyLayout::Fixed => None,
@@ -178,7 +163,6 @@ fn options<A: AsRef<[u8]>>(
 #[cfg(test)]
 mod tests {
     use super::super::{CommandRefusal, lookup};
-    use super::*;
 
     #[test]
     fn keys_are_found_whatever_they_and_the_values_of_options_are_called() {
@@ -198,11 +182,10 @@ mod tests {
             ("georadius a 0 0 1 km store", "a"),
         ] {
             let words: Vec<&str> = line.split(' ').collect();
-            let (name, layout) = (words[0], KeyLayout::of(words[0], 2, 0));
-            let spec = Spec { name, layout, step: 1, ..*lookup(b"msetex").unwrap() };
+            let spec = lookup(words[0].as_bytes()).unwrap();
             let args: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             let keys: Vec<&str> = spec.keys(&args).map(|at| words[at]).collect();
-            let said = CommandRefusal::keyless(&spec, &args).map_or(keys.join(" "), |refusal| refusal.to_string());
+            let said = CommandRefusal::keyless(spec, &args).map_or(keys.join(" "), |refusal| refusal.to_string());
             assert_eq!((&*said, spec.keys(&args).size_hint().0), (expected, keys.len()), "{line}");
             assert!((0..5).all(|nth| spec.keys(&args).nth(nth).map(|at| &words[at]) == keys.get(nth)), "{line}");
         }

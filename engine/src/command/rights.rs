@@ -13,11 +13,9 @@
 //!
 //! Not here: names and passwords of users, and where rights are checked.
 
-use std::sync::LazyLock;
-
-use super::introspect::{accesses, accesses_of, find};
+use super::introspect::{accessed_keys, find};
 use super::number::parse_i64;
-use super::{Categories, CommandId, Flags, Spec, absent, count, glob, table};
+use super::{Categories, CommandId, Flags, KeyFlags, Spec, absent, count, glob, table};
 use crate::database::Database;
 use crate::hot::HotKey;
 
@@ -174,38 +172,23 @@ struct RightsSelector {
     databases: Option<Vec<u32>>,
 }
 
-/// How a command accesses its keys.
-#[derive(Clone, Copy, Debug)]
-struct KeyNeeds {
-    first: KeyAccess,
-    others: KeyAccess,
-    /// The arguments decide.
-    varies: bool,
-    /// Only the first one is a key; MOVE names a database after it.
-    one: bool,
+/// The access that a user must have to a key with these flags. A command that learns only whether a key exists needs
+/// none, but some pattern must match.
+fn needed(spec: &Spec, flags: KeyFlags) -> KeyAccess {
+    // Unlike in Valkey, HGETEX and PFDEBUG need the right to write: their flags name no change, but they make one.
+    let writes = flags.intersects(const { KeyFlags::of("insert update delete") })
+        || flags.contains(const { KeyFlags::of("RW") }) && spec.flags.contains(Flags::WRITE);
+    let reads = flags.contains(const { KeyFlags::of("access") });
+    (if reads { READS } else { 0 }) | if writes { WRITES } else { 0 }
 }
 
-static NEEDS: LazyLock<Box<[KeyNeeds]>> = LazyLock::new(|| {
-    let needs = |spec: &Spec| {
-        let each = accesses(spec);
-        KeyNeeds {
-            first: needed(each[0]),
-            others: needed(each[each.len() - 1]),
-            varies: matches!(spec.name, "set" | "delex" | "bitfield"),
-            one: spec.name == "move",
-        }
-    };
-    table::SPECS.iter().map(needs).collect()
-});
-
-/// The access that a user must have, from Redis's words for what a command does. A command that learns only whether
-/// a key exists needs none, but some pattern must match.
-fn needed(words: &str) -> KeyAccess {
-    words.split(' ').fold(0, |access, word| match word {
-        "access" => access | READS,
-        "insert" | "update" | "delete" => access | WRITES,
-        _ => access,
-    })
+/// Whether a write has a condition on the value. Its result tells whether a guess was right, so it reads the value.
+fn compares_value(spec: &Spec, args: &[&[u8]]) -> bool {
+    const CONDITIONS: [&[u8]; 4] = [b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
+    match spec.name {
+        "set" => args.iter().skip(3).any(|arg| CONDITIONS.iter().any(|word| arg.eq_ignore_ascii_case(word))),
+        name => name == "delifeq",
+    }
 }
 
 impl RightsSelector {
@@ -427,13 +410,9 @@ impl RightsSelector {
             let admits_all = |it: &KeyPattern| it.begin.is_some() && it.admits(prefix, first_word(prefix), WRITES);
             return if self.keys.iter().any(admits_all) { Ok(()) } else { Err(RightsDenial::Key(1)) };
         }
-        let mut needs = NEEDS[usize::from(spec.id.0)];
-        if needs.varies {
-            needs.first = needed(accesses_of(spec, args)[0]);
-        }
-        let most = if needs.one { 1 } else { usize::MAX };
-        for (nth, at) in spec.keys(args).take(most).enumerate() {
-            if !self.admits(args[at], if nth == 0 { needs.first } else { needs.others }) {
+        let also = if compares_value(spec, args) { READS } else { 0 };
+        for (at, flags) in accessed_keys(spec, args) {
+            if !self.admits(args[at], needed(spec, flags) | also) {
                 return Err(RightsDenial::Key(at));
             }
         }
@@ -754,6 +733,12 @@ mod tests {
             ("+@all %R~r* %W~w*", "BITFIELD r GET u4 0 SET u4 0 1", key(1)),
             ("+@all %R~r* %W~w*", "EXISTS r w", Ok(())),
             ("+@all %R~r* %W~w*", "EXISTS r other", key(2)),
+            ("+@all %R~r* %W~w*", "HGETEX r PERSIST FIELDS 1 f", key(1)),
+            ("+@all %R~r* %W~w*", "PFDEBUG TODENSE r", key(2)),
+            ("+@all %R~r* %W~w*", "PFCOUNT r", Ok(())),
+            ("+@read ~*", "EVAL_RO text 0", COMMAND),
+            ("+@all &c", "SPUBLISH c text", Ok(())),
+            ("+@all -@blocking", "WAIT 1 0", COMMAND),
             ("+@all ~k", "MOVE k 1", Ok(())),
             ("+@all ~k", "SCAN 0", Ok(())),
             ("+@all ~k", "MSETEX 2 k 1 j 1", key(4)),

@@ -49,8 +49,8 @@ impl Session {
         self.is_paused
     }
 
-    /// Handles a command with the flag `blocking`. In a cluster, a read of streams in several shards goes the same way
-    /// even without `BLOCK`.
+    /// Handles a command that [awaits keys](Spec::awaits_keys). In a cluster, a read of streams in several shards
+    /// goes the same way even without `BLOCK`.
     #[inline(never)]
     pub(super) fn block(
         &mut self,

@@ -25,9 +25,9 @@ pub(super) fn runs_inside_multi(spec: &Spec) -> bool {
 }
 
 impl Session {
-    /// Whether a command would turn replies off or on in the middle of the array that EXEC has announced.
-    pub(super) fn would_tear_exec(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        spec.name == "client|reply" && (self.reply_mode != ReplyMode::On || !args[2].eq_ignore_ascii_case(b"on"))
+    /// Whether it is a `CLIENT REPLY` that changes nothing. Any other would tear the array that EXEC has announced.
+    pub(super) fn keeps_replies_on(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        spec.name == "client|reply" && self.reply_mode == ReplyMode::On && args[2].eq_ignore_ascii_case(b"on")
     }
 
     pub(super) fn ok(&mut self, loudness: Loudness, out: &mut Vec<u8>) {

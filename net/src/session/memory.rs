@@ -36,8 +36,8 @@ const MOST_GROWTH: usize = 4 << 20;
 /// Spans that are kept between two commands.
 const KEPT_SPANS: usize = 256;
 /// The replies of `COMMAND`: for all commands, and for one that is named.
-const ALL_DESCRIPTIONS: usize = 64 << 10;
-const ONE_DESCRIPTION: usize = 2 << 10;
+const ALL_DESCRIPTIONS: usize = 96 << 10;
+const ONE_DESCRIPTION: usize = 3 << 10;
 /// The replies with the names of all commands, a help text, and the name of a client. Each alone needs no grant, but a
 /// transaction adds them up.
 const SHORT_TEXT: usize = FREE_BYTES;

@@ -967,13 +967,13 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         if self.multi.is_some() && !commands::runs_inside_multi(spec) {
-            if spec.flags.contains(Flags::NO_MULTI) || self.would_tear_exec(spec, args) {
+            if spec.flags.contains(Flags::NO_MULTI) && !self.keeps_replies_on(spec, args) {
                 self.refuse("ERR Command not allowed inside a transaction", loudness, back, out);
                 return CommandOutcome::Done;
             }
             return self.queue(spec, args, loudness, back, out);
         }
-        if spec.flags.contains(Flags::BLOCKING) {
+        if spec.awaits_keys() {
             return self.block(spec, args, loudness, back, out);
         }
         self.route(spec, args, loudness, back, out)
