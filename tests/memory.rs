@@ -3,7 +3,7 @@
 
 mod support;
 
-use support::resp::{Client, Reply, encode};
+use support::resp::{Client, Reply, ask, encode, text};
 use support::{Cluster, Node};
 
 const MIB: u64 = 1 << 20;
@@ -269,4 +269,59 @@ fn a_pattern_beyond_the_limits_is_refused_by_every_command_that_takes_one() {
     }
     assert!(client.call(&["ACL", "SETUSER", "somebody", &format!("~{pattern}")]).is_error());
     assert_eq!(client.call(&["KEYS", "*?*"]).elements(), [Reply::bulk("k")]);
+}
+
+#[test]
+fn memory_stats_has_each_database_and_agrees_with_info() {
+    let node = Node::with_cores(2);
+    let client = &mut node.connect();
+    send(client, (0..3000).map(|key| encode(&["SET", &key.to_string(), "value"])));
+    client.call(&["SELECT", "9"]);
+    send(client, (0..1000).map(|key| encode(&["SET", &key.to_string(), "value"])));
+    let (stats, info) = (ask(client, "MEMORY STATS"), text(&ask(client, "INFO memory")));
+    let field = |name: &str| stats.elements().chunks(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1]);
+    let [total, tables, dataset] =
+        ["total.allocated", "overhead.total", "dataset.bytes"].map(|name| field(name).expect(name).integer());
+    assert!(tables >= 4000 * 4 && dataset >= 4000 * 5 && tables + dataset == total, "{stats:?}");
+    for (name, bytes) in [("", total), ("_overhead", tables), ("_dataset", dataset)] {
+        assert!(info.contains(&format!("used_memory{name}:{bytes}\r\n")), "{stats:?} and {info}");
+    }
+    assert!(text(&ask(client, "MEMORY MALLOC-STATS")).contains(&format!("tables: {total} bytes")));
+    let shares = ["db.0", "db.1", "db.9"].map(|name| field(name).map(|it| it.elements()[1].integer()));
+    assert_eq!(shares, [Some(tables * 3 / 4), None, Some(tables / 4)]);
+}
+
+#[test]
+fn values_change_their_encoding_at_the_sizes_that_config_names() {
+    let node = Node::with_cores(1);
+    let client = &mut node.connect();
+    let size = |client: &mut Client, name: &str| -> usize {
+        text(&client.call(&["CONFIG", "GET", name]).elements()[1]).parse().expect("a number")
+    };
+    for (name, add, small, large) in [
+        ("hash-max-listpack-entries", "HSET k f# v", "listpack", "hashtable"),
+        ("hash-max-ziplist-entries", "HSET k f# v", "listpack", "hashtable"),
+        ("list-max-listpack-size", "RPUSH k #", "listpack", "quicklist"),
+        ("set-max-intset-entries", "SADD k #", "intset", "hashtable"),
+        ("set-max-listpack-entries", "SADD k m#", "listpack", "hashtable"),
+        ("zset-max-listpack-entries", "ZADD k 1 m#", "listpack", "skiplist"),
+    ] {
+        let most = size(client, name);
+        for (elements, encoding) in [(0..most, small), (most..most + 1, large)] {
+            elements.for_each(|number| _ = ask(client, &add.replace('#', &number.to_string())));
+            assert_eq!(text(&ask(client, "OBJECT ENCODING k")), encoding, "{name}");
+        }
+        ask(client, "DEL k");
+        assert_eq!(ask(client, &format!("CONFIG SET {name} {most}")), Reply::ok());
+        let refusal = ask(client, &format!("CONFIG SET {name} 5"));
+        assert!(matches!(&refusal, Reply::Error(why) if why.contains(&format!("it is always {most}"))), "{refusal:?}");
+    }
+    for (kind, add) in [("hash", "HSET k f"), ("set", "SADD k"), ("zset", "ZADD k 1")] {
+        let most = size(client, &format!("{kind}-max-listpack-value"));
+        for (bytes, is_packed) in [(most - 32, true), (most + 1, false)] {
+            ask(client, &format!("{add} {}", "x".repeat(bytes)));
+            assert_eq!(text(&ask(client, "OBJECT ENCODING k")) == "listpack", is_packed, "{kind} of {bytes} bytes");
+            ask(client, "DEL k");
+        }
+    }
 }

@@ -92,8 +92,8 @@ fn changes(settings: &Settings, args: &[&[u8]]) -> Result<Vec<SettingChange>, Re
                 return Err(failed(name, "duplicate parameter"));
             }
             Parameter::Changeable(place) => changes.push((place, value.to_owned())),
-            Parameter::Fixed(_) if parameter.get(settings).eq_ignore_ascii_case(value) => {}
-            Parameter::Fixed(_) => return Err(immutable(name)),
+            _ if parameter.get(settings).eq_ignore_ascii_case(value) => {}
+            _ => return Err(immutable(name)),
         }
     }
     settings.check(&changes).map_err(|(name, why)| failed(name, &why))?;

@@ -316,9 +316,11 @@ fn memory(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, total: &CoreMetric
     to.bytes("used_memory_rss_peak", host.process.rss_peak_bytes);
     to.bytes("used_memory_peak", peak);
     to.line("used_memory_peak_perc", format_args!("{:.2}%", used as f64 * 100.0 / peak.max(1) as f64));
-    to.none(&["used_memory_overhead", "used_memory_startup"]);
-    to.line("used_memory_dataset", used);
-    to.line("used_memory_dataset_perc", "100.00%");
+    let dataset = used.saturating_sub(total.table_bytes);
+    to.line("used_memory_overhead", total.table_bytes);
+    to.none(&["used_memory_startup"]);
+    to.line("used_memory_dataset", dataset);
+    to.line("used_memory_dataset_perc", format_args!("{:.2}%", dataset as f64 * 100.0 / used.max(1) as f64));
     to.bytes("total_system_memory", host.machine.memory);
     let ((scripts, bytes), (libraries, functions)) = (host.scripts.size(), host.scripts.functions.load().counts());
     to.bytes("used_memory_lua", 0);

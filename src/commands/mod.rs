@@ -207,6 +207,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "latency|reset" => slow::reset_latency(core, args, out).await,
         "memory|stats" => memory::stats(core, out).await,
         "memory|doctor" => memory::doctor(core, out).await,
+        "memory|malloc-stats" => memory::allocator_stats(core, out).await,
         "memory|purge" => memory::purge(core, out).await,
         "scan" if scans::commands::asks_shards(core, caller) => scans::commands::scan(core, caller, args, out).await,
         "randomkey" if scans::covers_cluster(core) => scans::commands::random(core, caller, out).await,

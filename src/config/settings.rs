@@ -315,6 +315,28 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     word("unixsocketperm", "unixsocketperm", "", |s| format!("{:o}", s.config.unixsocketperm)),
 ];
 
+/// Redis's sizes at which a value changes its encoding, with the sizes at which it does here. They are part of the
+/// engine. A small collection has a limit for all its bytes, which is thus also the limit for one element.
+const ENCODING_SIZES: &[(&str, u32)] = &[
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 8000),
+    ("hash-max-ziplist-entries", 512),
+    ("hash-max-ziplist-value", 8000),
+    ("hll-sparse-max-bytes", 3000),
+    ("list-compress-depth", 0),
+    ("list-max-listpack-size", 128),
+    ("list-max-ziplist-size", 128),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 8000),
+    ("stream-node-max-bytes", 0),
+    ("stream-node-max-entries", 100),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 8000),
+    ("zset-max-ziplist-entries", 128),
+    ("zset-max-ziplist-value", 8000),
+];
+
 fn yes(is_so: bool) -> String {
     if is_so { "yes" } else { "no" }.to_owned()
 }
@@ -325,12 +347,15 @@ pub(crate) enum Parameter {
     /// A setting that can change, by its index in [`SETTINGS`].
     Changeable(usize),
     Fixed(&'static RedisWord),
+    /// One of [`ENCODING_SIZES`].
+    EncodingSize(&'static str, u32),
 }
 
 impl Parameter {
     pub(crate) fn all() -> impl Iterator<Item = Parameter> {
         let changeable = (0..SETTINGS.len()).filter(|place| matches!(SETTINGS[*place].at, SettingPlace::Running(..)));
-        changeable.map(Parameter::Changeable).chain(REDIS_WORDS.iter().map(Parameter::Fixed))
+        let sizes = ENCODING_SIZES.iter().map(|&(name, size)| Parameter::EncodingSize(name, size));
+        changeable.map(Parameter::Changeable).chain(REDIS_WORDS.iter().map(Parameter::Fixed)).chain(sizes)
     }
 
     /// Finds a parameter by name, ignoring case.
@@ -342,6 +367,7 @@ impl Parameter {
         match self {
             Parameter::Changeable(place) => running(place).0,
             Parameter::Fixed(word) => word.name,
+            Parameter::EncodingSize(name, _) => name,
         }
     }
 
@@ -355,6 +381,7 @@ impl Parameter {
         match self {
             Parameter::Changeable(place) => running(place).1(&mut settings.config.clone()).write_for_redis(),
             Parameter::Fixed(word) => (word.get)(settings),
+            Parameter::EncodingSize(_, size) => size.to_string(),
         }
     }
 }
@@ -371,6 +398,9 @@ fn running(place: usize) -> (&'static str, fn(&mut Config) -> SettingValue<'_>) 
 pub(crate) fn advice(name: &str) -> String {
     if REDIS_WORDS.iter().any(|word| word.setting.is_empty() && word.name.eq_ignore_ascii_case(name)) {
         return "this value is fixed".to_owned();
+    }
+    if let Some(Parameter::EncodingSize(_, size)) = Parameter::find(name.as_bytes()) {
+        return format!("it is always {size}, because encodings cannot be tuned: leave it out");
     }
     match meant(name).map(|(setting, _)| (setting, &setting.at)) {
         Some((_, SettingPlace::Running(redis, _))) => format!("did you mean '{redis}'?"),

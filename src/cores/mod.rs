@@ -157,6 +157,7 @@ impl Core {
         metrics.hot_keys = state.hot_keys();
         metrics.max_memory = state.store.max_memory();
         metrics.memory_overhead_bytes = state.store.taken_bytes();
+        metrics.table_bytes = state.store.table_bytes() as u64;
         metrics.inbox_depth = self.inbox.len() as u64;
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();

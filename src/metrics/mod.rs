@@ -171,6 +171,8 @@ pub struct CoreMetrics {
     pub client_memory_bytes: u64,
     /// This core's part of the bytes besides data that count against `maxmemory`.
     pub memory_overhead_bytes: u64,
+    /// The part of the store's bytes that its tables take.
+    pub(crate) table_bytes: u64,
     /// Limit in bytes for this core's data; 0 means no limit.
     pub max_memory: u64,
     /// The store's metrics; filled in when a copy is made.
@@ -228,6 +230,7 @@ impl CoreMetrics {
             output_bytes: 0,
             client_memory_bytes: 0,
             memory_overhead_bytes: 0,
+            table_bytes: 0,
             max_memory: 0,
             store: StoreStats::default(),
             hot_keys: Vec::new(),
@@ -471,6 +474,7 @@ impl CoreMetrics {
         self.longest_turn = self.longest_turn.max(other.longest_turn);
         self.disk.log.longest_append = self.disk.log.longest_append.max(other.disk.log.longest_append);
         self.batch_sizes.add(&other.batch_sizes);
+        self.table_bytes += other.table_bytes;
         for number in &NUMBERS {
             (number.add)(self, (number.get)(other));
         }

@@ -171,6 +171,10 @@ impl Backend for BackendDispatch {
         either!(self, backend => backend.memory_bytes())
     }
 
+    fn table_bytes(&self) -> usize {
+        either!(self, backend => backend.table_bytes())
+    }
+
     fn held_bytes(&self) -> usize {
         either!(self, backend => backend.held_bytes())
     }

@@ -549,6 +549,10 @@ impl Backend for InMemory {
         self.arena.memory_bytes() + self.tables_bytes + self.buckets.idle_bytes() + self.large.bytes
     }
 
+    fn table_bytes(&self) -> usize {
+        self.tables_bytes + self.buckets.idle_bytes()
+    }
+
     fn held_bytes(&self) -> usize {
         self.arena.held_bytes() + self.tables_bytes.max(self.buckets.held_bytes()) + self.large.bytes
     }

@@ -233,6 +233,12 @@ pub trait Backend {
         self.memory_bytes()
     }
 
+    /// The part of [`Backend::memory_bytes`] that serves to find entries; 0 if it is not known.
+    #[doc(hidden)]
+    fn table_bytes(&self) -> usize {
+        0
+    }
+
     /// Drops all entries of a shard: from now on none is found. Where there may be many, [`Backend::reclaim`]
     /// should free their memory later, because the core does nothing else during this call.
     ///

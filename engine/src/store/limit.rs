@@ -67,6 +67,12 @@ impl Store {
         self.backend.memory_bytes() + self.eviction.memory_bytes()
     }
 
+    /// The part of [`Store::memory_bytes`] that the tables take.
+    #[doc(hidden)]
+    pub fn table_bytes(&self) -> usize {
+        self.backend.table_bytes()
+    }
+
     /// Bytes that the system has given for the data.
     pub fn held_bytes(&self) -> usize {
         self.backend.held_bytes()
