@@ -184,6 +184,20 @@ fn commands_of_a_transaction_are_in_the_slow_log() {
     assert_eq!((has("within"), has("set"), has("incr"), has("exec")), (2, 1, 1, 0), "{found:?}");
 }
 
+#[test]
+fn a_threshold_of_0_puts_plain_gets_and_sets_into_the_slow_log() {
+    let db = node();
+    let mut c = Client::of(&db);
+    c.ask("CONFIG SET slowlog-log-slower-than 0");
+    for key in 0..8 {
+        c.ask(&format!("SET key:{key} v"));
+        c.ask(&format!("GET key:{key}"));
+    }
+    let found = c.ask("SLOWLOG GET -1");
+    let has = |word: &str| found.iter().filter(|line| line.eq_ignore_ascii_case(word)).count();
+    assert_eq!((has("get"), has("set")), (8, 8 + 1), "{found:?}");
+}
+
 /// The first calls are all timed; later samples stand for the others. The sums agree and only rise.
 #[test]
 fn times_are_those_of_all_calls() {

@@ -472,6 +472,12 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         self.state.messages.is_monitored()
     }
 
+    #[inline]
+    fn logs_all(&self) -> bool {
+        // On replicated data every request is timed.
+        self.state.solo && self.state.settings.config.slowlog_threshold.is_some_and(|least| least.is_zero())
+    }
+
     fn show_to_monitors(&mut self, client: &Client, args: &[&[u8]]) {
         self.state.messages.show_to_monitors(crate::clock::unix_us(), client.database, &self.client.addr, args);
     }

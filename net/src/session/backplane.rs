@@ -238,6 +238,11 @@ pub trait Backplane {
     }
     /// Shows a command to those clients.
     fn show_to_monitors(&mut self, _client: &Client, _args: &[&[u8]]) {}
+    /// Whether the slow log wants every command, also the GETs and SETs that are not timed when they are read ahead.
+    #[inline]
+    fn logs_all(&self) -> bool {
+        false
+    }
     /// Notes that the order of a Sentinel was refused.
     fn refused_sentinel(&mut self, _why: &'static str) {}
     /// The user with that name, if the password is right and the user may log in.

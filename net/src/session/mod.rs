@@ -537,7 +537,7 @@ impl Session {
         (self.stalled, self.is_paused, self.awaited) = (false, false, 0);
         // Commands of other clients are checked one by one while the node follows a primary, or is paused.
         let is_open = (back.access() == ClientAccess::Full && back.paused().is_none() || self.client.is_primary)
-            & !back.is_monitored();
+            & !(back.is_monitored() | back.logs_all());
         loop {
             if self.closing {
                 break;
