@@ -1,25 +1,28 @@
 //! `ACL`: shows and changes the users of the node, and its file of users.
 //!
 //! ```text
-//!   ACL SETUSER ──▶ core 0: the next users, or an error ──▶ every core takes them, and ends sessions of deleted ones
+//!   ACL SETUSER ──▶ core 0: the next users, or an error ──▶ every core takes them, and checks its clients
 //! ```
 //!
 //! Core 0 makes all changes, one after the other, so that none is lost. Each node has its own users, as in Redis
 //! Cluster: a login needs no other node.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_engine::command::{self, Categories, CommandRefusal, Spec};
 use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
-use crate::commands::{Answered, Refused, integer, word};
+use crate::commands::{Answered, LONGEST_WAIT, Refused, integer, word};
 use crate::config::Config;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::data::CoreState;
+use crate::executor;
 use crate::users::{NodeUsers, User, file, refusals};
 
 /// Entries shown by a plain `ACL LOG`.
@@ -113,6 +116,7 @@ async fn change<T: Send + 'static>(
     });
     let (users, value) = made.await.ok_or("ERR the node is stopping")??;
     each_core(core, move |core| adopt(core, &users)).await;
+    outwait_attempts(core).await;
     Ok(value)
 }
 
@@ -131,20 +135,30 @@ fn check_openness(config: &Config, before: &NodeUsers, after: &NodeUsers) -> Res
     Ok(())
 }
 
-/// Takes the users, unless this core has newer ones, and ends the connections that they no longer allow.
+/// Takes the users, unless this core has newer ones, and ends the connections and waits that they do not allow.
 fn adopt(core: &CoreRc, users: &Arc<NodeUsers>) {
-    let users = {
-        let state = &mut *core.state.borrow_mut();
-        if state.users.version < users.version {
-            state.users = users.clone();
-        }
-        state.users.clone()
-    };
+    let state = &mut *core.state.borrow_mut();
+    if state.users.version < users.version {
+        state.users = users.clone();
+    }
     if let Some(connections) = &mut *core.connections.borrow_mut() {
-        connections.kill(|client| client.user.as_deref().is_some_and(|user| users.present(Some(user)).is_none()));
-        connections.close_forbidden(&users, &core.state.borrow().messages);
+        connections.follow_users(state);
     }
     core.kick();
+}
+
+/// Waits until the blocking commands that were called off have ended. One may have an attempt under way, which must
+/// not find an element that is written after the reply to the change.
+async fn outwait_attempts(core: &CoreRc) {
+    let tickets = |core: &CoreRc| -> Vec<u64> {
+        let callers = &core.state.borrow().blocked.callers;
+        callers.calls().filter(|call| call.is_called_off()).map(|call| call.ticket).collect()
+    };
+    let (mut left, began) = (BTreeSet::from_iter(each_core(core, tickets).await.concat()), Instant::now());
+    while !left.is_empty() && began.elapsed() < LONGEST_WAIT && !core.stopping() {
+        executor::sleep(Duration::from_millis(1)).await;
+        left = each_core(core, tickets).await.into_iter().flatten().filter(|ticket| left.contains(ticket)).collect();
+    }
 }
 
 /// Gives `default` the password that `CONFIG SET requirepass` has set.

@@ -100,7 +100,7 @@ async fn next_batch(db: GridKv, core: usize, cursor: ChangeCursor, last: Option<
         if last == Some(false) {
             executor::sleep(AFTER_ERROR).await;
         }
-        changes::read(handle.core(), FeedRead { cursor, bytes: BATCH_BYTES, patience }, None).await
+        changes::read(handle.core(), FeedRead { cursor, bytes: BATCH_BYTES, patience }, None, || Ok(())).await
     });
     read.await?.map_err(|why| Error::from_reply(why.as_bytes()))
 }

@@ -64,8 +64,8 @@ pub(crate) fn start(core: &CoreRc) {
                     let sweeping = active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
                     let tidying = !freeing && state.store.tidy(SLICE_ENTRIES);
                     let evicting = state.free_room();
-                    if state.store.has_changes() || state.store.has_events() {
-                        // The replicated log makes records of them in a turn.
+                    if state.store.has_changes() || state.store.has_events() || state.blocked.has_work(&state.store) {
+                        // A turn makes records of them for the replicated log, and serves those who wait for the keys.
                         core.kick();
                     }
                     if !freeing && !sweeping && !tidying && !evicting {

@@ -85,6 +85,7 @@ fn reason_of(kind: RefusalKind) -> &'static str {
         RefusalKind::Command => "command",
         RefusalKind::Key => "key",
         RefusalKind::Channel => "channel",
+        RefusalKind::Database => "database",
         RefusalKind::Login => "auth",
     }
 }

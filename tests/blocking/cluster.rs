@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use crate::rights::lost_rights_end_each_wait;
 use crate::support::resp::Client;
 use crate::support::{Node, cpus, free_peer_address, until};
-use crate::{blocked, each_command_is_woken, items_arrive_once, next, run};
+use crate::{blocked, consumers_learn_that_their_group_is_gone, each_command_is_woken, items_arrive_once, next, run};
 
 /// Nodes that join one by one. Every second one has two cores.
 struct GrowingCluster {
@@ -73,6 +74,13 @@ fn a_wait_follows_the_only_copy_to_another_node() {
     serve_everywhere(second, clients);
     items_arrive_once(&cluster.nodes);
     each_command_is_woken(first, second);
+}
+
+#[test]
+fn a_wait_for_keys_of_other_nodes_ends_with_its_rights_or_its_group() {
+    let cluster = GrowingCluster::of(2, "1");
+    lost_rights_end_each_wait(&cluster.nodes[0], &cluster.nodes[1]);
+    consumers_learn_that_their_group_is_gone(&cluster.nodes[0], &cluster.nodes[1]);
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Blocking commands and pauses on one node; `cluster` has several, and `embedded` the crate.
+//! Blocking commands and pauses on one node; `cluster` has several, `embedded` the crate, and `rights` users.
 
 mod cluster;
 mod embedded;
+mod rights;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -167,15 +168,55 @@ fn a_client_that_is_woken_into_an_error_waits_no_more() {
     let client = &mut blocked(node, "BRPOPLPUSH a {a}to 0");
     run(node, "SET {a}to text; RPUSH a x");
     assert_eq!([next(client), run(node, "DEL {a}to; RPUSH a y"), run(node, "LLEN a")], ["WRONGTYPE", "1; 2", "2"]);
-    for (change, error) in
-        [("XGROUP DESTROY s g", "NOGROUP"), ("DEL s", "NOGROUP"), ("FLUSHALL", "NOGROUP"), ("SET s text", "WRONGTYPE")]
-    {
-        run(node, "XGROUP CREATE s g 0 MKSTREAM");
-        let client = &mut blocked(node, "XREADGROUP GROUP g me BLOCK 0 STREAMS s >");
-        run(node, change);
-        assert_eq!(next(client), error);
-    }
     until_blocked(node, 0);
+}
+
+/// A consumer waits on one node, and its stream or group goes through another. Nobody touches the key afterwards.
+fn consumers_learn_that_their_group_is_gone(waits: &Node, writes: &Node) {
+    for (change, error) in [
+        ("PEXPIRE K 20", "NOGROUP"),
+        ("PEXPIREAT K 1", "NOGROUP"),
+        ("XGROUP DESTROY K g", "NOGROUP"),
+        ("DEL K", "NOGROUP"),
+        ("UNLINK K", "NOGROUP"),
+        ("DELPREFIX K", "NOGROUP"),
+        ("FLUSHALL", "NOGROUP"),
+        ("FLUSHDB ASYNC", "NOGROUP"),
+        ("MOVE K 1; SELECT 1; DEL K", "NOGROUP"),
+        ("RENAME K {K}other", "NOGROUP"),
+        ("XADD {K}other * f v; RENAME {K}other K", "NOGROUP"),
+        ("XADD {K}other * f v; COPY {K}other K REPLACE", "NOGROUP"),
+        ("MULTI; DEL K; XADD K * f v; EXEC", "NOGROUP"),
+        ("SUNIONSTORE K {K}none", "NOGROUP"),
+        ("SET K text", "WRONGTYPE"),
+    ] {
+        for key in &KEYS[..4] {
+            let with_key = |lines: &str| lines.replace(" K", &format!(" {key}")).replace("{K", &format!("{{{key}"));
+            run(writes, &with_key("DEL K {K}other; XGROUP CREATE K g 0 MKSTREAM"));
+            let clients = [(); 2].map(|()| blocked(waits, &format!("XREADGROUP GROUP g me BLOCK 0 STREAMS {key} >")));
+            run(writes, &with_key(change));
+            assert_eq!(clients.map(|mut client| next(&mut client)), [error; 2], "{change} of {key}");
+        }
+    }
+}
+
+#[test]
+fn a_consumer_learns_at_once_that_its_group_is_gone() {
+    for cores in [1, 2] {
+        let node = &Node::with_cores(cores);
+        consumers_learn_that_their_group_is_gone(node, node);
+    }
+}
+
+#[test]
+fn a_consumer_learns_at_once_that_its_stream_is_evicted() {
+    let node = &Node::with_cores(2);
+    let clients = KEYS.map(|key| {
+        run(node, &format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+        blocked(node, &format!("XREADGROUP GROUP g me BLOCK 0 STREAMS {key} >"))
+    });
+    assert_eq!(run(node, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1"), "OK");
+    assert_eq!(clients.map(|mut client| next(&mut client)), ["NOGROUP"; 8]);
 }
 
 #[test]

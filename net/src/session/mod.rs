@@ -73,7 +73,7 @@ pub use databases::{InnerArguments, inner_arguments, names_another};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
-pub use user::{AccessRefusal, RefusalKind, SessionUser};
+pub use user::{AccessRefusal, CommandDenial, RefusalKind, SessionUser};
 
 use claims::{Claims, Touch};
 use replies::{Loudness, ReplyQueue};

@@ -2,6 +2,8 @@
 //!
 //! A user who may do everything costs nothing: [`UserChecks`] says so once, when the connection gets its user. After a
 //! change of any user ([`Backplane::users_version`]) each session looks its own up again, with its next input.
+//!
+//! Not here: a client that already waits or listens when its user changes. The core checks that one.
 
 use std::sync::Arc;
 
@@ -23,6 +25,72 @@ pub struct SessionUser {
     pub name: Box<str>,
     /// What the user may do.
     pub rights: Rights,
+}
+
+/// Why a user may not run a command line.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct CommandDenial {
+    /// The error for the client.
+    pub text: String,
+    kind: RefusalKind,
+    object: Vec<u8>,
+}
+
+impl CommandDenial {
+    /// A denial of the command as a whole.
+    pub fn of_command(spec: &Spec, text: String) -> CommandDenial {
+        CommandDenial { text, kind: RefusalKind::Command, object: spec.name.into() }
+    }
+
+    /// Its entry for the log.
+    pub fn refusal<'a>(&'a self, user: &'a str, in_transaction: bool) -> AccessRefusal<'a> {
+        AccessRefusal { kind: self.kind, in_transaction, object: &self.object, user: user.as_bytes() }
+    }
+}
+
+impl SessionUser {
+    /// Why the user may not run a command line while `database` is selected, if so.
+    pub fn denial(&self, database: Database, spec: &Spec, args: &[&[u8]]) -> Option<CommandDenial> {
+        let denial = self.rights.check_in(database, spec, args).err()?;
+        let (name, command) = (&self.name, spec.name);
+        if self.rights.allows_somewhere(spec, args) {
+            let text = "NOPERM No permissions to access database".to_owned();
+            return Some(CommandDenial { text, kind: RefusalKind::Database, object: command.into() });
+        }
+        let text = match denial {
+            RightsDenial::Command => format!("NOPERM User {name} has no permissions to run the '{command}' command"),
+            RightsDenial::Key(at) if spec.key_pattern(args) == Some(at) => {
+                let option = String::from_utf8_lossy(args[at - 1]).to_ascii_uppercase();
+                format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
+            }
+            RightsDenial::Key(_) if spec.group == "pubsub" => NO_CHANNEL.to_owned(),
+            RightsDenial::Key(_) => "NOPERM No permissions to access a key".to_owned(),
+        };
+        let RightsDenial::Key(at) = denial else { return Some(CommandDenial::of_command(spec, text)) };
+        let kind = if spec.group == "pubsub" { RefusalKind::Channel } else { RefusalKind::Key };
+        Some(CommandDenial { text, kind, object: args[at].to_vec() })
+    }
+
+    /// The same for a command that was admitted earlier, and so has inner keys. Those name their database.
+    pub fn denial_of_admitted(
+        &self,
+        selected: Database,
+        spec: &Spec,
+        inner: &[impl AsRef<[u8]>],
+    ) -> Option<CommandDenial> {
+        let mut args: Vec<&[u8]> = inner.iter().map(AsRef::as_ref).collect();
+        // Those of a script are no inner keys.
+        let inner_keys = spec.keys(&args).filter(|_| spec.first_key != 0);
+        let database = inner_keys.clone().next().map_or(selected, |at| Database::of(args[at]).0);
+        let moved_to = (spec.name == "move").then(|| Database::of(args[2]).0.index().to_string());
+        // Rules are about the keys and databases that the client named.
+        inner_keys.for_each(|at| args[at] = Database::of(args[at]).1);
+        if let Some(number) = &moved_to {
+            args[2] = number.as_bytes();
+        }
+        self.denial(database, spec, &args)
+    }
 }
 
 /// A refused command or login, for the log.
@@ -47,6 +115,8 @@ pub enum RefusalKind {
     Key,
     /// A channel of a command.
     Channel,
+    /// A database of a command.
+    Database,
     /// A login.
     Login,
 }
@@ -132,27 +202,6 @@ impl Session {
         })
     }
 
-    /// Why the user may not run a command, if so. The refusal is logged.
-    #[cold]
-    fn denial(
-        &self,
-        spec: &Spec,
-        args: &[&[u8]],
-        database: Database,
-        in_transaction: bool,
-        back: &mut impl Backplane,
-    ) -> Option<RightsDenial> {
-        let user = self.client.user.as_ref()?;
-        let denial = user.rights.check_in(database, spec, args).err()?;
-        let (kind, object) = match denial {
-            RightsDenial::Command => (RefusalKind::Command, spec.name.as_bytes()),
-            RightsDenial::Key(at) if spec.group == "pubsub" => (RefusalKind::Channel, args[at]),
-            RightsDenial::Key(at) => (RefusalKind::Key, args[at]),
-        };
-        back.refused(&self.client, AccessRefusal { kind, in_transaction, object, user: user.name.as_bytes() });
-        Some(denial)
-    }
-
     /// Refuses a command that the user may not run. Returns whether it did.
     pub(super) fn is_forbidden(
         &mut self,
@@ -163,46 +212,27 @@ impl Session {
         out: &mut Vec<u8>,
     ) -> bool {
         let database = self.multi.as_ref().map_or(self.client.database, |multi| multi.database);
-        let Some(denial) = self.denial(spec, args, database, self.multi.is_some(), back) else { return false };
-        let (name, command) = (self.client.user_name(), spec.name);
-        let lacks_database = self.client.user.as_ref().is_some_and(|user| user.rights.allows_somewhere(spec, args));
-        let text = match denial {
-            _ if lacks_database => "NOPERM No permissions to access database",
-            RightsDenial::Command => &*format!("NOPERM User {name} has no permissions to run the '{command}' command"),
-            RightsDenial::Key(at) if spec.key_pattern(args) == Some(at) => {
-                let option = String::from_utf8_lossy(args[at - 1]).to_ascii_uppercase();
-                &*format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
-            }
-            RightsDenial::Key(_) if spec.group == "pubsub" => NO_CHANNEL,
-            RightsDenial::Key(_) => "NOPERM No permissions to access a key",
+        let Some(denial) = self.client.user.as_ref().and_then(|user| user.denial(database, spec, args)) else {
+            return false;
         };
-        self.refuse(text, loudness, back, out);
+        back.refused(&self.client, denial.refusal(self.client.user_name(), self.multi.is_some()));
+        self.refuse(&denial.text, loudness, back, out);
         true
     }
 
     /// Checks a queued command again when it is to run: rights may have changed, or the user. Returns the error.
     pub(super) fn forbids_queued(&self, step: &Queued, back: &mut impl Backplane) -> Option<&'static str> {
-        if !self.checks.commands {
-            return None;
-        }
-        let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
-        // Those of a script are no inner keys.
-        let inner_keys = step.spec.keys(&args).filter(|_| step.spec.first_key != 0);
-        let database = inner_keys.clone().next().map_or(self.client.database, |at| Database::of(args[at]).0);
-        let moved_to = (step.spec.name == "move").then(|| Database::of(args[2]).0.index().to_string());
-        // Rules are about the keys and databases that the client named.
-        inner_keys.for_each(|at| args[at] = Database::of(args[at]).1);
-        if let Some(number) = &moved_to {
-            args[2] = number.as_bytes();
-        }
-        Some(match self.denial(step.spec, &args, database, true, back)? {
-            RightsDenial::Command => {
+        let user = self.client.user.as_ref().filter(|_| self.checks.commands)?;
+        let denial = user.denial_of_admitted(self.client.database, step.spec, &step.args)?;
+        back.refused(&self.client, denial.refusal(&user.name, true));
+        Some(match denial.kind {
+            RefusalKind::Command | RefusalKind::Database | RefusalKind::Login => {
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
                  command is no longer allowed for the following reason: no permission to execute the command or \
                  subcommand"
             }
-            RightsDenial::Key(_) if step.spec.group == "pubsub" => NO_CHANNEL,
-            RightsDenial::Key(_) => {
+            RefusalKind::Channel => NO_CHANNEL,
+            RefusalKind::Key => {
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
                  command is no longer allowed for the following reason: no permission to touch the specified keys"
             }

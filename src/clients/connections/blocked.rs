@@ -11,7 +11,7 @@ use gridkv_net::session::Session;
 use super::{ClientConnection, ConnectionKind, Connections, live};
 
 impl ClientConnection {
-    fn session(&self) -> Option<&Session> {
+    pub(super) fn session(&self) -> Option<&Session> {
         if let ConnectionKind::Resp(session) = &self.kind { Some(session) } else { None }
     }
 }

@@ -25,6 +25,7 @@ mod limits;
 mod long;
 mod pushes;
 mod returned;
+mod rights;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -8,12 +8,11 @@ use gridkv_net::ring::{ConnId, RingPort};
 use gridkv_net::session::{Push, Session};
 
 use super::limits::settle;
-use super::{ConnectionKind, ConnectionTable, Connections, MadeAnswer, end, live, mark};
+use super::{ConnectionKind, ConnectionTable, Connections, MadeAnswer, live, mark};
 use crate::clients::CoreParts;
 use crate::messages::room::{MOST_BACKLOG, SLOW_BACKLOG, SLOW_MS};
-use crate::messages::topics::{Subscriber, TopicKind};
+use crate::messages::topics::Subscriber;
 use crate::messages::{CoreMessages, PushSink};
-use crate::users::NodeUsers;
 
 /// The connections of a core, if it has any, while messages are delivered.
 struct ConnectionSink<'a> {
@@ -104,21 +103,5 @@ impl Connections {
             ConnectionKind::Resp(session) if session.client().id == client => Some((conn.id.to_bits(), &mut **session)),
             _ => None,
         })
-    }
-
-    /// Closes the subscribers whose users have lost the right to one of their channels.
-    pub(crate) fn close_forbidden(&mut self, users: &NodeUsers, messages: &CoreMessages) {
-        for conn in self.table.conns.iter_mut().flatten() {
-            let ConnectionKind::Resp(session) = &mut conn.kind else { continue };
-            let Some(user) = users.present(session.client().user.as_deref()) else { continue };
-            let is_allowed = |kind| {
-                let mut names = messages.topics().of(Subscriber::Connection(conn.id.to_bits()), kind);
-                names.all(|name| user.rights.has_channel(name, kind == TopicKind::Pattern))
-            };
-            if !TopicKind::OF_CHANNELS.into_iter().all(is_allowed) {
-                session.close();
-                end(&mut self.ring, &mut self.table.marked, conn);
-            }
-        }
     }
 }

@@ -15,6 +15,8 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RemovalCause;
 use gridkv_net::budget::Reservation;
+use gridkv_net::ring::ConnId;
+use gridkv_net::session::CommandDenial;
 
 use super::batch::{Change, FeedState, expiry_ms};
 use super::{BATCH_BYTES, FeedRead, LEAST_BYTES, read};
@@ -35,11 +37,10 @@ pub(crate) async fn answer(
     args: &[&[u8]],
     out: &mut dyn Reply,
 ) -> Answered {
-    if caller.user.as_ref().is_some_and(|user| !user.rights.may_read_all(spec, args)) {
-        return Err(NOT_ALL_KEYS.into());
-    }
+    let check = || check_rights(core, caller, spec, args);
+    check()?;
     let mut reserved = Reservation::default();
-    let batch = read(core, parse(&args[1..])?, Some(&mut reserved)).await?;
+    let batch = read(core, parse(&args[1..])?, Some(&mut reserved), check).await?;
     out.array(3);
     out.bulk(batch.cursor.to_string().as_bytes());
     out.bulk(match batch.state {
@@ -50,6 +51,24 @@ pub(crate) async fn answer(
     out.array(batch.changes.len());
     batch.changes.iter().for_each(|change| write(change, out));
     Ok(())
+}
+
+/// Checks the caller's present rights, and logs a refusal.
+fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+    let Some(known) = caller.user.as_deref() else { return Ok(()) };
+    let state = &mut *core.state.borrow_mut();
+    let user = state.users.present(Some(known)).ok_or("NOPERM the user was deleted")?;
+    if user.rights.may_read_all(spec, args) {
+        return Ok(());
+    }
+    let denial = user.denial(caller.database, spec, args);
+    let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, NOT_ALL_KEYS.to_owned()));
+    if let Some(connections) = &mut *core.connections.borrow_mut()
+        && let Some((conn, _)) = connections.session_of(caller.client)
+    {
+        connections.log_denial(ConnId::from_bits(conn), &denial, state);
+    }
+    Err(denial.text)
 }
 
 fn parse(args: &[&[u8]]) -> Result<FeedRead, Refused> {

@@ -81,7 +81,8 @@ impl Drop for CountedRead<'_> {
     }
 }
 
-/// Reads a batch. With `reserved` it is a client's, whose memory is limited.
+/// Reads a batch. With `reserved` it is a client's, whose memory is limited. `check_rights` follows each look, so a
+/// reader gets nothing that was written after it lost them.
 ///
 /// # Errors
 /// The text for the reader, whose cursor still holds.
@@ -89,6 +90,7 @@ pub(crate) async fn read(
     core: &CoreRc,
     FeedRead { cursor, bytes, patience }: FeedRead,
     mut reserved: Option<&mut Reservation>,
+    check_rights: impl Fn() -> Result<(), String>,
 ) -> Result<ChangeBatch, String> {
     if core.state.borrow().feed.under_way >= MOST_READS {
         return Err(TOO_MANY.to_owned());
@@ -100,6 +102,7 @@ pub(crate) async fn read(
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {
         look(core, &mut plan, bytes, reserved.as_deref_mut(), !pause.is_zero()).await?;
+        check_rights()?;
         let left = until.saturating_duration_since(Instant::now());
         let gives_way = patience - left >= SHORT_WAIT && core.state.borrow().feed.under_way >= MOST_READS;
         if !plan.is_quiet() || left.is_zero() || gives_way || core.stopping() {

@@ -36,11 +36,13 @@ pub(crate) enum Interruption {
     Unblocked = 16,
     /// Its connection ends, or its future was dropped.
     Gone = 32,
+    /// Its user has lost a right that it needs.
+    Denied = 64,
 }
 
 impl Interruption {
     fn of(state: u8) -> Option<Interruption> {
-        let all = [Interruption::Gone, Interruption::Unblocked, Interruption::Timeout];
+        let all = [Interruption::Gone, Interruption::Denied, Interruption::Unblocked, Interruption::Timeout];
         all.into_iter().find(|why| state & *why as u8 != 0)
     }
 }
@@ -125,6 +127,11 @@ impl BlockedCall {
 
     pub(crate) fn interruption(&self) -> Option<Interruption> {
         Interruption::of(self.state.load(Acquire))
+    }
+
+    /// Whether it may begin no further attempt. After a timeout it still ends its first pass.
+    pub(crate) fn is_called_off(&self) -> bool {
+        matches!(self.interruption(), Some(Interruption::Gone | Interruption::Denied))
     }
 
     /// Whether it stands in the lines of all its keys.

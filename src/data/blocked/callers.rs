@@ -8,7 +8,7 @@ use futures_channel::oneshot;
 use gridkv_engine::command::Spec;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::Client;
+use gridkv_net::session::{Client, CommandDenial};
 
 use super::call::{BlockedCall, CallTerms, Interruption};
 use super::reply::AttemptReply;
@@ -31,6 +31,8 @@ struct BlockedCaller {
     call: Arc<BlockedCall>,
     recipient: CallRecipient,
     deadline: Option<Instant>,
+    /// Set with [`Interruption::Denied`].
+    denial: Option<CommandDenial>,
 }
 
 /// See the file's head. The numbers are tickets.
@@ -53,6 +55,17 @@ impl BlockedCallers {
     /// The clients that wait for a change.
     pub(crate) fn parked_clients(&self) -> impl Iterator<Item = u64> {
         self.calls().filter(|call| call.is_parked()).filter_map(|call| call.terms.client)
+    }
+
+    /// The calls of clients that may wait, each with its connection.
+    pub(crate) fn of_clients(&self) -> impl Iterator<Item = (ConnId, &Arc<BlockedCall>)> {
+        let all = self.of_connections.iter().map(|(conn, ticket)| (*conn, &self.all[ticket].call));
+        all.filter(|(_, call)| call.command.timeout_ms.is_some())
+    }
+
+    /// Why the user of a call may no longer run it.
+    pub(crate) fn take_denial(&mut self, ticket: u64) -> Option<CommandDenial> {
+        self.all.get_mut(&ticket)?.denial.take()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -90,8 +103,14 @@ impl BlockedCalls {
         if let CallRecipient::Client(conn, _) = recipient {
             self.callers.of_connections.insert(conn, call.ticket);
         }
-        self.callers.all.insert(call.ticket, BlockedCaller { call: call.clone(), recipient, deadline });
+        self.callers.all.insert(call.ticket, BlockedCaller { call: call.clone(), recipient, deadline, denial: None });
         self.push(BlockedWork::Visit(call, FirstPass::default()));
+    }
+
+    /// Ends the wait of a call of this home, because its user has lost a right.
+    pub(crate) fn deny(&mut self, call: &Arc<BlockedCall>, denial: CommandDenial) {
+        self.callers.all.get_mut(&call.ticket).expect("the call has not ended").denial = Some(denial);
+        self.interrupt(call, Interruption::Denied);
     }
 
     /// A connection ends, or has ended.

@@ -121,6 +121,7 @@ impl BlockedStep<'_> {
         }
         let reply = reply.unwrap_or_else(|| match call.interruption() {
             Some(Interruption::Gone) => AttemptReply::default(),
+            Some(Interruption::Denied) => self.refuse(&call),
             Some(Interruption::Unblocked) => AttemptReply::error(UNBLOCKED),
             _ => AttemptReply::null(call.terms.protocol),
         });
@@ -131,9 +132,24 @@ impl BlockedStep<'_> {
         }
     }
 
+    /// Logs that the user of a call has lost a right, and returns the error.
+    fn refuse(&mut self, call: &BlockedCall) -> AttemptReply {
+        let callers = &mut self.state.blocked.callers;
+        let denial = callers.take_denial(call.ticket).expect("a denied call has its reason");
+        if let Some(conn) = callers.connection(call.ticket)
+            && let Some(connections) = &*self.core.connections.borrow()
+        {
+            connections.log_denial(conn, &denial, self.state);
+        }
+        AttemptReply::error(&denial.text)
+    }
+
     /// Counts a call once, without its wait.
     fn count(&mut self, call: &BlockedCall, reply: &AttemptReply) {
         let (spec, took) = (call.command.spec, call.work());
+        if reply.is_error_of(&["NOPERM"]) {
+            return self.state.metrics.record_rejected(spec.id);
+        }
         self.state.metrics.record_call(spec.id, took, reply.error_text());
         if self.state.settings.is_slow(took)
             && let Some(conn) = self.state.blocked.callers.connection(call.ticket)

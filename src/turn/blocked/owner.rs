@@ -12,7 +12,7 @@ use super::BlockedStep;
 use crate::cluster::ClusterPart;
 use crate::cores::Core;
 use crate::data::CoreState;
-use crate::data::blocked::call::{BlockedCall, ClaimRelease, Interruption};
+use crate::data::blocked::call::{BlockedCall, ClaimRelease};
 use crate::data::blocked::callers::after_ms;
 use crate::data::blocked::lines::LineTurn;
 use crate::data::blocked::reply::AttemptReply;
@@ -34,7 +34,7 @@ impl BlockedStep<'_> {
     /// Goes on with the first pass: tries the next keys that one request can name.
     pub(super) fn visit(&mut self, call: Arc<BlockedCall>, pass: FirstPass) {
         let (owners, first) = (&self.core.topology.owners, pass.next_key);
-        let Some(&hash) = call.hashes.get(first).filter(|_| call.interruption() != Some(Interruption::Gone)) else {
+        let Some(&hash) = call.hashes.get(first).filter(|_| !call.is_called_off()) else {
             return match AttemptReply::joined(pass.found, self.state.mesh.budget()) {
                 None if call.command.timeout_ms.is_some() => self.release(call),
                 reply => self.finish(call, reply),
