@@ -140,6 +140,10 @@ pub use gridkv_engine::evict::EvictionPolicy;
 pub use gridkv_engine::hash::slot_of;
 pub use gridkv_engine::store::RemovalCause;
 
+// For `gridkv-node`, which reads directories that no node uses.
+#[doc(hidden)]
+pub use commands::functions::keeping::stored_libraries;
+
 // Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
 #[doc(hidden)]
 pub use gridkv_engine as engine;

@@ -247,11 +247,14 @@ impl BackupThread {
     /// Has the thread link the files up to the cuts of all cores. Without them it gives up.
     pub(super) async fn finish(self, core: &CoreRc, cuts: Option<Vec<LogCut>>) -> Result<BackupSummary, String> {
         let is_whole = core.topology.lifecycle.copy.whole_since() == Some(self.whole_since);
+        let mut saved = Ok(());
         if let Some(cuts) = cuts.filter(|_| is_whole) {
-            let _ = self.cuts.send(cuts);
+            // The backup copies the file with the libraries of functions.
+            saved = super::functions::keeping::save_heard(core).await.map(|()| _ = self.cuts.send(cuts));
         }
         drop(self.cuts);
-        result_of(self.ended).await
+        let made = result_of(self.ended).await;
+        saved.map_err(|error| format!("the libraries of functions cannot be saved: {error}")).and(made)
     }
 }
 

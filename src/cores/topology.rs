@@ -1,6 +1,7 @@
 //! What all cores and foreign threads know about the cores of a running node.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use gridkv_engine::hash::Keyspace;
 
@@ -29,6 +30,8 @@ pub(crate) struct Topology {
     pub(crate) holding: TaskPermits,
     /// Lets one change of the libraries of functions run at a time.
     pub(crate) function_changes: TaskPermits,
+    /// Changes of these libraries that other nodes have told, and that are not on disk yet.
+    pub(crate) unsaved_functions: AtomicU64,
     pub(crate) scripts: Arc<KnownScripts>,
     /// `None` if the application's threads keep nothing.
     pub(crate) read_cache: Option<Arc<ReadCache>>,
@@ -49,6 +52,7 @@ impl Topology {
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),
             function_changes: TaskPermits::new(1),
+            unsaved_functions: AtomicU64::new(0),
             holding: TaskPermits::new(1),
             scripts: Arc::default(),
             read_cache: None,

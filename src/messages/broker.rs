@@ -14,6 +14,7 @@
 //!
 //! Not here: carrying letters (`post`, and the links), and giving a message to a subscriber (`delivery`).
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 
 use gridkv_engine::Millis;
@@ -26,6 +27,9 @@ use super::topics::{Neighbour, Subscriber, Topic, TopicKind, Topics};
 const PARCEL_BYTES: usize = 64 << 10;
 /// How long a round waits for a neighbour. The link to a silent node ends sooner.
 const ROUND_MS: Millis = 5000;
+
+/// Makes the bytes of all libraries of functions, which only a new link needs.
+pub(super) type AllFunctions = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 #[derive(Debug, Default)]
 struct NeighbourState {
@@ -68,7 +72,7 @@ pub(super) struct Broker {
     /// The last `CONFIG SET notify-keyspace-events` in the cluster, with its stamp.
     pub(super) notify: Option<(u64, KeyspaceEvents)>,
     /// The libraries of functions of this node, if it ever had any; and those that others have told.
-    functions: Vec<u8>,
+    functions: Option<LazyCell<Vec<u8>, AllFunctions>>,
     pub(super) heard_functions: Vec<Vec<u8>>,
     /// Set when messages of another node may have been missed.
     pub(super) has_gap: bool,
@@ -145,10 +149,10 @@ impl Broker {
         }
     }
 
-    pub(super) fn announce_functions(&mut self, functions: Vec<u8>) {
+    pub(super) fn announce_functions(&mut self, news: &[u8], all: AllFunctions) {
         let nodes = self.neighbours.iter_mut().filter(|(to, _)| to.is_node());
-        nodes.for_each(|(to, state)| state.send(*to, Letter::Functions(&functions)));
-        self.functions = functions;
+        nodes.for_each(|(to, state)| state.send(*to, Letter::Functions(news)));
+        self.functions = Some(LazyCell::new(all));
     }
 
     /// The link to a node has come up or gone down.
@@ -216,8 +220,8 @@ impl Broker {
             let own = self.topics.of_kind(kind).iter().filter(|(_, topic)| topic.count(|it| !it.is_node()) > 0);
             own.for_each(|(name, topic)| state.send(node, want(node, kind, name, Some(topic))));
         }
-        if !self.functions.is_empty() {
-            state.send(node, Letter::Functions(&self.functions));
+        if let Some(all) = &self.functions {
+            state.send(node, Letter::Functions(all));
         }
         if let Some((stamp, events)) = self.notify {
             state.send(node, Letter::Notify { stamp, letters: events.to_string().as_bytes() });

@@ -37,7 +37,7 @@ pub(super) enum Letter<'a> {
         stamp: u64,
         letters: &'a [u8],
     },
-    /// All libraries of functions that a node has. Only first cores get it.
+    /// Some or all libraries of functions of a node, to be merged. Only first cores get it.
     Functions(&'a [u8]),
     /// The application has dropped this stream.
     EndStream(u64),

@@ -195,9 +195,9 @@ impl CoreMessages {
         self.is_due = true;
     }
 
-    /// Has the first core tell all nodes these libraries of functions, now and at each new link.
-    pub(crate) fn announce_functions(&mut self, functions: Vec<u8>) {
-        self.broker.announce_functions(functions);
+    /// Has the first core tell all nodes news about libraries of functions now, and `all` at each new link.
+    pub(crate) fn announce_functions(&mut self, news: &[u8], all: broker::AllFunctions) {
+        self.broker.announce_functions(news, all);
         self.is_due = true;
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //!   <dir>/backups/<name>/backup     when it was made, and each file with the bytes that belong to the backup
 //!                       /layout     a copy
+//!                       /functions  a copy, if the node has had libraries of functions; the list then says so
 //!                       /manifest   if it is a part of a cluster's backup: see `manifest.rs`
 //!                       /*          links to logs, snapshots and cold files
 //!                       /history/   links to the history, if it was asked for
@@ -21,7 +22,10 @@ use std::path::{Path, PathBuf};
 use super::cold::is_cold_name;
 use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest};
-use super::{DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, make_directory, number_in, write_whole};
+use super::{
+    DataDirectory, DiskError, FUNCTIONS_FILE, FileRole, SHARDS_FILE, make_directory, number_in, replace_file,
+    write_whole,
+};
 use crate::Millis;
 
 /// The list of a backup.
@@ -202,6 +206,10 @@ impl DataDirectory {
             self.link_history(to).map_err(DiskError::io("linking the history into", to))?;
         }
         copy_small_files(&self.dir, to)?;
+        if to.join(FUNCTIONS_FILE).exists() {
+            // Every release passes over a line with `=` that it does not know.
+            list += &format!("{FUNCTIONS_FILE} = 1\n");
+        }
         let layout = self.dir.join("layout");
         let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
         write_whole(&to.join("layout"), &text)?;
@@ -220,11 +228,32 @@ fn remove(backup: &Path) -> Result<(), DiskError> {
 
 /// Copies [`SHARDS_FILE`] and [`FUNCTIONS_FILE`], as far as they exist.
 pub(super) fn copy_small_files(from: &Path, to: &Path) -> Result<(), DiskError> {
-    [SHARDS_FILE, FUNCTIONS_FILE].into_iter().try_for_each(|name| match fs::read_to_string(from.join(name)) {
-        Ok(text) => write_whole(&to.join(name), &text),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(DiskError::io("reading", &from.join(name))(error)),
-    })
+    for (name, bytes) in [(SHARDS_FILE, read_small(&from.join(SHARDS_FILE))?), (FUNCTIONS_FILE, read_functions(from)?)]
+    {
+        let (Some(bytes), path) = (bytes, to.join(name)) else { continue };
+        replace_file(&path, &bytes, FileRole::Data).map_err(DiskError::io("writing", &path))?;
+    }
+    Ok(())
+}
+
+fn read_small(path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(DiskError::io("reading", path)),
+    }
+}
+
+/// The bytes of [`FUNCTIONS_FILE`] in a data directory or a backup, if it has ever had that file.
+///
+/// # Errors
+/// [`DiskError`]: the file cannot be read, or a backup has lost it.
+pub fn read_functions(dir: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    let path = dir.join(FUNCTIONS_FILE);
+    let is_listed = || fs::read_to_string(dir.join(LIST)).is_ok_and(|list| number_in(&list, FUNCTIONS_FILE).is_some());
+    match read_small(&path)? {
+        None if is_listed() => Err(DiskError::Missing(path)),
+        bytes => Ok(bytes),
+    }
 }
 
 /// The files in the text of a backup's list, with their lengths.

@@ -69,6 +69,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+#[doc(hidden)]
+pub use self::backup::read_functions;
 pub use self::backup::{BackupSummary, LogCut, is_backup_name};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
 pub use self::cold::has_cold_files;

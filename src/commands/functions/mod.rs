@@ -10,25 +10,27 @@ use gridkv_engine::reply::Reply;
 
 use super::{Answered, Refused, scripts, unix_us, word};
 use crate::cores::CoreRc;
-use crate::data::atomic::libraries::FunctionCatalog;
+use crate::data::atomic::libraries::{FunctionCatalog, LoadPolicy, StoredLibrary};
 use crate::data::atomic::script;
 
 /// Most bytes of code in a payload.
 const MOST_RESTORED: usize = 1 << 20;
 
 pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let catalog = core.topology.scripts.functions.load_full();
+    let known = &core.topology.scripts.functions;
     match (spec.last_name(), &args[2..]) {
         ("load", [options @ .., code]) => {
             if let Some(unknown) = options.iter().find(|option| !word(option, "replace")) {
                 return Err(format!("ERR Unknown option given: {}", shown(unknown)).into());
             }
-            let name = keeping::change(core, async |catalog| add(core, catalog, code, !options.is_empty())).await?;
+            let (name, library) = compiled(core, code)?;
+            let policy = if options.is_empty() { LoadPolicy::Append } else { LoadPolicy::Replace };
+            keeping::change(core, |catalog| catalog.plan_load(vec![(name.clone(), library)], policy, unix_us()))
+                .await?;
             out.bulk(name.as_bytes());
         }
         ("delete", [name]) => {
-            keeping::change(core, async |catalog| Ok(catalog.delete(&String::from_utf8_lossy(name), unix_us())?))
-                .await?;
+            keeping::change(core, |catalog| catalog.plan_delete(&String::from_utf8_lossy(name), unix_us())).await?;
             out.ok();
         }
         ("flush", [mode]) if !word(mode, "sync") && !word(mode, "async") => {
@@ -42,10 +44,10 @@ pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut
             restore(core, codes, policy.first().unwrap_or(&&b"append"[..])).await?;
             out.ok();
         }
-        ("dump", _) => out.bulk(&dump_libraries(catalog.libraries().map(|(_, library)| library.code.as_bytes()))),
-        ("list", options) => list(&catalog, options, out)?,
+        ("dump", _) => out.bulk(&dump_libraries(known.load().libraries().map(|(_, library)| library.code.as_bytes()))),
+        ("list", options) => list(&known.load(), options, out)?,
         ("kill", _) => scripts::answer(core, spec, args, out)?,
-        ("stats", _) => stats(&catalog, out),
+        ("stats", _) => stats(&known.load(), out),
         (name, _) => {
             return Err(format!(
                 "ERR unknown subcommand or wrong number of arguments for '{name}'. Try FUNCTION HELP."
@@ -60,36 +62,29 @@ fn shown(arg: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(&arg[..arg.len().min(128)])
 }
 
-/// Returns the name of the library.
-fn add(core: &CoreRc, catalog: &mut FunctionCatalog, code: &[u8], replaces: bool) -> Result<String, Refused> {
+/// Runs the body of a library. Returns the library with its name.
+fn compiled(core: &CoreRc, code: &[u8]) -> Result<(String, StoredLibrary), Refused> {
     let (name, functions) = script::list_library(code, &core.state.borrow().settings.for_work())?;
     let code =
         str::from_utf8(code).map_err(|_| "ERR a library must be UTF-8: write other bytes as escapes, like \\255")?;
-    catalog.add((name.clone(), functions), code.to_owned(), replaces, unix_us())?;
-    Ok(name)
+    Ok((name, StoredLibrary::new(code.to_owned(), functions)))
 }
 
 async fn restore(core: &CoreRc, codes: Vec<Vec<u8>>, policy: &[u8]) -> Answered {
-    if !["flush", "append", "replace"].iter().any(|known| word(policy, known)) {
-        return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into());
-    }
-    let change = async |catalog: &mut FunctionCatalog| {
-        if word(policy, "flush") {
-            catalog.flush(unix_us());
-        }
-        for code in &codes {
-            // Here Redis names a library without quotes.
-            add(core, catalog, code, word(policy, "replace")).map_err(|why| {
-                match why.0.starts_with("ERR Library '") {
-                    true => why.0.replace('\'', "").into(),
-                    false => why,
-                }
-            })?;
-            futures_lite::future::yield_now().await;
-        }
-        Ok(())
+    let policy = match policy.to_ascii_lowercase().as_slice() {
+        b"append" => LoadPolicy::Append,
+        b"replace" => LoadPolicy::Replace,
+        b"flush" => LoadPolicy::Flush,
+        _ => return Err("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".into()),
     };
-    keeping::change(core, change).await
+    let mut libraries = Vec::new();
+    for code in codes {
+        libraries.push(compiled(core, &code)?);
+        futures_lite::future::yield_now().await;
+    }
+    // Here Redis names a library without quotes.
+    let unquoted = |why: String| why.replace('\'', "");
+    keeping::change(core, |catalog| catalog.plan_load(libraries, policy, unix_us()).map_err(unquoted)).await
 }
 
 fn list(catalog: &FunctionCatalog, options: &[&[u8]], out: &mut dyn Reply) -> Answered {

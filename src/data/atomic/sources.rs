@@ -58,7 +58,7 @@ impl ScriptShelf {
 pub(crate) struct KnownScripts {
     loaded: ArcSwap<ScriptShelf>,
     evaluated: ArcSwap<ScriptShelf>,
-    pub(crate) functions: ArcSwap<super::libraries::FunctionCatalog>,
+    pub(crate) functions: super::libraries::SharedCatalog,
     /// Scripts that have run for more than a moment.
     pub(crate) slow: AtomicU64,
     /// Counts `SCRIPT KILL`. A slow script ends when this changes.
