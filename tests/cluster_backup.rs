@@ -272,3 +272,26 @@ fn the_leader_makes_backups_by_schedule_and_every_node_keeps_the_last_ones() {
         assert_eq!(metric(node, "gridkv_cluster_log_lost_commits_total"), 0.0);
     }
 }
+
+#[test]
+fn the_libraries_of_all_parts_are_merged_and_a_deleted_one_stays_away() {
+    let cluster = DiskCluster::start(3, &[]);
+    let mut client = cluster.nodes[0].connect();
+    for name in ["kept", "gone"] {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return 42 end)");
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &code]), Reply::bulk(name));
+    }
+    let earlier = fs::read(cluster.folder.at("0/data/functions")).unwrap();
+    assert_eq!(client.call(&["FUNCTION", "DELETE", "gone"]), Reply::ok());
+    let backup = gather(&cluster.nodes[1], "b");
+    assert_eq!(succeeds(&["check", &backup.at("")]).matches("functions: 1 libraries, whole").count(), 3);
+    // The node of this part has missed the last change.
+    fs::write(backup.at("0/functions"), earlier).unwrap();
+
+    let new = DiskCluster::start(2, &[]);
+    let said = succeeds(&["import", &backup.at(""), "--into", &new.nodes[0].resp.to_string()]);
+    assert!(said.contains("1 function libraries were imported") && said.ends_with("left out: nothing\n"), "{said}");
+    let mut client = new.nodes[1].connect();
+    assert_eq!(client.call(&["FCALL", "kept", "0"]), Reply::Integer(42));
+    assert!(client.call(&["FCALL", "gone", "0"]).is_error());
+}

@@ -39,17 +39,16 @@ fn info(client: &mut Client, field: &str) -> Option<String> {
 
 #[test]
 fn snapshots_of_four_servers_are_imported() {
-    for (name, end) in [
-        ("redis-6.2.rdb", " s\n"),
-        ("redis-7.0.rdb", "left out: 1 function libraries\n"),
-        ("valkey-9.1.rdb", "left out: 1 function libraries\n"),
+    for (name, start) in [
+        ("redis-6.2.rdb", "8 strings and 6 collections were imported from "),
+        ("redis-7.0.rdb", "8 strings, 6 collections and 1 function libraries were imported from "),
+        ("valkey-9.1.rdb", "8 strings, 6 collections and 1 function libraries were imported from "),
     ] {
         let node = Node::with_cores(2);
         let output = import(&golden(name), &node);
         assert!(output.status.success(), "{}", text(&output.stderr));
         let said = text(&output.stdout);
-        assert!(said.starts_with("8 strings and 6 collections were imported from "), "{said}");
-        assert!(said.ends_with(end), "{said}");
+        assert!(said.starts_with(start) && said.ends_with(" s\n"), "{said}");
         let mut client = node.connect();
         for (line, reply) in [
             ("GET plain", Reply::bulk("hello")),
@@ -83,7 +82,7 @@ fn an_import_that_fails_says_why() {
     let arguments = ["import", cut.to_str().unwrap(), "--into", &node.resp.to_string(), "--password", "sesame"];
     refused(
         node_command(&arguments).output().unwrap(),
-        ["truncated", "8 strings and 6 collections before that were imported"],
+        ["truncated", "8 strings, 6 collections and 1 function libraries before that were imported"],
     );
     fs::remove_file(cut).expect("it is there");
 }

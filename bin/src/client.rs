@@ -285,15 +285,17 @@ impl Write for NodeStream {
 }
 
 /// Sends one command.
-pub(crate) fn send(node: &mut BufReader<impl Read + Write>, words: &[&str]) -> io::Result<()> {
-    let mut bytes = format!("*{}\r\n", words.len());
-    words.iter().for_each(|word| bytes += &format!("${}\r\n{word}\r\n", word.len()));
-    node.get_mut().write_all(bytes.as_bytes())?;
+pub(crate) fn send(node: &mut BufReader<impl Read + Write>, words: &[impl AsRef<[u8]>]) -> io::Result<()> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words.iter().map(AsRef::as_ref) {
+        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    node.get_mut().write_all(&bytes)?;
     node.get_mut().flush()
 }
 
 /// Sends one command and reads its reply.
-pub(crate) fn ask(node: &mut BufReader<impl Read + Write>, words: &[&str]) -> io::Result<FeedReply> {
+pub(crate) fn ask(node: &mut BufReader<impl Read + Write>, words: &[impl AsRef<[u8]>]) -> io::Result<FeedReply> {
     send(node, words)?;
     read_reply(node)
 }

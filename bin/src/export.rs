@@ -1,7 +1,9 @@
-//! `gridkv-node export`: writes all keys of a running node or cluster as an RDB file.
+//! `gridkv-node export`: writes all keys and functions of a running node or cluster as an RDB file.
 //!
 //! It is a client that scans each database and reads each key in parts. Every value is whole and of one moment, but
 //! different keys are of different moments. The file gets its name when it is complete and synced.
+
+mod plain_lua;
 
 use std::collections::HashSet;
 use std::fs::{self, File};
@@ -10,16 +12,17 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use gridkv::engine::Millis;
 use gridkv::engine::database::Database;
 use gridkv::engine::disk::sync_directory;
 use gridkv::engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
-use gridkv_net::feed::{FeedReply, LoadCounts, random_seed, read_reply};
+use gridkv_net::feed::{FeedReply, LibraryCodes, LoadCounts, random_seed, read_reply, shown_library};
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
-use crate::import::now;
+use crate::import::{UNWANTED, now};
 use crate::refusal::Refusal;
+use plain_lua::{LoadedBy, loaded_by};
 
 /// Most keys that are asked for at once, and their bytes. The requests must fit the sockets while replies wait.
 const BATCH_KEYS: usize = 64;
@@ -33,13 +36,14 @@ pub(crate) struct Export {
     file: PathBuf,
     from: NodeAccess,
     dialect: RdbDialect,
+    skips_functions: bool,
 }
 
 /// Defines the command line of `export`.
 pub(crate) fn command() -> Command {
     let format = Arg::new("format").long("format").value_name("SERVER").value_parser(FORMATS.map(|(name, _)| name));
     Command::new("export")
-        .about("Writes all keys of a running node or cluster as an RDB file, which Redis and Valkey load")
+        .about("Writes all keys and functions of a running node or cluster as an RDB file, which Redis and Valkey load")
         .after_help("Each key is read at a moment of its own: stop the writers for an exact copy.")
         .arg(
             Arg::new("file")
@@ -51,6 +55,12 @@ pub(crate) fn command() -> Command {
         .arg(format.default_value("redis-7.0").help(
             "The oldest server that loads the file. Every Valkey loads redis-7.0, in which hash fields do not expire",
         ))
+        .arg(
+            Arg::new("no-functions")
+                .long("no-functions")
+                .action(ArgAction::SetTrue)
+                .help("Writes only the keys, and leaves out the function libraries"),
+        )
         .args(client::options("from"))
 }
 
@@ -61,6 +71,7 @@ pub(crate) fn export(matches: &ArgMatches) -> Export {
         file: matches.get_one::<PathBuf>("file").expect("clap demands it").clone(),
         from: NodeAccess::from(matches, "from"),
         dialect: FORMATS.iter().find(|(name, _)| name == format).expect("clap has checked it").1,
+        skips_functions: matches.get_flag("no-functions"),
     }
 }
 
@@ -100,6 +111,7 @@ impl Export {
     fn write(&self, node: &mut ExportedNode<'_>, file: &File) -> Result<String, Refusal> {
         let mut writer = RdbWriter::new(BufWriter::with_capacity(1 << 20, file), self.dialect);
         let (mut counts, mut timed_hashes) = (LoadCounts::default(), 0);
+        let warnings = self.write_libraries(node, &mut writer, &mut counts)?;
         for database in Database::all() {
             node.walk(database, |key, value, expires_at| {
                 let Some(value) = value.alive_at(now()) else { return Ok(()) };
@@ -116,11 +128,51 @@ impl Export {
                  give --format valkey-9 or --format redis-7.4\n"
             );
         }
-        // Redis refuses a whole file if one library in it does not compile, and ours are compiled by Luau.
-        if node.has_functions() {
-            text += "warning: this file has no functions; move them with FUNCTION DUMP and FUNCTION RESTORE\n";
+        if !counts.left_out.is_empty() {
+            text += &format!("left out: {counts}\n");
         }
-        Ok(text)
+        Ok(text + &warnings)
+    }
+
+    /// Writes the libraries that the servers of the format can load: they would refuse the whole file for another one.
+    /// Returns warnings.
+    fn write_libraries(
+        &self,
+        node: &mut ExportedNode<'_>,
+        writer: &mut RdbWriter<impl Write>,
+        counts: &mut LoadCounts,
+    ) -> Result<String, Refusal> {
+        let libraries = match node.libraries() {
+            Ok(libraries) => libraries,
+            Err(_) if self.skips_functions => return Ok("left out: all function libraries\n".to_owned()),
+            // Such a user could always export the keys.
+            Err(refusal) if refusal.message.contains("NOPERM") => {
+                return Ok("left out: all function libraries, because the user lacks +function|dump\n".to_owned());
+            }
+            Err(refusal) => return Err(refusal),
+        };
+        let mut warnings = String::new();
+        for (name, code) in &libraries.0 {
+            let (shown, mut leave_out) = (shown_library(name), |what| counts.leave_out_library(what, name));
+            match loaded_by(code) {
+                _ if self.skips_functions => leave_out(UNWANTED),
+                LoadedBy::None(line) => {
+                    leave_out("function libraries that only Luau compiles");
+                    warnings += &format!("warning: line {line} of the library {shown} is not Lua 5.1\n");
+                }
+                LoadedBy::Valkey if self.dialect != RdbDialect::Valkey9 => {
+                    leave_out("function libraries that only Valkey loads");
+                    warnings += &format!(
+                        "warning: the library {shown} uses `server`; write `redis` there, or give --format valkey-9\n"
+                    );
+                }
+                _ => {
+                    writer.add_library(code);
+                    counts.libraries += 1;
+                }
+            }
+        }
+        Ok(warnings)
     }
 }
 
@@ -166,10 +218,9 @@ impl ExportedNode<'_> {
         }
     }
 
-    /// False, too, if the user may not know.
-    fn has_functions(&mut self) -> bool {
-        let Ok(FeedReply::Value(Some(payload))) = self.ask(&[b"FUNCTION", b"DUMP"]) else { return false };
-        DumpPayload::open(&payload).and_then(|it| it.libraries(isize::MAX as usize)).is_some_and(|it| !it.is_empty())
+    fn libraries(&mut self) -> Result<LibraryCodes, Refusal> {
+        self.send(&[&[b"FUNCTION", b"DUMP"]])?;
+        self.bulk()?.and_then(|payload| LibraryCodes::of_payload(&payload)).ok_or_else(|| self.garbled())
     }
 
     /// `None` if the key has gone since its first part.

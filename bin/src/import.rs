@@ -1,11 +1,12 @@
-//! `gridkv-node import`: sends the keys of an RDB file, of append-only files or of a GridKV directory to a running
-//! node.
+//! `gridkv-node import`: sends the keys and functions of an RDB file, of append-only files or of a GridKV directory to
+//! a running node.
 //!
 //! It is a client that writes without waiting for replies, so it works with any node, alone or in a cluster, and with
 //! clients that use the node meanwhile. It waits only for `SELECT`, and between the parts of a large collection. What
 //! is left out is counted and named at the end, and so are bytes of the file that were not understood.
 
 mod append_only;
+mod libraries;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, IsTerminal, Read};
@@ -21,7 +22,7 @@ use gridkv::engine::hash::{KeyHash, ShardId};
 use gridkv::engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
 use gridkv::engine::store::Store;
 use gridkv_net::feed::{
-    CommandFeed, FeedReply, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
+    CommandFeed, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
 };
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
@@ -29,6 +30,7 @@ use crate::offline;
 use crate::offline::parts::{self, BackupParts};
 use crate::refusal::Refusal;
 use append_only::{AppendOnlyFiles, begins_with_commands};
+pub(crate) use libraries::UNWANTED;
 
 /// Bytes that are read from the file at once.
 const BUFFER: usize = 1 << 20;
@@ -36,6 +38,8 @@ const BUFFER: usize = 1 << 20;
 const PROGRESS: Duration = Duration::from_millis(500);
 /// Bytes of a key that an error shows.
 const SHOWN: usize = 64;
+/// Refused libraries whose errors are shown.
+const EXPLAINED: usize = 20;
 /// Length of the mark that a server sends behind a snapshot. `redis-cli --rdb -` passes it on.
 const MARK: usize = 40;
 
@@ -45,6 +49,7 @@ pub(crate) struct Import {
     file: String,
     into: NodeAccess,
     keeps_existing: bool,
+    skips_functions: bool,
 }
 
 /// Defines the command line of `import`.
@@ -52,7 +57,8 @@ pub(crate) fn command() -> Command {
     Command::new("import")
         .about("Sends the keys of a Redis or Valkey snapshot or append-only file, or a backup, to a running node")
         .after_help(
-            "Keys keep their databases and expiries, and replace keys of the same name. Without a file:\n\n  \
+            "Keys keep their databases and expiries. Keys and function libraries replace those of the same name. \
+             Without a file:\n\n  \
              redis-cli -h OLD --rdb - | gridkv-node import -",
         )
         .arg(Arg::new("file").value_name("FILE").required(true).help(
@@ -63,7 +69,13 @@ pub(crate) fn command() -> Command {
             Arg::new("keep-existing")
                 .long("keep-existing")
                 .action(ArgAction::SetTrue)
-                .help("Imports only keys that the node does not have, so that newer values stay"),
+                .help("Imports only keys and function libraries that the node does not have, so that newer ones stay"),
+        )
+        .arg(
+            Arg::new("no-functions")
+                .long("no-functions")
+                .action(ArgAction::SetTrue)
+                .help("Imports only the keys, and leaves out the function libraries"),
         )
         .args(client::options("into"))
 }
@@ -71,13 +83,14 @@ pub(crate) fn command() -> Command {
 /// Reads the command line of `import`.
 pub(crate) fn import(matches: &ArgMatches) -> Import {
     let file = matches.get_one::<String>("file").expect("clap demands it").clone();
-    Import { file, into: NodeAccess::from(matches, "into"), keeps_existing: matches.get_flag("keep-existing") }
+    let (keeps_existing, skips_functions) = (matches.get_flag("keep-existing"), matches.get_flag("no-functions"));
+    Import { file, into: NodeAccess::from(matches, "into"), keeps_existing, skips_functions }
 }
 
 /// Runs the import. Returns the text to print.
 ///
 /// # Errors
-/// The file cannot be read, the node cannot be reached, or it refuses keys.
+/// The file cannot be read, the node cannot be reached, or it refuses keys or libraries.
 pub(crate) fn run(import: &Import) -> Result<String, Refusal> {
     let (path, began) = (Path::new(&import.file), Instant::now());
     if path.is_dir() {
@@ -176,7 +189,8 @@ fn send_snapshot(
             refusal
         }))
     };
-    let mut counts = send(import, first.map(|item| Ok((item, 0))).into_iter().chain(std::iter::from_fn(next)), size)?;
+    let items = first.map(|item| Ok((item, 0))).into_iter().chain(std::iter::from_fn(next));
+    let mut counts = send(import, items, size, LoadCounts::default())?;
     let done = format!("{} before that were imported", counts.keys());
     let (mut rest, mut behind) = (reader.into_rest(), Vec::new());
     let more =
@@ -197,12 +211,10 @@ fn send_snapshot(
 /// Sends the keys that append-only files leave behind.
 fn send_replayed(import: &Import, files: AppendOnlyFiles, began: Instant) -> Result<String, Refusal> {
     let mut strings = files.finish();
-    let left_out = std::mem::take(&mut strings.counts.left_out);
+    let (counts, libraries) = (std::mem::take(&mut strings.counts), std::mem::take(&mut strings.libraries));
     let items = strings.into_stores().flat_map(|(database, store)| entries_of(store, Some(database), |_| true));
-    let mut counts = send(import, items.map(|item| Ok((item, 0))), 0)?;
-    for (what, count) in left_out {
-        *counts.left_out.entry(what).or_default() += count;
-    }
+    let items = items.chain(libraries.0.into_values().map(RdbEntry::of_library));
+    let counts = send(import, items.map(|item| Ok((item, 0))), 0, counts)?;
     Ok(summary(&import.file, None, &counts, began.elapsed().as_secs_f64()))
 }
 
@@ -226,13 +238,32 @@ fn run_directory(import: &Import) -> Result<String, Refusal> {
         DiskError::Locked(_) => Refusal::new(error.to_string()).with_hint("import a backup of that node, or stop it"),
         error => offline::refused(error),
     })?;
-    let counts = send(import, entries_of(store, None, |_| true).map(|item| Ok((item, 0))), 0)?;
+    let (libraries, counts) = libraries_in(import, &[&data])?;
+    let counts = send(import, entries_of(store, None, |_| true).chain(libraries).map(|item| Ok((item, 0))), 0, counts)?;
     let (keys, seconds) = (counts.keys(), began.elapsed().as_secs_f64());
     let mut text = format!("{keys} were imported from {} in {seconds:.1} s\nleft out: {counts}\n", import.file);
     if data.join(INCOMPLETE_FILE).exists() {
         text += "warning: that node was stopped while it copied a primary, so these are only a part of the keys\n";
     }
+    if let Some((here, all)) = offline::part_of_shards(&data) {
+        text +=
+            &format!("warning: that node of a cluster had {here} of {all} shards; other nodes have the other keys\n");
+    }
     Ok(text)
+}
+
+/// The libraries of functions in directories of GridKV, and what is left out of them so far.
+fn libraries_in(import: &Import, dirs: &[&Path]) -> Result<(Vec<RdbEntry>, LoadCounts), Refusal> {
+    let mut counts = LoadCounts::default();
+    match gridkv::stored_libraries(dirs) {
+        Ok(codes) => return Ok((codes.into_iter().map(RdbEntry::of_library).collect(), counts)),
+        Err(_) if import.skips_functions => counts.leave_out("files of function libraries that cannot be read"),
+        Err(error) => {
+            let hint = "copy that file again; --no-functions imports the keys alone";
+            return Err(Refusal::new(format!("{error}; nothing was imported")).with_hint(hint));
+        }
+    };
+    Ok((Vec::new(), counts))
 }
 
 /// Imports the backup of a cluster: each shard from the part that the manifest names, one part after the other.
@@ -240,6 +271,7 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
     parts.require_all()?;
     // Nothing is sent of a backup with a damaged part.
     parts.0.iter().try_for_each(|(folder, _)| require_whole(folder)).map_err(parts::faulty)?;
+    let (libraries, counts) = libraries_in(import, &Vec::from_iter(parts.0.iter().map(|(folder, _)| &**folder)))?;
     let items = parts.0.iter().flat_map(|(folder, manifest)| {
         let own = manifest.own_shards();
         let is_own = move |shard: u16| own[usize::from(shard)];
@@ -249,7 +281,7 @@ fn send_parts(import: &Import, parts: &BackupParts, began: Instant) -> Result<St
         };
         strings.into_iter().flatten().map(|item| Ok((item, 0))).chain(failure)
     });
-    let counts = send(import, items, 0)?;
+    let counts = send(import, items.chain(libraries.into_iter().map(|item| Ok((item, 0)))), 0, counts)?;
     let (keys, seconds, made) = (counts.keys(), began.elapsed().as_secs_f64(), parts.made());
     Ok(format!(
         "{keys} were imported from {} ({} parts, as of {made}) in {seconds:.1} s\nleft out: {counts}\n",
@@ -330,11 +362,13 @@ struct SentKey {
     has_more: bool,
 }
 
-/// Connects to the node and sends all keys. Each comes with its position in a file of `size` bytes.
+/// Connects to the node and sends all keys, then the libraries. Each comes with its position in a file of `size` bytes.
+/// `counts` has what was left out before.
 fn send(
     import: &Import,
     mut items: impl Iterator<Item = Result<(RdbEntry, u64), Refusal>>,
     size: u64,
+    counts: LoadCounts,
 ) -> Result<LoadCounts, Refusal> {
     let failed = |error: io::Error| import.into.unreachable(error);
     let mut node = import.into.connect()?;
@@ -362,13 +396,18 @@ fn send(
     .map_err(failed)?;
 
     let (mut load, mut progress) = (RdbLoad::new(max_value), Progress::new(size));
-    load.keeps_existing = import.keeps_existing;
+    (load.keeps_existing, load.counts) = (import.keeps_existing, counts);
+    let mut libraries = LibraryCodes::default();
     let (mut refusals, mut present) = (Refusals::default(), Database::FIRST);
     let end = loop {
         let (mut item, position) = match items.next() {
             Some(Ok(next)) => next,
             end => break end.and_then(Result::err),
         };
+        if let Some(code) = item.library {
+            libraries.add(code);
+            continue;
+        }
         let Some(database) = load.admit(&mut item, now()) else { continue };
         if database != present {
             let number = database.index().to_string();
@@ -399,22 +438,35 @@ fn send(
     {
         eprintln!("warning: the node evicted {evicted} keys meanwhile; to keep all, raise maxmemory and import again");
     }
-    let done = load.counts.keys();
-    if let Some(mut refusal) = end {
-        refusal.message += &format!("; {done} before that were imported");
-        return Err(refusal);
+    let (mut counts, mut refused_libraries) = (load.counts, Vec::new());
+    if import.skips_functions {
+        libraries.0.keys().for_each(|name| counts.leave_out_library(UNWANTED, name));
+    } else if !libraries.0.is_empty() {
+        let (mut node, limits) = (import.into.connect()?, (import.keeps_existing, max_value));
+        refused_libraries = libraries::send(libraries, &mut node, limits, &mut counts).map_err(failed)?;
     }
-    match refusals.first {
-        None => Ok(load.counts),
-        Some((key, text)) => {
-            let (count, hint) = (refusals.count, hint(&text));
-            let message = format!(
-                "{} refused {count} keys, {done} were imported; the first was {key:?}: {text}",
-                import.into.node
-            );
-            Err(Refusal::new(message).with_hint(hint))
+    let (node, done) = (&import.into.node, counts.keys());
+    let mut refusal = match (end, refusals.first, refused_libraries.first()) {
+        (None, None, None) => return Ok(counts),
+        (Some(end), ..) => Refusal { message: format!("{}; {done} before that were imported", end.message), ..end },
+        (None, Some((key, text)), _) => {
+            let count = refusals.count;
+            Refusal::new(format!("{node} refused {count} keys, {done} were imported; the first was {key:?}: {text}"))
+                .with_hint(hint(&text))
         }
+        (None, None, Some((_, text))) => {
+            Refusal::new(format!("{node} refused {} function libraries, {done} were imported", refused_libraries.len()))
+                .with_hint(libraries::hint(text).unwrap_or(hint(text)))
+        }
+    };
+    for (name, text) in refused_libraries.iter().take(EXPLAINED) {
+        // The error may quote the library's code.
+        refusal.message += &format!("\n       library {name}: {}", text.replace(char::is_control, " "));
     }
+    if !counts.left_out.is_empty() {
+        refusal.message += &format!("\n       left out: {counts}");
+    }
+    Err(refusal)
 }
 
 /// What to do when a node refuses a write.
@@ -536,7 +588,8 @@ mod tests {
             ..NodeAccess::default()
         };
         let words = ["dump.rdb", "--into", "a:1", "--user", "ann", "--password-file", "pass", "--tls", "ca.crt"];
-        assert_eq!(asked(&words).unwrap(), Import { file: "dump.rdb".into(), into, keeps_existing: false });
+        let plain = Import { file: "dump.rdb".into(), into, keeps_existing: false, skips_functions: false };
+        assert_eq!(asked(&words).unwrap(), plain);
         assert_eq!(asked(&["-"]).unwrap().file, "-");
         assert!(asked(&[]).is_err());
     }

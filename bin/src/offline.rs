@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use gridkv::engine::Millis;
 use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
-use gridkv::engine::disk::{self, BackupSummary, DiskError, FileState, INCOMPLETE_FILE};
+use gridkv::engine::disk::{self, BackupSummary, DiskError, FUNCTIONS_FILE, FileState, INCOMPLETE_FILE};
 
 use self::old_keys::KeyDecision;
 use self::parts::BackupParts;
@@ -144,11 +144,17 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             let saved = disk::salvage(&from, &to, *beyond).map_err(refused)?;
             let (keys, lost) = (saved.entries, saved.lost_bytes);
             let mut text = format!("{keys} keys were saved into {}; {lost} bytes could not be used\n", new.display());
-            if let Ok(mark) = std::fs::read(from.join(INCOMPLETE_FILE)) {
-                let path = to.join(INCOMPLETE_FILE);
-                disk::replace_file(&path, &mark, disk::FileRole::Data)
-                    .map_err(|source| refused(DiskError::Io { what: "writing", path, source }))?;
+            if from.join(INCOMPLETE_FILE).exists() {
+                copy_file(INCOMPLETE_FILE, &from, &to)?;
                 text += IS_A_PART;
+            }
+            match gridkv::stored_libraries(&[&from]).map(|libraries| libraries.len()) {
+                Ok(0) if !from.join(FUNCTIONS_FILE).exists() => {}
+                Ok(count) => {
+                    copy_file(FUNCTIONS_FILE, &from, &to)?;
+                    text += &format!("{count} function libraries were saved\n");
+                }
+                Err(_) => text += "left out: all function libraries, because their file cannot be read\n",
             }
             if saved.missing > 0 {
                 text += &format!(
@@ -168,23 +174,41 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
             })?;
             let backend = backend_for(&restored.path);
             let backend = if backend == TIERED_BACKEND { "tiered --maxmemory SIZE" } else { backend };
-            let holdings = std::fs::read_to_string(restored.path.join(disk::SHARDS_FILE)).unwrap_or_default();
-            let shards = holdings.lines().find_map(|line| line.strip_prefix("shards = ")).unwrap_or_default();
-            let (here, all) = (shards.matches('1').count(), shards.len());
-            let next = match dir.join("identity").exists() {
-                true => "start the node as before".to_owned(),
-                false if here < all => format!(
+            let next = match part_of_shards(&restored.path) {
+                _ if dir.join("identity").exists() => "start the node as before".to_owned(),
+                Some((here, all)) => format!(
                     "it is the part of one node of a cluster, with only {here} of {all} shards: `gridkv-node import \
                      {}` sends them to any",
                     dir.display()
                 ),
-                false => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),
+                None => format!("start a node with: --backend {backend} --peer-listen none --dir {}", dir.display()),
             };
             let doubt = until.and_then(|until| doubt_about(&restored, until));
-            let warning = doubt.map(|doubt| format!("warning: {doubt}; --until is in UTC\n")).unwrap_or_default();
+            let mut warning = doubt.map(|doubt| format!("warning: {doubt}; --until is in UTC\n")).unwrap_or_default();
+            match gridkv::stored_libraries(&[&restored.path]) {
+                Err(error) => warning += &format!("warning: {error}\n"),
+                Ok(_) if until == Some(restored.made) && restored.path.join(FUNCTIONS_FILE).exists() => {
+                    warning += "warning: the function libraries are those of the backup; --until applies to keys\n";
+                }
+                Ok(_) => {}
+            }
             Ok(format!("{} bytes were restored, as of {}\n{warning}{next}\n", restored.bytes, written(restored.made)))
         }
     }
+}
+
+fn copy_file(name: &str, from: &Path, to: &Path) -> Result<(), Refusal> {
+    let path = from.join(name);
+    let copied =
+        std::fs::read(&path).and_then(|bytes| disk::replace_file(&to.join(name), &bytes, disk::FileRole::Data));
+    copied.map_err(|source| refused(DiskError::Io { what: "copying", path, source }))
+}
+
+/// How many shards the data in a folder has, and how many there are, if it lacks some.
+pub(crate) fn part_of_shards(data: &Path) -> Option<(usize, usize)> {
+    let holdings = std::fs::read_to_string(data.join(disk::SHARDS_FILE)).ok()?;
+    let shards = holdings.lines().find_map(|line| line.strip_prefix("shards = "))?;
+    Some((shards.matches('1').count(), shards.len())).filter(|(here, all)| here < all)
 }
 
 /// Why the moment of a restore may not be the one that was meant.
@@ -249,6 +273,15 @@ fn check(dir: &Path) -> Result<String, Refusal> {
                 if matches!(error, DiskError::Missing(_)) { "missing\n" } else { "damaged\n" }.to_owned()
             }
         };
+    }
+    match gridkv::stored_libraries(&[dir]).map(|libraries| libraries.len()) {
+        Ok(0) => {}
+        Ok(count) => text += &format!("{FUNCTIONS_FILE}: {count} libraries, whole\n"),
+        Err(error) => {
+            let state = if matches!(error, DiskError::Missing(_)) { "missing" } else { "damaged" };
+            text += &format!("{FUNCTIONS_FILE}: {state}\n");
+            faults.push(error.to_string());
+        }
     }
     if dir.join(INCOMPLETE_FILE).exists() {
         text += IS_A_PART;

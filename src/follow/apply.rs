@@ -13,9 +13,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::database::Database;
-use gridkv_engine::rdb::RdbReader;
+use gridkv_engine::rdb::{LONGEST_LIBRARY, RdbEntry, RdbReader};
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket};
-use gridkv_net::feed::{CommandFeed, FeedReply, LoadCounts, has_strings_only, random_seed};
+use gridkv_net::feed::{
+    CommandFeed, FeedReply, LibraryCodes, LoadCounts, has_strings_only, random_seed, shown_library,
+};
 
 use super::PrimaryLink;
 use super::failure::LinkError;
@@ -25,6 +27,7 @@ use crate::clock::unix_ms;
 const PROGRESS: Duration = Duration::from_secs(10);
 /// A transaction of more bytes is applied before its end has come.
 const LONGEST_TRANSACTION: usize = 16 << 20;
+const REFUSED_LIBRARIES: &str = "function libraries that this node refused";
 /// How the errors begin that are about a command or its value, and not about the state of this node.
 const OF_THE_COMMAND: [&str; 9] = [
     "ERR string exceeds",
@@ -48,6 +51,13 @@ enum Applied {
     Upto(u64),
     /// Somebody waits for the reply.
     Question,
+    /// The same for a change of the libraries of functions, which may be at fault.
+    Libraries,
+}
+
+/// Whether an error is about a library, and not about the state of this node.
+fn is_of_library(error: &str) -> bool {
+    error.starts_with("ERR ") || error.starts_with("OOM all libraries")
 }
 
 /// What the thread that reads this node's replies has found.
@@ -70,6 +80,7 @@ fn judge(
 ) -> impl FnMut(Applied, FeedReply) + Send {
     move |about, reply| {
         if let FeedReply::Error(text) = &reply
+            && !(matches!(about, Applied::Libraries) && is_of_library(text))
             && !(matches!(about, Applied::Change(_))
                 && (has_strings_only(text) || OF_THE_COMMAND.iter().any(|start| text.starts_with(start))))
         {
@@ -79,7 +90,7 @@ fn judge(
         }
         let has_gap = refusals.has_gap.load(Ordering::Relaxed);
         match about {
-            Applied::Question => drop(answers.send(reply)),
+            Applied::Question | Applied::Libraries => drop(answers.send(reply)),
             // Behind a gap all data is copied again.
             Applied::Change(ticket) if !has_gap && ticket.loses_key(&reply) => {
                 refusals.has_faulty_change.store(true, Ordering::Relaxed);
@@ -111,6 +122,33 @@ impl FollowingNode {
         }
         self.feed.send(&[b"SELECT", database.index().to_string().as_bytes()], Applied::Vital)
     }
+
+    fn reply_to(&mut self, words: &[&[u8]], about: Applied) -> io::Result<FeedReply> {
+        self.feed.send(words, about)?;
+        self.feed.flush()?;
+        self.answers.recv().map_err(|_| ErrorKind::BrokenPipe.into())
+    }
+
+    /// Loads libraries. Returns the names of those that are left out, of which no older version stays either.
+    fn take_libraries(&mut self, mut libraries: LibraryCodes) -> io::Result<Vec<Vec<u8>>> {
+        let mut left_out = Vec::new();
+        // The removed versions may have had functions of other libraries, which get a second try.
+        for is_last_try in [false, true] {
+            let mut again = LibraryCodes::default();
+            let ask = |words: &[&[u8]]| self.reply_to(words, Applied::Libraries);
+            for (name, error) in libraries.send(false, LONGEST_LIBRARY, ask)? {
+                self.remove_libraries(Some(name))?;
+                if !is_last_try && error.ends_with(" already exists") {
+                    again.add(libraries.0[name].clone());
+                } else if is_of_library(&error) {
+                    tracing::warn!(library = %shown_library(name), error, "a library of the primary is left out");
+                    left_out.push(name.to_vec());
+                }
+            }
+            libraries = again;
+        }
+        Ok(left_out)
+    }
 }
 
 impl ReplayTarget for FollowingNode {
@@ -121,13 +159,26 @@ impl ReplayTarget for FollowingNode {
 
     fn ask(&mut self, database: Database, words: &[&[u8]]) -> io::Result<FeedReply> {
         self.select(database)?;
-        self.feed.send(words, Applied::Question)?;
-        self.feed.flush()?;
-        self.answers.recv().map_err(|_| ErrorKind::BrokenPipe.into())
+        self.reply_to(words, Applied::Question)
     }
 
     fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)> {
         self.replies.try_recv().ok()
+    }
+
+    fn remove_libraries(&mut self, name: Option<&[u8]>) -> io::Result<()> {
+        match name {
+            Some(name) => self.reply_to(&[b"FUNCTION", b"DELETE", name], Applied::Libraries).map(drop),
+            None => self.feed.send(&[b"FUNCTION", b"FLUSH"], Applied::Vital),
+        }
+    }
+
+    fn load_libraries(&mut self, libraries: LibraryCodes) -> io::Result<()> {
+        for name in self.take_libraries(libraries)? {
+            self.link.left_out.fetch_add(1, Ordering::Relaxed);
+            self.counts.leave_out_library(REFUSED_LIBRARIES, &name);
+        }
+        Ok(())
     }
 
     fn leave_out(&mut self, what: &str) {
@@ -171,7 +222,8 @@ impl Applier {
         self.replay.empty().map_err(LinkError::Node)
     }
 
-    /// Sends the keys of a snapshot.
+    /// Sends the keys of a snapshot. Its libraries of functions replace those of this node in the end, so a copy that
+    /// fails keeps these.
     pub(super) fn load(&mut self, snapshot: &mut RdbReader<impl Read>) -> Result<LoadCounts, LinkError> {
         let (mut counts, mut told, seed) = (LoadCounts::default(), Instant::now(), random_seed());
         self.follow_max_value();
@@ -179,7 +231,16 @@ impl Applier {
         if let limit @ 1.. = self.link.settings.load().max_memory {
             snapshot.refuse_collections_above(limit as usize);
         }
+        let (mut libraries, mut library_bytes) = (LibraryCodes::default(), 0);
         while let Some(entry) = snapshot.next_entry(seed)? {
+            if let Some(code) = entry.library {
+                library_bytes += code.len() + size_of::<RdbEntry>();
+                match library_bytes <= LONGEST_LIBRARY {
+                    true => libraries.add(code),
+                    false => _ = counts.leave_out("function libraries beyond the first 16 MiB"),
+                }
+                continue;
+            }
             match self.replay.load(&entry).map_err(LinkError::Node)? {
                 Some(what) => _ = counts.leave_out(what),
                 None => *counts.of(entry.value.is_ok_and(|value| value.collection().is_some())) += 1,
@@ -192,6 +253,11 @@ impl Applier {
             }
             self.check()?;
         }
+        let (node, all) = (self.replay.target(), libraries.0.len());
+        let left_out = node.remove_libraries(None).and_then(|()| node.take_libraries(libraries));
+        let left_out = left_out.map_err(LinkError::Node)?;
+        left_out.iter().for_each(|name| counts.leave_out_library(REFUSED_LIBRARIES, name));
+        counts.libraries = (all - left_out.len()) as u64;
         self.replay.select(snapshot.stream_database().unwrap_or(0));
         Ok(counts)
     }

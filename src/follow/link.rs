@@ -182,6 +182,7 @@ impl Follower {
         tracing::info!(
             strings = counts.strings,
             collections = counts.collections,
+            libraries = counts.libraries,
             left_out = %counts,
             took = ?began.elapsed(),
             "the data of the primary was copied; its changes follow"

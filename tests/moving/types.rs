@@ -156,15 +156,6 @@ fn a_list_that_is_being_written_is_exported_as_it_was_at_one_moment() {
 }
 
 #[test]
-fn an_export_says_that_it_leaves_functions_out() {
-    let (node, folder) = (Node::with_cores(1), Folder::new("functions"));
-    let warns = || text(&export(&folder.0.join("dump.rdb"), &node, "redis-7.0").stdout).contains("FUNCTION DUMP");
-    assert!(!warns());
-    node.connect().call(&["FUNCTION", "LOAD", "#!lua name=one\nredis.register_function('f', function() end)"]);
-    assert!(warns());
-}
-
-#[test]
 fn an_export_never_replaces_a_symbolic_link() {
     let (node, folder) = (Node::with_cores(1), Folder::new("link"));
     let link = folder.0.join("latest.rdb");

@@ -73,7 +73,9 @@ impl AppendOnlyFiles {
         snapshot: &mut RdbReader<impl BufRead>,
     ) -> Result<(), Refusal> {
         while let Some(item) = next {
-            if let Some(what) = self.0.load(&item).expect(IN_MEMORY) {
+            if let Some(code) = item.library {
+                self.0.target().libraries.add(code);
+            } else if let Some(what) = self.0.load(&item).expect(IN_MEMORY) {
                 self.0.target().counts.leave_out(what);
             }
             next = snapshot.next_entry(random_seed()).map_err(|error| unreadable(name, &error))?;

@@ -46,6 +46,9 @@ pub const STRING: u8 = 0;
 /// The kind of a string that was skipped; see [`RdbReader::skip_values_above`].
 pub const LONG_VALUES: &str = "values that are longer than the node's max_value";
 
+/// Most bytes of libraries of functions that are read at once. A node takes far less.
+pub const LONGEST_LIBRARY: usize = 16 << 20;
+
 /// Longest name or value of a fact about the server that matters here.
 const LONGEST_FACT: usize = 32;
 
@@ -137,12 +140,23 @@ pub struct RdbEntry {
     pub value: Result<WholeValue, &'static str>,
     /// When it expires; 0 = never.
     pub expires_at: Millis,
+    /// The code, if it is a library of functions. It has no key and no value then.
+    pub library: Option<Vec<u8>>,
 }
 
 impl RdbEntry {
     /// A key with its value.
     pub fn new(database: u64, key: Vec<u8>, value: WholeValue, expires_at: Millis) -> RdbEntry {
-        RdbEntry { database, key, value: Ok(value), expires_at }
+        RdbEntry { database, key, value: Ok(value), expires_at, library: None }
+    }
+
+    /// A library of functions.
+    pub fn of_library(code: Vec<u8>) -> RdbEntry {
+        RdbEntry { library: Some(code), ..RdbEntry::keyless("function libraries") }
+    }
+
+    fn keyless(kind: &'static str) -> RdbEntry {
+        RdbEntry { database: 0, key: Vec::new(), value: Err(kind), expires_at: 0, library: None }
     }
 }
 
@@ -244,7 +258,7 @@ impl<R: Read> RdbReader<R> {
     /// # Errors
     /// As [`RdbReader::next_entry`].
     pub fn next_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
-        Ok(self.read_entry(None)?.map(|RdbEntry { database, key, value, expires_at }| match value {
+        Ok(self.read_entry(None)?.map(|RdbEntry { database, key, value, expires_at, .. }| match value {
             Ok(WholeValue::String(value)) => RdbItem::String { database, key, value, expires_at },
             other => RdbItem::Other { kind: other.expect_err("collections are skipped"), key },
         }))
@@ -252,7 +266,7 @@ impl<R: Read> RdbReader<R> {
 
     fn read_entry(&mut self, seed: Option<u64>) -> Result<Option<RdbEntry>, RdbError> {
         let input = &mut self.input;
-        let keyless = |kind| Ok(Some(RdbEntry { database: 0, key: Vec::new(), value: Err(kind), expires_at: 0 }));
+        let keyless = |kind| Ok(Some(RdbEntry::keyless(kind)));
         while !self.is_complete {
             match input.array()? {
                 [255] => {
@@ -288,8 +302,8 @@ impl<R: Read> RdbReader<R> {
                     return keyless("states of modules");
                 }
                 [245] => {
-                    input.skip_string()?;
-                    return keyless("function libraries");
+                    let library = input.short_string(LONGEST_LIBRARY)?.map(RdbEntry::of_library);
+                    return library.map_or(keyless("function libraries above 16 MiB"), |library| Ok(Some(library)));
                 }
                 [244] => (0..3).try_for_each(|_| input.length().map(drop))?,
                 [243] if self.format.valkey => return keyless(skip::slot_import(input)?),
@@ -301,7 +315,7 @@ impl<R: Read> RdbReader<R> {
                 [code] => {
                     let key = if code < 128 { input.string(MAX_VALUE_LEN)? } else { Vec::new() };
                     let (value, expires_at) = (self.read_value(code, seed)?, std::mem::take(&mut self.next_expiry));
-                    return Ok(Some(RdbEntry { database: self.database, key, value, expires_at }));
+                    return Ok(Some(RdbEntry { database: self.database, key, value, expires_at, library: None }));
                 }
             }
         }

@@ -16,7 +16,7 @@ use crate::work::{WorkMeter, without_pause};
 /// Valkey's own versions begin here.
 const VALKEY_VERSION: u16 = 80;
 /// What stands before the code of a library of functions.
-const LIBRARY: u8 = 245;
+pub(super) const LIBRARY: u8 = 245;
 /// Bytes whose checksum is about as much work as an element.
 const SUMMED_AT_ONCE: usize = 512;
 

@@ -135,6 +135,12 @@ impl<W: Write> RdbWriter<W> {
         self.to.write_all(&std::mem::take(&mut out.0))
     }
 
+    /// Adds a library of functions. A server refuses a file with one that it cannot load.
+    pub fn add_library(&mut self, code: &[u8]) {
+        self.unwritten.0.push(super::payload::LIBRARY);
+        self.unwritten.string(code);
+    }
+
     /// Ends the file.
     ///
     /// # Errors

@@ -10,12 +10,14 @@ use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{LONG_VALUES, RdbEntry};
 use gridkv_engine::record::MAX_KEY_LEN;
 
-use super::CommandFeed;
+use super::{CommandFeed, shown_library};
 
 pub(super) const HIGH_DATABASES: &str = "keys of databases above 15";
 pub(super) const LONG_KEYS: &str = "keys that are longer than 64 KiB";
 /// Kinds that are counted one by one. The other server chooses the names of commands.
 const MOST_KINDS: usize = 256;
+/// Libraries that are named for each kind.
+const MOST_NAMED: usize = 100;
 
 pub(super) fn database_of(number: u64) -> Option<Database> {
     Database::new(i64::try_from(number).ok()?)
@@ -54,8 +56,12 @@ pub struct LoadCounts {
     pub strings: u64,
     /// Keys of other types that were sent.
     pub collections: u64,
+    /// Libraries of functions that were sent.
+    pub libraries: u64,
     /// What was left out, in the plural, and how many.
     pub left_out: BTreeMap<String, u64>,
+    /// For the kinds in `left_out` that are libraries, the names of the first ones.
+    pub named: BTreeMap<String, Vec<String>>,
 }
 
 impl LoadCounts {
@@ -64,12 +70,22 @@ impl LoadCounts {
         if is_collection { &mut self.collections } else { &mut self.strings }
     }
 
-    /// What was sent: `8 strings and 2 collections`.
+    /// What was sent: `8 strings and 2 collections`, or `8 strings, 2 collections and 1 function libraries`.
     pub fn keys(&self) -> String {
-        match self.collections {
-            0 => format!("{} strings", self.strings),
-            collections => format!("{} strings and {collections} collections", self.strings),
+        let LoadCounts { strings, collections, libraries, .. } = self;
+        match (collections, libraries) {
+            (0, 0) => format!("{strings} strings"),
+            (_, 0) => format!("{strings} strings and {collections} collections"),
+            (0, _) => format!("{strings} strings and {libraries} function libraries"),
+            _ => format!("{strings} strings, {collections} collections and {libraries} function libraries"),
         }
+    }
+
+    /// Counts one more of a kind of libraries, and keeps its name.
+    pub fn leave_out_library(&mut self, what: &str, name: &[u8]) {
+        self.leave_out(what);
+        let names = self.named.entry(what.to_owned()).or_default();
+        names.extend((names.len() < MOST_NAMED).then(|| shown_library(name)));
     }
 
     /// Counts one more of a kind. Returns whether it is the first.
@@ -93,6 +109,9 @@ impl fmt::Display for LoadCounts {
         }
         for (at, (what, count)) in self.left_out.iter().enumerate() {
             write!(f, "{}{count} {what}", if at == 0 { "" } else { ", " })?;
+            if let Some(names) = self.named.get(what) {
+                write!(f, " ({}{})", names.join(", "), if *count > names.len() as u64 { ", …" } else { "" })?;
+            }
         }
         Ok(())
     }

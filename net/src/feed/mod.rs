@@ -10,6 +10,7 @@
 //!
 //! Not here: connecting and passwords.
 
+mod libraries;
 mod load;
 pub mod replay;
 
@@ -17,6 +18,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 
+pub use libraries::{LibraryChange, LibraryCodes, has_no_functions, shown_library};
 pub use load::{LoadCounts, RdbLoad, has_strings_only, random_seed};
 
 /// Most replies that may be missing.

@@ -13,6 +13,8 @@ use std::ops::RangeInclusive;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, number::parse_i64};
 
+use crate::feed::LibraryChange;
+
 /// Most operations in one `BITFIELD` that is sent on.
 const FIELDS_AT_ONCE: usize = 1024;
 
@@ -93,6 +95,8 @@ pub(super) enum StreamChange<'a> {
     EmptyDatabase,
     EmptyAll,
     Whole(WholeChange),
+    /// It changes the libraries of functions, which belong to no database.
+    Libraries(LibraryChange),
 }
 
 /// Translates a command, which has at least its name.
@@ -220,7 +224,8 @@ fn understood<'a>(words: SentWords<'a>, now: Millis) -> Option<StreamChange<'a>>
         (b"xadd" | b"xtrim", [key, ..]) => {
             StreamChange::Edit { key, commands: vec![plain_trim(words)], reach: longest() }
         }
-        (b"function" | b"script" | b"xcfgset" | b"xidmprecord", _) => Other(None),
+        (b"function", _) => StreamChange::Libraries(LibraryChange::of_command(args)?),
+        (b"script" | b"xcfgset" | b"xidmprecord", _) => Other(None),
         _ if name.contains(&b'.') => Other(args.first().copied()),
         (b"lmovem" | b"zmove" | b"zmovemember" | b"himport", [_, _, ..]) => Spoil(&args[..2]),
         _ => Spoil(args.get(..1)?),

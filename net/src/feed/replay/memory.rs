@@ -14,7 +14,7 @@ use gridkv_engine::store::{Store, StoreConfig};
 
 use super::{Replay, ReplayTarget, ReplayTicket, WholeChange};
 use crate::feed::load::database_of;
-use crate::feed::{FeedReply, LoadCounts, read_reply};
+use crate::feed::{FeedReply, LibraryCodes, LoadCounts, read_reply};
 use crate::resp::{Protocol, Writer};
 
 /// The keys of all databases.
@@ -23,6 +23,8 @@ pub struct ReplayedKeys {
     /// One store for each database that has keys. Its keys are not inner keys.
     stores: [Option<Store>; Database::COUNT],
     replies: VecDeque<(ReplayTicket, FeedReply)>,
+    /// The libraries of functions.
+    pub libraries: LibraryCodes,
     /// What was left out.
     pub counts: LoadCounts,
 }
@@ -63,6 +65,19 @@ impl ReplayTarget for ReplayedKeys {
 
     fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)> {
         self.replies.pop_front()
+    }
+
+    fn remove_libraries(&mut self, name: Option<&[u8]>) -> io::Result<()> {
+        match name {
+            Some(name) => _ = self.libraries.0.remove(name),
+            None => self.libraries.0.clear(),
+        }
+        Ok(())
+    }
+
+    fn load_libraries(&mut self, libraries: LibraryCodes) -> io::Result<()> {
+        self.libraries.0.extend(libraries.0);
+        Ok(())
     }
 
     fn leave_out(&mut self, what: &str) {

@@ -37,8 +37,8 @@ use gridkv_engine::rdb::{DumpPayload, LONG_VALUES, RdbEntry, RdbError, WholeValu
 use gridkv_engine::store::StoreError;
 use gridkv_engine::together::TogetherRules;
 
-use super::FeedReply;
 use super::load::{HIGH_DATABASES, LONG_KEYS, database_of, is_too_long, random_seed, restore_words};
+use super::{FeedReply, LibraryChange, LibraryCodes};
 use absent::{AbsentKeys, KeyPrint, LossVerdict};
 use meaning::{StreamChange, WrittenExpiry, meaning};
 
@@ -55,6 +55,7 @@ const LONGEST_NAME: usize = 48;
 
 const LOST_VALUES: &str = "changes of values that were left out";
 const HIGH_COMMANDS: &str = "commands on databases above 15";
+const UNREAD_LIBRARIES: &str = "FUNCTION RESTORE commands that cannot be read, each with all libraries before it";
 const REFUSED: &str = "changes that this node refused";
 /// Most memory of a collection that a `RESTORE` brings.
 const MOST_RESTORED: usize = 1 << 30;
@@ -75,6 +76,18 @@ pub trait ReplayTarget {
 
     /// The next reply that has arrived and [loses a key](ReplayTicket::loses_key).
     fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)>;
+
+    /// Removes the library of functions with this name, or else all. One that is not there is no error.
+    ///
+    /// # Errors
+    /// The target cannot be reached.
+    fn remove_libraries(&mut self, name: Option<&[u8]>) -> io::Result<()>;
+
+    /// Adds libraries of functions, or replaces those of the same names. It removes and counts those that it refuses.
+    ///
+    /// # Errors
+    /// The target cannot be reached.
+    fn load_libraries(&mut self, libraries: LibraryCodes) -> io::Result<()>;
 
     /// Counts something that is left out. `what` is in the plural, and printable.
     fn leave_out(&mut self, what: &str);
@@ -195,7 +208,7 @@ impl<T: ReplayTarget> Replay<T> {
     }
 
     /// Repeats an entry of a snapshot. Keys whose time is over are kept, because the commands that follow may prolong
-    /// them. Returns what it is, if it is left out.
+    /// them. Returns what it is, if it is left out. Libraries of functions go to the target itself.
     ///
     /// # Errors
     /// As [`Replay::empty`].
@@ -225,6 +238,7 @@ impl<T: ReplayTarget> Replay<T> {
             StreamChange::Acknowledge => return Ok(ReplayOutcome::Acknowledge),
             StreamChange::Select(database) => self.selected = database,
             StreamChange::EmptyAll => self.empty()?,
+            StreamChange::Libraries(change) => self.change_libraries(change)?,
             StreamChange::Whole(WholeChange::Swap(one, other)) if one == other => {}
             StreamChange::Whole(WholeChange::Swap(one, other)) if database_of(one.min(other)).is_none() => {
                 self.target.leave_out(HIGH_COMMANDS);
@@ -271,6 +285,20 @@ impl<T: ReplayTarget> Replay<T> {
             }
         }
         Ok(ReplayOutcome::Done)
+    }
+
+    fn change_libraries(&mut self, change: LibraryChange) -> io::Result<()> {
+        match change {
+            LibraryChange::Load(some) => self.target.load_libraries(some),
+            LibraryChange::Reset(all) => {
+                self.target.remove_libraries(None).and_then(|()| self.target.load_libraries(all))
+            }
+            LibraryChange::Delete(name) => self.target.remove_libraries(Some(&name)),
+            LibraryChange::Unknown => {
+                self.target.leave_out(UNREAD_LIBRARIES);
+                self.target.remove_libraries(None)
+            }
+        }
     }
 
     /// Waits until the target has run all commands, and has lost the keys whose changes it refused.

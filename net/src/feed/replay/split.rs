@@ -6,6 +6,7 @@
 //! Not here: what a command means (`meaning`).
 
 use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::rdb::LONGEST_LIBRARY;
 use gridkv_engine::record::MAX_KEY_LEN;
 
 /// Most bytes that are held. A server takes no request of more than 1 GiB, unless it is told to.
@@ -175,7 +176,7 @@ impl CommandSplitter {
         };
         match (&self.line[..], self.missing_words) {
             ([b'$', digits @ ..], 1..) => {
-                self.awaited = Awaited::Word { missing: length(digits)?, kept: self.longest_word };
+                self.awaited = Awaited::Word { missing: length(digits)?, kept: self.kept_of_next_word() };
                 return Ok(());
             }
             ([b'*', digits @ ..], 0) => self.missing_words = length(digits)?,
@@ -185,6 +186,13 @@ impl CommandSplitter {
         }
         self.is_whole = self.missing_words == 0 && !self.is_in_transaction;
         Ok(())
+    }
+
+    /// Libraries of functions are no values. One that is cut off is longer than any node takes.
+    fn kept_of_next_word(&self) -> usize {
+        let name = self.command_ends.last().copied().unwrap_or(0);
+        let has_libraries = name < self.word_ends.len() && self.word(name).eq_ignore_ascii_case(b"function");
+        self.longest_word.max(if has_libraries { LONGEST_LIBRARY } else { 0 })
     }
 
     fn on_word(&mut self) {

@@ -48,7 +48,7 @@ fn commands_of_all_servers_have_a_meaning() {
         (&["TRIMSLOTS RANGES 1 7 7", "CLUSTER FLUSHSLOT 7 ASYNC"], Whole(WholeChange::DropSlots(vec![7..=7]))),
         (&["PING", "MULTI", "EXEC", "PUBLISH __sentinel__:hello x"], Nothing),
         (&["JSON.DEL k $"], Other(Some(b"k"))),
-        (&["FUNCTION FLUSH", "MSET k", "EXPIRE k soon", "EVAL x 9 k"], Other(None)),
+        (&["SCRIPT FLUSH", "MSET k", "EXPIRE k soon", "EVAL x 9 k"], Other(None)),
     ] {
         for line in lines {
             assert_eq!(meaning(&words(line), NOW), expected, "{line}");
@@ -106,6 +106,14 @@ impl ReplayTarget for LateTarget {
 
     fn next_reply(&mut self) -> Option<(ReplayTicket, FeedReply)> {
         self.arrived.pop_front()
+    }
+
+    fn remove_libraries(&mut self, name: Option<&[u8]>) -> io::Result<()> {
+        self.strings.remove_libraries(name)
+    }
+
+    fn load_libraries(&mut self, libraries: LibraryCodes) -> io::Result<()> {
+        self.strings.load_libraries(libraries)
     }
 
     fn leave_out(&mut self, what: &str) {
