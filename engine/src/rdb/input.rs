@@ -23,17 +23,19 @@ pub(crate) struct RdbInput<R> {
     position: u64,
     /// The checksum of everything read. `None` if the caller has checked it.
     sum: Option<u64>,
+    /// What the last value had that no node keeps, in the plural.
+    pub(super) dropped: Option<&'static str>,
 }
 
 impl<R: Read> RdbInput<R> {
     /// Reads bytes whose checksum is checked at the end.
     pub(crate) fn summed(from: R) -> RdbInput<R> {
-        RdbInput { from, position: 0, sum: Some(0) }
+        RdbInput { from, position: 0, sum: Some(0), dropped: None }
     }
 
     /// Reads bytes whose checksum was checked before.
     pub(crate) fn checked(from: R) -> RdbInput<R> {
-        RdbInput { from, position: 0, sum: None }
+        RdbInput { from, position: 0, sum: None, dropped: None }
     }
 
     /// Number of bytes read.

@@ -267,6 +267,9 @@ impl<R: Read> RdbReader<R> {
     fn read_entry(&mut self, seed: Option<u64>) -> Result<Option<RdbEntry>, RdbError> {
         let input = &mut self.input;
         let keyless = |kind| Ok(Some(RdbEntry::keyless(kind)));
+        if let Some(kind) = input.dropped.take().filter(|_| seed.is_some()) {
+            return keyless(kind);
+        }
         while !self.is_complete {
             match input.array()? {
                 [255] => {

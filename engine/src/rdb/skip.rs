@@ -252,6 +252,7 @@ fn ids<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
 pub(super) fn producers<R: Read>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
     lengths(input, 2)?;
     for _ in 0..input.length()? {
+        input.dropped = Some("lists of idempotent producers of streams");
         input.skip_string()?;
         for _ in 0..input.length()? {
             input.skip_string()?;

@@ -73,6 +73,19 @@ fn files_of_real_servers_are_read() {
     }
 }
 
+#[test]
+fn the_producers_that_a_stream_loses_are_named_behind_it() {
+    // Redis 8.8 after `XADD s IDMP p i * f v`.
+    let stream = b"\x1b\x01\x73\x01\x10\0\0\x01\xa2\xbf\x55\x50\xcb\0\0\0\0\0\0\0\0\x1d\x1d\0\0\0\x0a\0\x01\x01\0\
+        \x01\x01\x01\x81\x66\x02\0\x01\x02\x01\0\x01\0\x01\x81\x76\x02\x04\x01\xff\x01\x81\0\0\x01\xa2\
+        \xbf\x55\x50\xcb\0\x81\0\0\x01\xa2\xbf\x55\x50\xcb\0\0\0\x01\0\x40\x64\x40\x64\x01\x01\x70\x01\
+        \x01\x69\x81\0\0\x01\xa2\xbf\x55\x50\xcb\0\x01\0";
+    let bytes = file(b"REDIS0014", &[stream]);
+    let mut reader = RdbReader::new(&bytes[..]).unwrap();
+    let found = std::iter::from_fn(|| reader.next_entry(1).unwrap()).map(|entry| entry.value.err());
+    assert_eq!(found.collect::<Vec<_>>(), [None, Some("lists of idempotent producers of streams")]);
+}
+
 /// A file with its checksum.
 fn file(head: &[u8], body: &[&[u8]]) -> Vec<u8> {
     let mut bytes = [head, &body.concat(), &[255]].concat();
