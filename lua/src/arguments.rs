@@ -69,7 +69,7 @@ impl LuaCall<'_> {
             return Ok(text.clone());
         }
         let number = self.values.get(at).and_then(numbers::of).ok_or_else(|| self.expected(at, "string"))?;
-        self.lua.create_string(numbers::text(number, numbers::LUA_DIGITS))
+        self.lua.create_string(numbers::text(number))
     }
 
     pub(crate) fn require(&self, holds: bool, at: usize, complaint: &str) -> Result<()> {

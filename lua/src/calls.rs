@@ -103,7 +103,7 @@ impl HostCalls<'_> {
         };
         self.buffers.bytes.clear();
         for value in &values[1..] {
-            if self.append(value, numbers::LUA_DIGITS)? {
+            if self.append(value, |out, number| out.extend(numbers::text(number)))? {
                 self.buffers.bytes.push(b' ');
             }
         }
@@ -119,7 +119,7 @@ impl HostCalls<'_> {
         self.buffers.arguments.clear();
         for value in values {
             let start = self.buffers.bytes.len();
-            if !self.append(value, numbers::EXACT_DIGITS)? {
+            if !self.append(value, numbers::write_argument)? {
                 return Err(refusal("Lua redis lib command arguments must be strings or integers"));
             }
             self.buffers.arguments.push(start..self.buffers.bytes.len());
@@ -128,10 +128,10 @@ impl HostCalls<'_> {
     }
 
     /// False if the value is neither a string nor a number.
-    fn append(&mut self, value: &Value, digits: u32) -> Result<bool> {
+    fn append(&mut self, value: &Value, write_number: impl Fn(&mut Vec<u8>, f64)) -> Result<bool> {
         match (value, numbers::of(value)) {
             (Value::String(text), _) => self.state.budget.append(&mut self.buffers.bytes, &text.as_bytes())?,
-            (_, Some(number)) => numbers::write(&mut self.buffers.bytes, number, digits),
+            (_, Some(number)) => write_number(&mut self.buffers.bytes, number),
             _ => return Ok(false),
         }
         Ok(true)

@@ -32,7 +32,7 @@ pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> R
     let compiler = Compiler::new()
         .set_optimization_level(may_optimise.into())
         .set_mutable_globals(LOOKED_UP)
-        .add_disabled_builtin("tostring");
+        .set_disabled_builtins(["math.log", "tostring"]);
     let load = |code: Vec<u8>| {
         lua.load(code).set_name(format!("={name}")).set_mode(ChunkMode::Binary).set_environment(globals).into_function()
     };

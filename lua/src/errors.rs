@@ -95,7 +95,7 @@ fn uncaught(call: &LuaCall) -> Result<Table> {
         (_, Value::String(text), _) => [b"ERR ", &*text.as_bytes()].concat(),
         (_, Value::Table(_), _) => b"ERR unknown error".to_vec(),
         (_, Value::Boolean(truth), _) => format!("ERR {truth}").into_bytes(),
-        (.., Some(number)) => [&b"ERR "[..], &numbers::text(number, numbers::LUA_DIGITS)].concat(),
+        (.., Some(number)) => [&b"ERR "[..], &numbers::text(number)].concat(),
         _ => format!("ERR {}", type_name(&error)).into_bytes(),
     };
     line.truncate(MOST_ERROR_BYTES);

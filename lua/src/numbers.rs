@@ -1,11 +1,10 @@
 //! Prints and truncates numbers as Redis's Lua does. Every Lua number is a double.
 
+use gridkv_engine::command::number::DoubleText;
 use mlua::Value;
 
 /// The digits of `tostring`.
-pub(crate) const LUA_DIGITS: u32 = 14;
-/// Enough digits to read the same double back.
-pub(crate) const EXACT_DIGITS: u32 = 17;
+const LUA_DIGITS: u32 = 14;
 
 /// The number in a value. A string is not converted.
 pub(crate) fn of(value: &Value) -> Option<f64> {
@@ -21,13 +20,22 @@ pub(crate) fn truncate(number: f64) -> i64 {
     if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }
 
-pub(crate) fn text(number: f64, digits: u32) -> Vec<u8> {
+/// What `tostring` prints.
+pub(crate) fn text(number: f64) -> Vec<u8> {
     let mut text = Vec::new();
-    write(&mut text, number, digits);
+    write(&mut text, number, LUA_DIGITS);
     text
 }
 
-/// Appends what C prints for `%.{digits}g`. `digits` is from 1 to 17.
+/// Appends the argument of a command. It is printed like a score, except that zero has no sign, and NaN may have one.
+pub(crate) fn write_argument(out: &mut Vec<u8>, number: f64) {
+    if number.is_nan() && number.is_sign_negative() {
+        out.push(b'-');
+    }
+    out.extend_from_slice(DoubleText::new(if number == 0.0 { 0.0 } else { number }).as_bytes());
+}
+
+/// Appends what C prints for `%.{digits}g`. `digits` is from 1 to 14.
 pub(crate) fn write(out: &mut Vec<u8>, number: f64, digits: u32) {
     if number.is_sign_negative() {
         out.push(b'-');

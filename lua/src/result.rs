@@ -1,5 +1,7 @@
 //! Writes the value that a script returns as one RESP reply. It reads tables raw, so no Lua code runs.
 
+use bstr::ByteSlice;
+use gridkv_engine::command::number::DoubleText;
 use mlua::{Result, Table, Value};
 
 use crate::errors;
@@ -59,14 +61,11 @@ impl LuaToReply<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
         if let Value::String(text) = table.raw_get(&self.fields.err)? {
-            self.line(b'-', &text.as_bytes())
+            self.line(b'-', text.as_bytes().trim_end_with(|letter| matches!(letter, '\r' | '\n')))
         } else if let Value::String(text) = table.raw_get(&self.fields.ok)? {
             self.line(b'+', &text.as_bytes())
         } else if let Some(number) = numbers::of(&table.raw_get(&self.fields.double)?) {
-            self.numeral(
-                b',',
-                &numbers::text(if number.is_nan() { number.abs() } else { number }, numbers::EXACT_DIGITS),
-            )
+            self.numeral(b',', DoubleText::new(number).as_bytes())
         } else if let Value::String(text) = table.raw_get(&self.fields.big_number)? {
             self.numeral(b'(', &Vec::from_iter(text.as_bytes().iter().map(blank_for_line_end)))
         } else if let Value::Table(parts) = table.raw_get(&self.fields.verbatim_string)?

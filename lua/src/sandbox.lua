@@ -24,6 +24,16 @@ end
 
 local strict = table.freeze({ __index = base.missing_global })
 
+-- Whether the value is a number that Luau may print otherwise than Lua 5.1.
+local function prints_differently(value)
+    return type(value) == "number" and (value % 1 ~= 0 or math.abs(value) >= 1e14)
+end
+
+-- For a function of Luau that takes a number for a string.
+local function printed(value)
+    return if prints_differently(value) then base.number_text(value) else value
+end
+
 -- Strings and tables. Luau cannot interrupt its plain search, its sort, or one repetition in a pattern.
 
 -- These bound the product of the lengths of a text and a pattern.
@@ -42,6 +52,11 @@ local function admit(text, pattern)
     end
 end
 
+-- In Lua 5.1 a search that starts beyond the end starts at the end.
+local function within(text, start)
+    return if type(start) == "number" and type(text) == "string" and start > #text then #text + 1 else start
+end
+
 local strings = pick(string, "byte char len lower rep reverse sub upper", {})
 
 function strings.find(text, pattern, start, is_plain)
@@ -51,12 +66,12 @@ function strings.find(text, pattern, start, is_plain)
         end
         admit(text, pattern)
     end
-    return string.find(text, pattern, start, is_plain)
+    return string.find(text, pattern, within(text, start), is_plain)
 end
 
 function strings.match(text, pattern, start)
     admit(text, pattern)
-    return string.match(text, pattern, start)
+    return string.match(text, pattern, within(text, start))
 end
 
 function strings.gmatch(text, pattern)
@@ -67,15 +82,19 @@ strings.gfind = strings.gmatch
 
 function strings.gsub(text, pattern, replacement, most)
     admit(text, pattern)
-    if type(replacement) == "string" and string.find(replacement, "%", 1, true) then
-        replacement = base.replacement(replacement)
+    local given = replacement
+    if type(given) == "string" and string.find(given, "%", 1, true) then
+        replacement = base.replacement(given)
+    elseif type(given) == "function" then
+        replacement = function(...)
+            return printed((given(...)))
+        end
+    elseif type(given) == "table" then
+        replacement = function(capture)
+            return printed(given[capture])
+        end
     end
-    return string.gsub(text, pattern, replacement, most)
-end
-
--- Whether the value is a number that Luau may print otherwise than Lua 5.1.
-local function prints_differently(value)
-    return type(value) == "number" and (value % 1 ~= 0 or math.abs(value) >= 1e14)
+    return string.gsub(text, pattern, printed(replacement), most)
 end
 
 function strings.format(...)
@@ -93,7 +112,7 @@ table.freeze(getmetatable(""))
 local tables = pick(table, "getn insert maxn remove", {})
 
 function tables.concat(list, separator, first, last)
-    local printed = list
+    local texts = list
     if type(list) == "table" then
         last = last or rawlen(list)
         for at = first or 1, last do
@@ -101,14 +120,14 @@ function tables.concat(list, separator, first, last)
             if item == nil then
                 break
             elseif prints_differently(item) then
-                printed = if rawequal(printed, list) then table.move(list, first or 1, at, first or 1, {}) else printed
-                printed[at] = base.number_text(item)
-            elseif not rawequal(printed, list) then
-                printed[at] = item
+                texts = if rawequal(texts, list) then table.move(list, first or 1, at, first or 1, {}) else texts
+                texts[at] = base.number_text(item)
+            elseif not rawequal(texts, list) then
+                texts[at] = item
             end
         end
     end
-    return table.concat(printed, separator, first, last)
+    return table.concat(texts, printed(separator), first, last)
 end
 
 -- A loop in C is interrupted only if the function that it calls is written in Lua.
@@ -135,8 +154,13 @@ function tables.foreachi(list, visit)
 end
 
 local maths = pick(base, "random randomseed", { mod = math.fmod })
-pick(math, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10", maths)
+pick(math, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log10", maths)
 pick(math, "max min modf pi pow rad sin sinh sqrt tan tanh", maths)
+
+-- Luau would take a second argument for the base.
+function maths.log(number)
+    return math.log(number)
+end
 
 -- Coroutines.
 
@@ -175,8 +199,9 @@ local shared = {
     table = table.freeze(tables),
     math = table.freeze(maths),
     coroutine = table.freeze(coroutines),
+    os = table.freeze({ clock = os.clock }),
 }
-pick(_G, "assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
+pick(_G, "gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
 pick(_G, "select tonumber type", shared)
 pick(base, "collectgarbage loadstring", shared)
 pick(builtins, "bit cjson cmsgpack struct", shared)
@@ -187,6 +212,22 @@ function shared.unpack(items, first, last)
         error("too many results to unpack", 2)
     end
     return unpack(items, first, last)
+end
+
+-- A call that holds, and whose results are not used, does not come here.
+function shared.assert(holds, ...)
+    if holds then
+        return holds, ...
+    end
+    assert(holds, printed((...)))
+end
+
+function shared.error(value, level)
+    level = tonumber(level) or 1
+    if level < 1 then
+        error(value, 0)
+    end
+    error(printed(value), level + 1)
 end
 
 function shared.tostring(value)

@@ -34,7 +34,8 @@ pub(crate) struct Sandbox {
 
 impl Sandbox {
     pub(crate) fn new(state: &Rc<ScriptState>) -> Result<Self> {
-        let lua = Lua::new_with(StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+        let libraries = StdLib::COROUTINE | StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
         // "Safe" promises Luau that the globals never change, which turns on its fast paths.
         lua.globals().set_safeenv(true);
         let chunk = lua.load(include_str!("sandbox.lua")).set_name(errors::SANDBOX_CHUNK);

@@ -1,6 +1,6 @@
 //! Binary floating-point numbers, such as scores, as Valkey reads and prints them.
 //!
-//! The digits are the shortest that read back as the same number. Valkey sometimes prints other last digits.
+//! The digits read back as the same number; `grisu.rs` finds them.
 
 /// A number as text.
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +21,7 @@ impl DoubleText {
         }
         match size as i64 {
             whole if whole as f64 == size && whole <= 1 << 62 => text.push_integer(whole),
-            _ if size.is_finite() => text.push_shortest(size),
+            _ if size.is_finite() => text.push_digits(size),
             _ => text.push(&[if size.is_nan() { b"nan" } else { b"inf" }]),
         }
         text
@@ -46,25 +46,17 @@ impl DoubleText {
         self.push(&[itoa::Buffer::new().format(number).as_bytes()]);
     }
 
-    fn push_shortest(&mut self, size: f64) {
+    fn push_digits(&mut self, size: f64) {
         const ZEROS: &[u8] = b"0000000";
-        let mut buffer = zmij::Buffer::new();
-        let shortest = buffer.format_finite(size);
-        if (1e-3..1e4).contains(&size) {
-            return self.push(&[shortest.as_bytes()]);
-        }
-        let (mantissa, exponent) = shortest.split_once('e').unwrap_or((shortest, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let mut all = DoubleText::EMPTY;
-        all.push(&[whole.as_bytes(), fraction.as_bytes()]);
-        let digits = &all.as_bytes()[all.bytes.iter().take_while(|digit| **digit == b'0').count()..];
+        let ((digits, last), mut buffer) = (super::grisu::digits(size), itoa::Buffer::new());
+        let digits = buffer.format(digits).as_bytes();
         // The powers of ten of the last digit and of the first.
-        let last = exponent.parse::<i64>().expect("an exponent is a number") - fraction.len() as i64;
-        let first = last + digits.len() as i64 - 1;
+        let (last, first) = (i64::from(last), i64::from(last) + digits.len() as i64 - 1);
+        let is_plain = last < 0 && (last > -7 || first.abs() < 4);
         match last {
             0..=7 => self.push(&[digits, &ZEROS[..last as usize]]),
-            -6..0 if first < 0 => self.push(&[b"0.", &ZEROS[..(-first - 1) as usize], digits]),
-            -6..0 => self.push(&[&digits[..=first as usize], b".", &digits[first as usize + 1..]]),
+            _ if is_plain && first < 0 => self.push(&[b"0.", &ZEROS[..(-first - 1) as usize], digits]),
+            _ if is_plain => self.push(&[&digits[..=first as usize], b".", &digits[first as usize + 1..]]),
             _ => {
                 let point: &[u8] = if digits.len() > 1 { b"." } else { b"" };
                 self.push(&[&digits[..1], point, &digits[1..], if first < 0 { b"e-" } else { b"e+" }]);
@@ -93,7 +85,8 @@ mod tests {
     #[test]
     fn numbers_are_printed_as_valkey_prints_them() {
         let texts = "0 -0 3 -1.5 inf -inf 0.001234567891 0.000123 1.234e-4 0.000001 1e-7 9999.1234567 10000.123456 \
-                     1.00001234567e+4 4611686018427387904 9223372036854776000 1e+19 1.7976931348623157e+308 5e-324";
+                     1.00001234567e+4 4611686018427387904 9223372036854776000 1e+19 1.7976931348623157e+308 5e-324 \
+                     99999999999999990000000 2.2250738585072014e-308";
         for text in texts.split(' ') {
             assert_eq!(DoubleText::new(parse_double(text.as_bytes()).unwrap()).as_bytes(), text.as_bytes(), "{text}");
         }
@@ -107,6 +100,14 @@ mod tests {
         fn what_is_printed_reads_back(mantissa in -1.0..1.0_f64, power in -30..30) {
             let value = mantissa * 10_f64.powi(power);
             assert_eq!(parse_double(DoubleText::new(value).as_bytes()), Some(value));
+        }
+
+        #[test]
+        fn any_bits_read_back(bits: u64, shift in 0..64) {
+            let values = [bits, bits >> shift, bits << shift].map(f64::from_bits);
+            for value in values.into_iter().filter(|it| !it.is_nan()) {
+                assert_eq!(parse_double(DoubleText::new(value).as_bytes()), Some(value));
+            }
         }
     }
 }

@@ -32,6 +32,7 @@ mod find;
 mod flags;
 mod geo;
 pub mod glob;
+mod grisu;
 mod hash;
 mod hash_expiry;
 mod hyperloglog;

@@ -1,4 +1,4 @@
-//! `cjson.encode`. A table is an array if it has keys and all are positive integers.
+//! `cjson.encode`. A table is an array if it has keys and all are positive integers below 2³¹.
 
 use mlua::{Error, LuaString, Result, Table, Value};
 
@@ -35,7 +35,7 @@ impl JsonEncoder<'_> {
         if depth > self.settings.encode_max_depth.min(MOST_NESTING) {
             return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
         }
-        let (count, Some(length @ 1..)) = super::survey(table, self.budget)? else { return Ok(None) };
+        let (count, Some(length @ 1..0x8000_0000)) = super::survey(table, self.budget)? else { return Ok(None) };
         let (ratio, safe) = (u64::from(self.settings.sparse_ratio), u64::from(self.settings.sparse_safe));
         match ratio > 0 && length > safe.max(count * ratio) {
             false => Ok(Some(length)),

@@ -26,6 +26,7 @@ pub(super) fn define(redis: &FunctionTable) -> Result<()> {
     let [major, minor, patch] = VERSION;
     redis.table.raw_set("REDIS_VERSION", format!("{major}.{minor}.{patch}"))?;
     redis.table.raw_set("REDIS_VERSION_NUM", u32::from_be_bytes([0, major, minor, patch]))?;
+    redis.table.raw_set("SERVER_NAME", "gridkv")?;
     for (name, value) in CONSTANTS {
         redis.table.raw_set(name, value)?;
     }

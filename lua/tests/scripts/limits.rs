@@ -37,7 +37,7 @@ fn an_endless_script_is_interrupted() {
         "table.sort({('ab'):rep(5000):byte(1, -1)})",
         "table.foreach({('ab'):rep(5000):byte(1, -1)}, redis.debug)",
         "local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)",
-        "cjson.encode_sparse_array(false, 0) cjson.encode({[2^50] = 1})",
+        "cjson.encode_sparse_array(false, 0) cjson.encode({[2^31 - 1] = 1})",
         "cjson.decode('[' .. ('1,'):rep(1e5) .. '1]')",
         "local t = {} for i = 1, 9 do t[i] = t end cmsgpack.pack(t)",
         "cmsgpack.unpack('\\220\\255\\255' .. ('a'):rep(65535))",

@@ -5,7 +5,7 @@ use crate::rig::{Rig, assert_has};
 #[test]
 fn other_globals_do_not_exist() {
     let mut rig = Rig::new();
-    let names = "io os debug package require print dofile loadfile getfenv setfenv newproxy utf8 typeof rawlen";
+    let names = "io debug package require print dofile loadfile getfenv setfenv newproxy utf8 typeof rawlen";
     for name in names.split(' ').chain(["vector.create", "bit32.band", "buffer.len"]) {
         assert_has(&rig.eval(&format!("local x = {name}(1, 2, 3) return x")), "nonexistent global variable", name);
     }
