@@ -113,10 +113,10 @@ impl KeyHash {
 }
 
 /// Number of low bits that a position has and a SCAN cursor does not have.
-const BELOW_STOP: u32 = 11;
+const BELOW_STOP: u32 = 32;
 
-/// **Stops** are the positions where the steps of a walk end. There are so few that 53 bits are enough to number
-/// them. Clients in JavaScript and Lua store a cursor as a floating-point number, which has no more bits.
+/// **Stops** are the positions where the steps of a walk end. There are so few that ten digits are enough to number
+/// them: a client in Lua prints a cursor with 14 digits at most.
 impl KeyHash {
     /// The last stop that is not after this position.
     pub fn stop_before(self) -> KeyHash {
@@ -133,7 +133,7 @@ impl KeyHash {
         (cursor < 1 << (u64::BITS - BELOW_STOP)).then_some(KeyHash(cursor << BELOW_STOP))
     }
 
-    /// The number of a stop: below 2⁵³.
+    /// The number of a stop: below 2³².
     pub fn cursor(self) -> u64 {
         debug_assert!(self.0.trailing_zeros() >= BELOW_STOP, "a walk ends its steps at stops");
         self.0 >> BELOW_STOP

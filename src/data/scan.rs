@@ -5,8 +5,8 @@
 //!   page       next, 0 at the end │ keys │ entries │ inner keys     each key: u32 length, [stamp], bytes
 //! ```
 //!
-//! A page ends at an even stop, so its end can be a client's cursor. No value is read. Leaderless replicas may differ:
-//! each stamps its keys, dead ones too, and [`merge`] keeps the newest.
+//! A page ends at a stop, so its end can be a client's cursor; that of an earlier release may end between two. No value
+//! is read. Leaderless replicas may differ: each stamps its keys, dead ones too, and [`merge`] keeps the newest.
 //!
 //! Not here: which shards are asked (`commands/scans/`).
 
@@ -18,7 +18,7 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::Store;
 
 use super::choice::{KeyChoice, push_field, take_field, take_numbers};
-use super::scan_cursor::even_stop_before;
+use super::scan_cursor::even_position_before;
 
 pub(crate) const UNREADABLE: &str = "ERR a message of another node about a scan cannot be read";
 
@@ -70,7 +70,7 @@ impl KeyPage {
 
     pub(crate) fn read(mut bytes: &[u8]) -> Option<KeyPage> {
         let [next, keys, entries] = take_numbers(&mut bytes)?;
-        let (next, fields) = ((next != 0).then_some(even_stop_before(KeyHash(next))), bytes.to_vec());
+        let (next, fields) = ((next != 0).then_some(even_position_before(KeyHash(next))), bytes.to_vec());
         while take_field(&mut bytes).is_some() {}
         // No sum over all shards overflows.
         let is_valid = bytes.is_empty() && keys.max(entries) < 1 << 48;
@@ -111,8 +111,8 @@ fn page(store: &mut Store, shard: ShardId, mut question: &[u8], wall: Millis, st
         rest =
             store.list_keys(shard, from, keys.max(page.entries).min(LISTED) + 1, wall, &mut |hash, entry, is_live| {
                 let is_full = page.keys >= keys || page.entries >= entries || page.fields.len() >= bytes;
-                if is_full && even_stop_before(hash) > last {
-                    page.next.get_or_insert(even_stop_before(hash));
+                if is_full && hash.stop_before() > last {
+                    page.next.get_or_insert(hash.stop_before());
                     return;
                 }
                 last = hash;

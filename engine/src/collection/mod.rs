@@ -43,6 +43,7 @@ pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
 pub use element::Element;
 pub(crate) use leaf::LeafView;
+pub(crate) use tree::BELOW_STOP;
 pub use tree::DroppedNodes;
 pub use view::{CollectionView, Elements};
 

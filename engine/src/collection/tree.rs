@@ -25,8 +25,10 @@ const FEW_ELEMENTS: usize = 8;
 const BYTES_OF_FEW: usize = (16 << 10) - ARC_HEAD;
 /// The usual directory of a leaf with tags.
 const DIRECTORY_BYTES: usize = 256;
-/// A cursor is a hash, and clients may keep it in a double.
+/// A position in a walk is a hash, and clients may keep it in a double.
 const HASH_BITS: u32 = 53;
+/// A step of a walk ends at a **stop**: a hash of which so many low bits are 0.
+pub(crate) const BELOW_STOP: u32 = HASH_BITS - 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TreeOrder {
@@ -402,8 +404,9 @@ impl Tree {
         }
     }
 
-    /// Shows about `count` elements from a hash on. Returns the hash to go on from, or 0 at the end.
+    /// Shows about `count` elements from a hash on. Returns the stop to go on from, or 0 at the end.
     pub(super) fn scan<'a>(&'a self, mut from: u64, mut count: usize, look: &mut dyn FnMut(Element<'a>)) -> u64 {
+        let (stop_before, mut last) = (|hash: u64| hash >> BELOW_STOP << BELOW_STOP, from);
         loop {
             let (mut branch, mut next) = (&self.root, 0);
             let leaf = loop {
@@ -418,15 +421,15 @@ impl Tree {
             let mut found: Vec<_> =
                 leaf.iter().map(|it| (self.rules.key_of(it), it)).filter(|it| it.0 >= from).collect();
             found.sort_unstable_by_key(|(hash, _)| *hash);
-            for equal in found.chunk_by(|a, b| a.0 == b.0) {
-                if count == 0 {
-                    return equal[0].0;
+            for (hash, element) in found {
+                if count == 0 && stop_before(hash) > last {
+                    return stop_before(hash);
                 }
-                equal.iter().for_each(|(_, element)| look(*element));
-                count = count.saturating_sub(equal.len());
+                look(element);
+                (count, last) = (count.saturating_sub(1), hash);
             }
-            if next == 0 || count == 0 {
-                return next;
+            if next == 0 || count == 0 && stop_before(next) > last {
+                return stop_before(next);
             }
             from = next;
         }

@@ -162,11 +162,11 @@ impl<'a> CollectionView<'a> {
         }
     }
 
-    /// A step of a walk through a hash, a set or a sorted set, which begins and ends with the cursor 0. It shows about
+    /// A step of a walk through a hash, a set or a sorted set, which begins and ends at the position 0. It shows about
     /// `count` elements, or all of a packed collection. The walk misses none that is there throughout, on any replica.
-    pub fn scan(&self, cursor: u64, count: usize, look: &mut dyn FnMut(Element<'a>)) -> u64 {
+    pub fn scan(&self, from: u64, count: usize, look: &mut dyn FnMut(Element<'a>)) -> u64 {
         match self.shape {
-            Large(large) => large.by_name().scan(cursor, count.max(1), look),
+            Large(large) => large.by_name().scan(from, count.max(1), look),
             Packed(leaf) => {
                 leaf.iter().for_each(look);
                 0

@@ -2,9 +2,12 @@
 //!
 //! A cursor is the number of a stop in hash space ([`KeyHash::stop_before`]). Stores are walked in that order, so
 //! the server keeps no state, and growth does not disturb a cursor. A key that exists during the whole scan is
-//! returned at least once. Cursors are below 2⁵³, so clients that store numbers as floating point send them back
-//! unchanged. The node goes from core to core, and passes on what is left of the step. A request with cursor 0
+//! returned at least once. Cursors are below 2³², so clients that store or print numbers as floating point send them
+//! back unchanged. The node goes from core to core, and passes on what is left of the step. A request with cursor 0
 //! starts a scan; a reply with cursor 0 ends it.
+//!
+//! A **long cursor** is a higher number: the first 53 bits of a position. Earlier releases give out only those. They
+//! take the number of a stop for a position near the beginning, so they repeat keys, and miss none.
 //!
 //! A client's COUNT is a wish. A step looks at [`MAX_COUNT`] keys at most, even if few match, so that it never
 //! blocks a core for long. Keys of other databases lie between the wanted ones: a step looks at more keys where
@@ -20,6 +23,9 @@ use crate::store::{Store, ValueType};
 pub const DEFAULT_COUNT: usize = 10;
 /// Most keys that a step looks at.
 pub const MAX_COUNT: usize = 10_000;
+
+/// Number of low bits that a position has and a long cursor does not have.
+const BELOW_LONG_CURSOR: u32 = 11;
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -91,7 +97,19 @@ impl<'a> ScanOptions<'a> {
 pub fn parse_cursor(text: &[u8]) -> Result<KeyHash, &'static str> {
     let digits = text.first().is_some_and(u8::is_ascii_digit);
     let number = std::str::from_utf8(text).ok().filter(|_| digits).and_then(|text| text.parse().ok());
-    number.and_then(KeyHash::of_cursor).ok_or("ERR invalid cursor")
+    number.and_then(|number| KeyHash::of_cursor(number).or(of_long_cursor(number))).ok_or("ERR invalid cursor")
+}
+
+/// The position of a long cursor; `None` if the number has more than 53 bits.
+#[doc(hidden)]
+pub fn of_long_cursor(number: u64) -> Option<KeyHash> {
+    number.checked_mul(1 << BELOW_LONG_CURSOR).map(KeyHash)
+}
+
+/// The long cursor of a position.
+#[doc(hidden)]
+pub fn long_cursor(position: KeyHash) -> u64 {
+    position.0 >> BELOW_LONG_CURSOR
 }
 
 /// The cursor for the next position; `None` is the end.
@@ -188,10 +206,13 @@ mod tests {
 
     #[test]
     fn a_cursor_is_a_plain_number() {
-        for number in [0, 1, 42 << 40, (1 << 53) - 1] {
+        for number in [0, 1, 42 << 20, (1 << 32) - 1] {
             let position = parse_cursor(number.to_string().as_bytes()).unwrap();
-            assert_eq!((position, cursor(Some(position))), (KeyHash(number << 11), number));
-            assert_eq!(number as f64 as u64, number);
+            assert_eq!((position, cursor(Some(position))), (KeyHash(number << 32), number));
+            assert!(of_long_cursor(number) <= Some(position), "an earlier release skips nothing");
+        }
+        for long in [1 << 32, 42 << 40, (1 << 53) - 1] {
+            assert_eq!(parse_cursor(long.to_string().as_bytes()), Ok(KeyHash(long << 11)));
         }
         assert_eq!(cursor(None), 0);
         for text in ["", "x", "-1", "+1", " 1", "1 ", "1.0", "9007199254740992", "18446744073709551616", "\u{661}"] {

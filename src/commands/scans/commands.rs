@@ -4,7 +4,7 @@
 //! all ports gets each key once.
 
 use gridkv_engine::command::glob;
-use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions, cursor};
+use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -85,16 +85,21 @@ async fn of_port<'a>(
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. It ends early when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let from = scan_cursor::read(args[1], !caller.is_at_core)?;
+    let mut from = scan_cursor::read(args[1], !caller.is_at_core)?;
     let (options, wanted) = ScanOptions::parse_typed(&args[2..])?;
-    let (mut found, mut next) = (ListedKeys::default(), None);
+    let (mut found, mut cursor) = (ListedKeys::default(), 0);
     if options.only != Some(Only::Others) {
         let scan = of_port(core, caller, options.pattern, wanted).await?;
-        next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
+        cursor = loop {
+            let next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
+            match scan_cursor::write(args[1], next, !caller.is_at_core) {
+                Some(cursor) => break cursor,
+                None => from = next.expect("the end has a cursor"),
+            }
+        };
     }
-    let next = if caller.is_at_core { cursor(next) } else { scan_cursor::of_cluster(next) };
     out.array(2);
-    out.bulk(next.to_string().as_bytes());
+    out.bulk(cursor.to_string().as_bytes());
     found.write(out);
     Ok(())
 }
