@@ -3,6 +3,8 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use gridkv_engine::reply::Reply;
+
 /// The wall clock in unix milliseconds.
 pub(crate) fn unix_ms() -> u64 {
     unix_us() / 1000
@@ -11,6 +13,14 @@ pub(crate) fn unix_ms() -> u64 {
 /// The wall clock in unix microseconds.
 pub(crate) fn unix_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
+}
+
+/// The reply of `TIME`.
+pub(crate) fn write_time(out: &mut dyn Reply) {
+    let now = unix_us();
+    out.array(2);
+    out.bulk((now / 1_000_000).to_string().as_bytes());
+    out.bulk((now % 1_000_000).to_string().as_bytes());
 }
 
 /// A seed that nobody can guess.

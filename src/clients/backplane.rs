@@ -414,7 +414,8 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     }
 
     fn batches_scripts(&self) -> bool {
-        !self.is_short_of_memory()
+        // A monitor sees the commands of each script before the next one.
+        !self.is_short_of_memory() && !self.is_monitored()
     }
 
     fn can_block(&self) -> bool {

@@ -12,10 +12,11 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_lite::FutureExt;
 use gridkv_engine::command::{AtomicRole, Spec, script_keys};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -25,15 +26,16 @@ use gridkv_net::resp::Writer;
 use gridkv_net::session::ClientAccess;
 use gridkv_net::session::transaction::{Packer, Watched};
 
-use super::{audit, scripts};
+use super::{audit, pages, scripts};
 use crate::clients::{Caller, ScriptCall};
 use crate::clock::unix_ms;
-use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, level_of};
+use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, level_of};
 use crate::cores::gather::on_core_promptly;
 use crate::cores::inbox::CoreMessage;
-use crate::cores::{CoreRc, NO_LOG};
+use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
 use crate::data::atomic::hold::{CORE_LOST, HeldCores, HoldRequest};
+use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
 use crate::data::atomic::{
     self, AtomicWork, KeySpan, WorkHalt, WorkPart, WorkReach, WorkResult, WorkStep, read_result,
 };
@@ -45,7 +47,8 @@ const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys
     `gridkv-node admin replication log`";
 /// A deferred reply of up to this size fits into the memory of its queued command.
 const SHORT_REPLY: usize = 64;
-/// How often, and after which pause, work is tried again while the cores begin or cease to share their shards.
+/// How often, and after which pause, work is tried again while the cores begin or cease to share their shards,
+/// or while a primary answers the questions of a script.
 const TRIES: (u32, Duration) = (200, Duration::from_millis(10));
 /// A round ends when its replies have so many bytes.
 const ROUND_BYTES: usize = 32 << 10;
@@ -62,6 +65,14 @@ struct PlacedWork {
     home: Option<usize>,
     /// The cores of its keys; `None` if it may need all.
     cores: Option<BTreeSet<usize>>,
+    /// What its scripts have asked in earlier tries.
+    answers: Mutex<Vec<Arc<NodeAnswer>>>,
+}
+
+impl PlacedWork {
+    fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Work that runs in one place, in order. Only scripts share one.
@@ -87,7 +98,7 @@ pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]
         }
     }
     let (round, mut replies) = (round.into(), Vec::with_capacity(most));
-    for (result, took) in anywhere(core, &round).await {
+    for (result, took) in with_answers(core, caller, &round).await {
         replies.push((reply_of(core, caller, result, round[0].work.is_limited).await, took));
     }
     replies
@@ -159,7 +170,7 @@ fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec
     };
     let home = (cores.len() <= 1 && !strays).then(|| cores.first().copied().unwrap_or(core.id.index()));
     let cores = (!strays && work.sources.is_empty()).then_some(cores);
-    PlacedWork { work, level: caller.level, first_key, home, cores }
+    PlacedWork { work, level: caller.level, first_key, home, cores, answers: Mutex::default() }
 }
 
 fn error(caller: &Caller, text: &str) -> Vec<u8> {
@@ -170,13 +181,21 @@ fn error(caller: &Caller, text: &str) -> Vec<u8> {
 
 async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
     let round = WorkRound::from([placed]);
-    let (result, _) = anywhere(core, &round).await.swap_remove(0);
+    let (result, _) = with_answers(core, caller, &round).await.swap_remove(0);
     reply_of(core, caller, result, round[0].work.is_limited).await
 }
 
-/// Runs the deferred commands of a result.
+/// Shows the commands of a result's scripts to monitors, and runs its deferred commands.
 async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, WorkHalt>, is_limited: bool) -> Vec<u8> {
-    let WorkResult { reply, deferred, mut counted } = match result {
+    if let Ok(WorkResult { flush: Some(spec), .. }) = result {
+        audit::order(core, caller, spec, &[], &Ok(()));
+    }
+    if let Some(result) = result.as_ref().ok().filter(|result| !result.shown.is_empty()) {
+        // This core has shown the client's command, so these lines follow it.
+        core.state.borrow_mut().messages.show_script_lines(&result.shown);
+        core.kick();
+    }
+    let WorkResult { reply, deferred, mut counted, .. } = match result {
         Ok(result) if result.deferred.is_empty() => return result.reply,
         Ok(result) => result,
         Err(halt) => return error(caller, &halt.into_text()),
@@ -195,6 +214,46 @@ async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, Wor
     }
     whole.extend_from_slice(&reply[copied..]);
     whole
+}
+
+/// Tries the first work until it has the answers to all its questions.
+async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> RoundResults {
+    loop {
+        let mut results = anywhere(core, round).await;
+        match results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Asks(_)))) {
+            Some((Err(WorkHalt::Asks(question)), _)) if results.is_empty() => {
+                if round[0].answers().len() == MOST_ANSWERS {
+                    return failed(1, TOO_MANY_QUESTIONS);
+                }
+                let answer = ask_node(core, caller, *question).await;
+                round[0].answers().push(answer);
+            }
+            _ => return results,
+        }
+    }
+}
+
+async fn ask_node(core: &CoreRc, caller: &Caller, question: NodeQuestion) -> Arc<NodeAnswer> {
+    let caller = Caller { protocol: question.protocol, database: question.database, ..caller.clone() };
+    let reply = Box::pin(super::answer(core.clone(), caller, question.spec, question.args.clone()));
+    let reply = AssertUnwindSafe(reply).catch_unwind().await.unwrap_or_else(|_| pages::after_panic(core));
+    NodeAnswer::new(question, reply)
+}
+
+/// Starts the tasks that answer the questions of the scripts that this core runs as a primary.
+pub(crate) fn attend_shelf(core: &CoreRc) {
+    let questions = core.state.borrow_mut().shelf.take_questions(Instant::now());
+    for question in questions {
+        let (core, counted) = (core.clone(), Counted::new(core));
+        executor::spawn_later(async move {
+            let (_counted, protocol, database) = (counted, question.protocol, question.database);
+            // The script has checked its user's rights.
+            let caller =
+                Caller { client: 0, protocol, level: 0, database, is_at_core: false, scans_cluster: false, user: None };
+            let answer = ask_node(&core, &caller, question).await;
+            core.state.borrow_mut().shelf.on_answer(Instant::now(), answer);
+        });
+    }
 }
 
 async fn anywhere(core: &CoreRc, round: &WorkRound) -> RoundResults {
@@ -219,13 +278,13 @@ fn failed(works: usize, text: &str) -> RoundResults {
 fn run_round(state: &mut CoreState, works: &[PlacedWork], mut held: Option<&mut HeldCores<'_>>) -> RoundResults {
     let (began, mut spent, mut bytes, mut results) =
         (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
-    for PlacedWork { work, level, .. } in works {
+    for placed @ PlacedWork { work, level, .. } in works {
         state.now = unix_ms();
         if let Some(held) = &held {
             count_hold(state);
             held.begin_work(work, time_of(*level, state.now));
         }
-        let result = run_in(state, work, *level, held.as_deref_mut());
+        let result = run_in(state, placed, held.as_deref_mut());
         if let Some(held) = &mut held {
             held.end_work(state);
         }
@@ -242,8 +301,7 @@ fn run_round(state: &mut CoreState, works: &[PlacedWork], mut held: Option<&mut 
 
 fn run_in(
     state: &mut CoreState,
-    work: &AtomicWork,
-    level: u32,
+    placed @ PlacedWork { work, level, .. }: &PlacedWork,
     held: Option<&mut HeldCores<'_>>,
 ) -> Result<WorkResult, WorkHalt> {
     let (settings, budget) = (state.settings.for_work(), work.is_limited.then(|| state.mesh.budget().clone()));
@@ -252,10 +310,11 @@ fn run_in(
     atomic::run(
         work,
         WorkReach::new(
-            WorkPart::new(runner.at_time_of(level), budget.as_ref(), work.packed.len()),
+            WorkPart::new(runner.at_time_of(*level), budget.as_ref(), work.packed.len()),
             span,
             settings,
             messages,
+            placed.answers().clone(),
         ),
     )
 }

@@ -10,8 +10,9 @@
 //! `used_memory_rss`.
 
 use std::collections::BTreeSet;
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::fs;
+use std::io::Write as _;
 use std::sync::Arc;
 
 use gridkv_engine::reply::Reply;
@@ -197,7 +198,12 @@ pub(crate) async fn info(core: &CoreRc, is_at_core: bool, args: &[&[u8]], out: &
         is_read_only: core.state.borrow().following.is_on(),
         at_core: is_at_core.then(|| core.id.index()),
     };
-    out.verbatim(&render(&host, &node, &wanted));
+    let page = render(&host, &node, &wanted);
+    match str::from_utf8(&page) {
+        Ok(text) => out.verbatim(text),
+        // The code of a script's error may be any bytes.
+        Err(_) => out.bulk(&page),
+    }
     Ok(())
 }
 
@@ -219,15 +225,15 @@ fn wanted(names: &[&[u8]]) -> BTreeSet<usize> {
 }
 
 /// Renders the requested sections.
-fn render(host: &Host, node: &NodeMetrics, wanted: &BTreeSet<usize>) -> String {
+fn render(host: &Host, node: &NodeMetrics, wanted: &BTreeSet<usize>) -> Vec<u8> {
     let total = node.total();
-    let mut text = String::new();
+    let mut text = Vec::new();
     for place in wanted {
         let (title, _, write) = SECTIONS[*place];
         if !text.is_empty() {
-            text += "\r\n";
+            text.extend(b"\r\n");
         }
-        text += &format!("# {title}\r\n");
+        text.extend(format!("# {title}\r\n").bytes());
         write(&mut Section { text: &mut text }, host, node, &total);
     }
     text
@@ -235,12 +241,12 @@ fn render(host: &Host, node: &NodeMetrics, wanted: &BTreeSet<usize>) -> String {
 
 /// Writes the lines of a section.
 struct Section<'a> {
-    text: &'a mut String,
+    text: &'a mut Vec<u8>,
 }
 
 impl Section<'_> {
     fn line(&mut self, name: impl Display, value: impl Display) {
-        write!(self.text, "{}:{}\r\n", OneLine(name), OneLine(value)).expect("a String takes everything");
+        write!(self.text, "{}:{}\r\n", OneLine(name), OneLine(value)).expect("a Vec takes everything");
     }
 
     /// Writes 0 for fields about things that do not exist here.
@@ -512,8 +518,8 @@ fn commandstats(to: &mut Section<'_>, _: &Host, _: &NodeMetrics, total: &CoreMet
 }
 
 fn errorstats(to: &mut Section<'_>, _: &Host, _: &NodeMetrics, total: &CoreMetrics) {
-    for (kind, count) in total.errors().filter(|(_, count)| *count > 0) {
-        to.line(format_args!("errorstat_{kind}"), format_args!("count={count}"));
+    for (code, count) in total.errors_by_code() {
+        to.text.extend([b"errorstat_", code, format!(":count={count}\r\n").as_bytes()].concat());
     }
 }
 
@@ -618,7 +624,7 @@ mod tests {
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };
         let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
-        render(&host, &node, &wanted(&names))
+        String::from_utf8(render(&host, &node, &wanted(&names))).unwrap()
     }
 
     #[test]

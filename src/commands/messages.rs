@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use gridkv_engine::command::{Spec, glob};
+use gridkv_engine::command::Spec;
 use gridkv_engine::events::KeyspaceEvents;
 use gridkv_engine::reply::Reply;
 
@@ -25,31 +25,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// `PUBLISH`, `SPUBLISH` and `PUBSUB`.
 pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let kind = TopicKind::of_command(spec.name);
-    if spec.name.ends_with("publish") {
-        out.integer(publish(core, kind, args[1], args[2]).await? as i64);
-        return Ok(());
-    }
-    let state = core.state.borrow();
-    let topics = state.messages.topics();
-    match (spec.last_name(), &args[2..]) {
-        ("numpat", _) => out.integer(topics.names(TopicKind::Pattern).len() as i64),
-        ("numsub" | "shardnumsub", channels) => {
-            out.array(2 * channels.len());
-            for channel in channels {
-                out.bulk(channel);
-                out.integer(topics.count(kind, channel) as i64);
-            }
-        }
-        (_, [_, _, ..]) => return Err(SYNTAX.into()),
-        (_, pattern) => {
-            let pattern = pattern.first().copied().unwrap_or(b"*");
-            glob::check(pattern)?;
-            let pattern = glob::GlobPattern::new(pattern);
-            let channels: Vec<&[u8]> = topics.names(kind).filter(|channel| pattern.matches(channel)).collect();
-            out.array(channels.len());
-            channels.iter().for_each(|channel| out.bulk(channel));
-        }
+    match spec.name.ends_with("publish") {
+        true => out.integer(publish(core, TopicKind::of_command(spec.name), args[1], args[2]).await? as i64),
+        false => core.state.borrow().messages.list(spec, args, out)?,
     }
     Ok(())
 }

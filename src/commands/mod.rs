@@ -229,7 +229,10 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "lastsave" => saving::last(core, out).await,
         "replicaof" | "slaveof" => replication::follow(core, caller, args, out).await,
         "role" => replication::role(core, out),
-        "time" => time(out),
+        "time" => {
+            crate::clock::write_time(out);
+            Ok(())
+        }
         "wait" => waiting::wait(core, caller, args, out).await,
         "waitaof" => waiting::wait_for_disks(core, args, out).await,
         "shutdown" => shutdown(core, args),
@@ -246,15 +249,6 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         }
         name => Err(format!("ERR '{name}' is not served by this node").into()),
     }
-}
-
-/// `TIME`.
-fn time(out: &mut dyn Reply) -> Answered {
-    let now = unix_us();
-    out.array(2);
-    out.bulk((now / 1_000_000).to_string().as_bytes());
-    out.bulk((now % 1_000_000).to_string().as_bytes());
-    Ok(())
 }
 
 /// `SHUTDOWN`. A node with data on disk always saves, whatever the arguments. A node without refuses `SAVE`,

@@ -27,7 +27,7 @@ use gridkv_net::signal::Signal;
 use crate::clients::CoreParts;
 use crate::clients::connections::Connections;
 use crate::cluster::control::ControlDriver;
-use crate::cluster::requests::{OrderReply, ShardOrder};
+use crate::cluster::requests::{NO_LOG, OrderReply, ShardOrder};
 use crate::cluster::{ClusterPart, Level};
 use crate::cores::inbox::CoreMessage;
 use crate::cores::permits::TaskPermits;
@@ -39,8 +39,6 @@ use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;
 use crate::{Error, executor};
-
-pub(crate) const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
 
 /// A core, shared by the tasks of its executor.
 pub(crate) struct Core {

@@ -88,6 +88,7 @@ pub(crate) struct CoreState {
     /// Requests that wait for values on disk.
     pub(crate) cold: ColdRequests,
     pub(crate) feed: feed::FeedReaders,
+    pub(crate) shelf: atomic::questions::AnswerShelf,
     pub(crate) messages: CoreMessages,
     pub(crate) metrics: CoreMetrics,
     /// The reads in the caches of application threads that `metrics` has counted.

@@ -13,7 +13,8 @@
 mod broker;
 mod delivery;
 pub(crate) mod letter;
-mod monitor;
+mod listing;
+pub(crate) mod monitor;
 mod notifications;
 pub(crate) mod post;
 pub(crate) mod room;

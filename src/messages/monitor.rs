@@ -10,6 +10,35 @@ use crate::metrics::slowlog;
 
 /// A line shows no further bytes of arguments from this length on.
 const LONGEST_LINE: usize = 64 << 10;
+/// The most bytes of lines that wait for the end of one script or transaction.
+const MOST_HELD_BYTES: usize = 1 << 20;
+
+/// The lines about the commands of scripts. They wait until it is certain that the work does not run again.
+#[derive(Debug, Default)]
+pub(crate) struct ScriptLines {
+    lines: Vec<Vec<u8>>,
+    bytes: usize,
+    dropped: u64,
+}
+
+impl ScriptLines {
+    /// Adds a command as the script has sent it.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(crate) fn add(&mut self, unix_us: u64, database: Database, args: &[&[u8]]) {
+        if self.bytes >= MOST_HELD_BYTES {
+            self.dropped += 1;
+            return;
+        }
+        let line = line(unix_us, database, &"lua", args);
+        self.bytes += line.len();
+        self.lines.push(line);
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+}
 
 impl CoreMessages {
     /// Whether any client of the node has sent `MONITOR`.
@@ -20,27 +49,35 @@ impl CoreMessages {
 
     /// Shows a command, which has inner keys.
     pub(crate) fn show_to_monitors(&mut self, unix_us: u64, database: Database, from: &dyn Display, args: &[&[u8]]) {
-        let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
-        let mut line = format!("+{seconds}.{micros:06} [{} {from}]", database.index()).into_bytes();
-        let args = slowlog::as_sent(args);
-        let is_secret = slowlog::secrets(&args);
-        for (at, arg) in args.iter().enumerate() {
-            let arg = if is_secret(at) { &b"(redacted)"[..] } else { arg };
-            let room = LONGEST_LINE.saturating_sub(line.len());
-            line.extend_from_slice(b" \"");
-            for &byte in &arg[..arg.len().min(room)] {
-                match byte {
-                    b'\'' => line.push(byte),
-                    _ => line.extend(byte.escape_ascii()),
-                }
-            }
-            line.push(b'"');
-            if arg.len() >= room {
-                line.extend_from_slice(b" \"...\"");
-                break;
+        self.offer(TopicKind::Monitor, b"", &line(unix_us, database, from, &slowlog::as_sent(args)));
+    }
+
+    pub(crate) fn show_script_lines(&mut self, shown: &ScriptLines) {
+        shown.lines.iter().for_each(|line| self.offer(TopicKind::Monitor, b"", line));
+        self.dropped += shown.dropped;
+    }
+}
+
+fn line(unix_us: u64, database: Database, from: &dyn Display, args: &[&[u8]]) -> Vec<u8> {
+    let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
+    let mut line = format!("+{seconds}.{micros:06} [{} {from}]", database.index()).into_bytes();
+    let is_secret = slowlog::secrets(args);
+    for (at, arg) in args.iter().enumerate() {
+        let arg = if is_secret(at) { &b"(redacted)"[..] } else { arg };
+        let room = LONGEST_LINE.saturating_sub(line.len());
+        line.extend_from_slice(b" \"");
+        for &byte in &arg[..arg.len().min(room)] {
+            match byte {
+                b'\'' => line.push(byte),
+                _ => line.extend(byte.escape_ascii()),
             }
         }
-        line.extend_from_slice(b"\r\n");
-        self.offer(TopicKind::Monitor, b"", &line);
+        line.push(b'"');
+        if arg.len() >= room {
+            line.extend_from_slice(b" \"...\"");
+            break;
+        }
     }
+    line.extend_from_slice(b"\r\n");
+    line
 }

@@ -18,6 +18,7 @@
 //! `INFO`, which shows the same metrics under Redis's names; and the slow log.
 
 pub(crate) mod commands;
+mod error_codes;
 pub(crate) mod latency;
 pub(crate) mod notes;
 pub(crate) mod rates;
@@ -42,6 +43,7 @@ pub use commands::{Called, Times};
 use commands::{Commands, is_refusal, place};
 #[doc(hidden)]
 pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
+use error_codes::{ErrorCodes, LONGEST_CODE};
 pub use gridkv_engine::hot::HotKey;
 use rates::Rates;
 pub use rates::Traffic;
@@ -112,6 +114,8 @@ pub struct CoreMetrics {
     pub(crate) gets_in_place: u64,
     pub(crate) sets_in_place: u64,
     errors: [u64; ERROR_KINDS.len()],
+    /// The errors of the last kind, by their codes.
+    other_errors: ErrorCodes,
     latency: Histogram<u64>,
     latency_sum_ns: u64,
     rates: Rates,
@@ -199,6 +203,7 @@ impl CoreMetrics {
             gets_in_place: 0,
             sets_in_place: 0,
             errors: [0; ERROR_KINDS.len()],
+            other_errors: ErrorCodes::default(),
             latency: Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 2).expect("the bounds are in order"),
             latency_sum_ns: 0,
             rates: Rates::default(),
@@ -359,8 +364,16 @@ impl CoreMetrics {
     #[cold]
     #[doc(hidden)]
     pub fn record_error(&mut self, text: &[u8]) {
-        let prefix = prefix_of(text);
-        let kind = ERROR_KINDS.iter().position(|kind| kind.as_bytes() == prefix).unwrap_or(ERROR_KINDS.len() - 1);
+        let (prefix, other) = (prefix_of(text), ERROR_KINDS.len() - 1);
+        let kind = match ERROR_KINDS[..other].iter().position(|kind| kind.as_bytes() == prefix) {
+            Some(kind) => kind,
+            // An error without a code counts as `ERR`.
+            None if prefix.len() == text.len() || prefix.len() > LONGEST_CODE => 0,
+            None => {
+                self.other_errors.count(prefix, 1);
+                other
+            }
+        };
         self.errors[kind] += 1;
     }
 
@@ -435,6 +448,12 @@ impl CoreMetrics {
         ERROR_KINDS.into_iter().zip(self.errors)
     }
 
+    /// The same, with each code of the kind `other` by itself, and without those that did not occur.
+    pub(crate) fn errors_by_code(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let named = self.errors().take(ERROR_KINDS.len() - 1).filter(|(_, count)| *count > 0);
+        named.map(|(kind, count)| (kind.as_bytes(), count)).chain(self.other_errors.iter())
+    }
+
     /// Time from reading a request to having its answer, in nanoseconds.
     pub fn latency(&self) -> &Histogram<u64> {
         &self.latency
@@ -469,6 +488,7 @@ impl CoreMetrics {
         for (sum, part) in self.errors.iter_mut().zip(other.errors) {
             *sum += part;
         }
+        other.other_errors.iter().for_each(|(code, errors)| self.other_errors.count(code, errors));
         self.latency.add(&other.latency).expect("all cores use the same bounds");
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(other.latency_sum_ns);
         self.longest_turn = self.longest_turn.max(other.longest_turn);

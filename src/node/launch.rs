@@ -225,6 +225,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             foreign: GatedQueue::default(),
             logging: GatedQueue::default(),
             waiters: Waiters::new(),
+            shelf: Default::default(),
             blocked: Default::default(),
             cold: ColdRequests::default(),
             feed: Default::default(),

@@ -174,6 +174,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         core.update_for_threads();
         core.topology.tell_control(adopted);
     }
+    if !core.state.borrow().shelf.is_empty() {
+        commands::atomic::attend_shelf(core);
+    }
     let Some(EndedRequests { mut here, slow, _reserved }) = ended else { return work };
     slow.into_iter().for_each(|slow| commands::note_later(core, slow));
     core.give(&mut here);

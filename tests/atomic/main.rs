@@ -3,6 +3,7 @@
 mod batches;
 mod cores;
 mod embedded;
+mod script_calls;
 mod scripts;
 #[path = "../support/mod.rs"]
 mod support;

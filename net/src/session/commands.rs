@@ -1,12 +1,13 @@
 //! Commands that the session itself runs: they concern the connection, not data.
 
-use gridkv_engine::command::{Spec, introspect, number, test_hyperloglog};
+use gridkv_engine::command::{Spec, number};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 
 use super::databases::numbered;
 use super::memory;
 use super::replies::Loudness;
+use super::stateless::{answer_stateless, is_stateless};
 use super::{AccessRefusal, Backplane, Blame, ClientAccess, CommandOutcome, RefusalKind, ReplyMode, Session};
 use crate::resp::{Protocol, Writer};
 
@@ -92,18 +93,12 @@ impl Session {
     ) {
         match spec.name {
             "watch" | "exec" => {}
-            "ping" => match args {
-                [_] | [_, _] if self.only_listens() => self.say(loudness, out, |w| {
-                    w.array(2);
-                    w.bulk(b"pong");
-                    w.bulk(args.get(1).copied().unwrap_or_default());
-                }),
-                [_] => self.say(loudness, out, |w| w.simple("PONG")),
-                [_, text] => self.say(loudness, out, |w| w.bulk(text)),
-                _ => self.refuse("ERR wrong number of arguments for 'ping' command", loudness, back, out),
-            },
-            "echo" => self.say(loudness, out, |w| w.bulk(args[1])),
-            "pfselftest" => self.say(loudness, out, |w| test_hyperloglog(w)),
+            "ping" if args.len() <= 2 && self.only_listens() => self.say(loudness, out, |w| {
+                w.array(2);
+                w.bulk(b"pong");
+                w.bulk(args.get(1).copied().unwrap_or_default());
+            }),
+            _ if is_stateless(spec, args) => self.say(loudness, out, |w| answer_stateless(spec, args, w)),
             "hello" => self.hello(args, loudness, back, out),
             "auth" => self.auth(args, loudness, back, out),
             "quit" => {
@@ -118,7 +113,6 @@ impl Session {
                 }
                 Err(text) => self.refuse(text, loudness, back, out),
             },
-            "asking" | "readonly" | "readwrite" => self.ok(loudness, out),
             "multi" => self.multi(loudness, back, out),
             "discard" => self.discard(loudness, back, out),
             "unwatch" => {
@@ -168,14 +162,7 @@ impl Session {
                 self.ok(loudness, out);
             }
             _ if super::listening::is_about_listening(spec) => self.listen(spec, args, loudness, back, out),
-            name if name.ends_with("|help") => {
-                let container = name.trim_end_matches("|help");
-                self.say(loudness, out, |w| introspect::help(container, w));
-            }
-            name if name == "command" || name.starts_with("command|") => {
-                self.say(loudness, out, |w| introspect::answer(spec, args, w));
-            }
-            // A container without a subcommand.
+            // A container without a subcommand, or `PING` with too many arguments.
             name => {
                 let text = format!("ERR wrong number of arguments for '{name}' command");
                 self.refuse(&text, loudness, back, out);

@@ -28,7 +28,8 @@ pub(super) fn add_inner(mark: KeyMark, key: &[u8], inner_keys: &mut Vec<u8>) -> 
 ///
 /// # Errors
 /// Redis's error text.
-pub(super) fn numbered(text: &[u8]) -> Result<Database, &'static str> {
+#[doc(hidden)]
+pub fn numbered(text: &[u8]) -> Result<Database, &'static str> {
     let number = parse_i64(text).ok_or(NOT_AN_INTEGER)?;
     Database::new(number).ok_or("ERR DB index is out of range")
 }

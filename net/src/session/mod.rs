@@ -44,6 +44,7 @@ mod replies;
 mod route;
 mod scripts;
 pub mod sentinel;
+mod stateless;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -69,10 +70,11 @@ use crate::resp::{
 
 pub use backplane::Backplane;
 pub use blocking::PausedCommands;
-pub use databases::{InnerArguments, inner_arguments, names_another};
+pub use databases::{InnerArguments, inner_arguments, names_another, numbered};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
+pub use stateless::{answer_stateless, is_stateless};
 pub use user::{AccessRefusal, CommandDenial, RefusalKind, SessionUser};
 
 use claims::{Claims, Touch};

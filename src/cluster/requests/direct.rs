@@ -436,12 +436,12 @@ fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result
 impl DirectRequests {
     /// Lets the log do its work. `started` is the start of [`RequestContext::since`].
     pub(crate) fn turn(&mut self, lent: &mut RequestContext<'_>, started: Instant) {
-        let RequestContext { now, since, store, metrics, settings, messages, shards, out, replies, room } = lent;
+        let RequestContext { now, since, store, metrics, settings, messages, shelf, shards, out, replies, room } = lent;
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
         let Some(log) = shards.log_mut() else { return };
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending = RequestEnding { since: *since, metrics, budget, settings, replies, here, keyspace, reads: (0, 0) };
-        let mut runner = LogRunner { requests: self, ending, messages, map, is_quarantined, started };
+        let mut runner = LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started };
         log.turn(*now, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

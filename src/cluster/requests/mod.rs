@@ -55,6 +55,7 @@ pub(crate) use replies::{EndedRequests, RequestReplies};
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
+use crate::data::atomic::questions::AnswerShelf;
 use crate::data::room::{self, ReplyRoom};
 use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
@@ -72,6 +73,8 @@ const MAX_BATCHED: usize = 1024;
 pub(crate) const MAX_MESSAGE: usize = MAX_REPLICATED_VALUE + (128 << 10);
 pub(crate) const LONG_COMMAND: &str =
     "ERR the command is too long: another node of the cluster may run it, and takes at most 64 MiB; nothing was done";
+/// The nodes of all releases send a script again at this very text.
+pub(crate) const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
 const LONG_ANSWER: &str = "ERR the reply is too long: another node of the cluster may run the command, and sends at most 64 MiB; nothing was done";
 
 /// Where the reply must go.
@@ -108,7 +111,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) metrics: &'a mut CoreMetrics,
     pub(crate) settings: &'a Settings,
-    pub(crate) messages: &'a CoreMessages,
+    pub(crate) messages: &'a mut CoreMessages,
+    pub(crate) shelf: &'a mut AnswerShelf,
     pub(crate) shards: &'a mut Replication,
     pub(crate) out: &'a mut Outbox,
     pub(crate) replies: &'a mut RequestReplies,

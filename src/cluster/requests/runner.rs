@@ -24,8 +24,9 @@ use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded};
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
-use super::{LONG_ANSWER, MAX_MESSAGE};
-use crate::data::atomic::{self, AtomicWork, KeySpan, WorkPart, WorkReach};
+use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG};
+use crate::data::atomic::questions::AnswerShelf;
+use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkPart, WorkReach};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
 use crate::data::room::{self, TransactionRoom};
@@ -45,7 +46,8 @@ const WRITING_READ: &str = "ERR another node has sent a write as a read";
 pub(super) struct LogRunner<'a> {
     pub(super) requests: &'a mut DirectRequests,
     pub(super) ending: RequestEnding<'a>,
-    pub(super) messages: &'a CoreMessages,
+    pub(super) messages: &'a mut CoreMessages,
+    pub(super) shelf: &'a mut AnswerShelf,
     pub(super) map: Arc<Map>,
     /// Whether this node's clock is wrong.
     pub(super) is_quarantined: bool,
@@ -185,12 +187,22 @@ impl LogRunner<'_> {
         let past = ShardPast { history: run.history, losses: self.map.placement(run.shard).losses, is_read: false };
         let runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
         let own = WorkPart::new(runner, work.is_limited.then_some(self.ending.budget), work.packed.len());
-        let reach =
-            WorkReach::new(own, KeySpan::Shard(run.shard, past), self.ending.settings.for_work(), self.messages);
+        let (settings, answers) = (self.ending.settings.for_work(), self.shelf.answers(Instant::now()));
+        let reach = WorkReach::new(own, KeySpan::Shard(run.shard, past), settings, self.messages, answers);
         let result = catch_unwind(AssertUnwindSafe(|| atomic::run(&work, reach)));
         self.ending.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
-        atomic::write_result(result.map_err(|_| PANIC_REPLY)?)
+        match result.map_err(|_| PANIC_REPLY)? {
+            Err(WorkHalt::Asks(question)) => {
+                self.shelf.on_question(*question);
+                // The work comes again, and then finds the answer.
+                Err(NO_LOG.to_owned())
+            }
+            result => {
+                result.iter().for_each(|result| self.messages.show_script_lines(&result.shown));
+                atomic::write_result(result)
+            }
+        }
     }
 
     /// The memory for the reply to a command or a transaction, if it may run here.

@@ -11,7 +11,7 @@ use gridkv_engine::command::{Merge, Route, Spec, accepts_flush};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::Reply;
-use gridkv_engine::store::{LentEntry, Store, StoreConfig, StoreError};
+use gridkv_engine::store::{LentEntry, Store, StoreConfig};
 use gridkv_net::budget::MemoryNeed;
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::resp::{Protocol, Writer};
@@ -231,15 +231,26 @@ impl WorkPart<'_> {
         key
     }
 
-    fn flush(&mut self, only: Option<Database>) -> Result<(), StoreError> {
+    /// Within an attempt it deletes key by key, which can be undone.
+    fn flush(&mut self, only: Option<Database>) -> Result<(), String> {
         let Runner { store, now, .. } = &mut self.runner;
-        assert!(!store.is_attempting(), "a flush cannot be undone");
-        let Some(database) = only.filter(|only| store.count(*only).keys < store.len()) else {
-            return store.clear(*now);
-        };
-        let mut next = Some(KeyHash::MIN);
-        while let Some(from) = next {
-            next = store.empty_database(database, store.last_hlc(), from, FLUSHED_AT_ONCE, *now)?;
+        if !store.is_attempting() && only.is_none_or(|only| store.count(only).keys >= store.len()) {
+            return store.clear(*now).map_err(|error| error.to_string());
+        }
+        for database in (0..).map_while(Database::new).filter(|it| only.is_none_or(|only| only == *it)) {
+            let store = &mut self.runner.store;
+            for shard in store.owned().map(ShardId) {
+                if store.count_in(shard, Some(database)) > 0 {
+                    store.attempt_on(store.keyspace().first_hash(shard));
+                }
+            }
+            let mut next = Some(KeyHash::MIN);
+            while let Some(from) = next {
+                let Runner { store, now, .. } = &mut self.runner;
+                let emptied = store.empty_database(database, store.last_hlc(), from, FLUSHED_AT_ONCE, *now);
+                next = emptied.map_err(|error| error.to_string())?;
+                self.check_undo()?;
+            }
         }
         Ok(())
     }

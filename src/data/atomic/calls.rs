@@ -1,28 +1,34 @@
 //! The commands that a script calls: whether each may run, and in which database.
 //!
+//! Of the commands without keys, it answers those that one core can. The others become [questions](super::questions).
+//!
 //! Messages leave when the script's changes are safe. A lack of memory or disk after its first write undoes the script:
 //! Redis never refuses such a command, so no script expects to end there.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::rights::RightsDenial;
-use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Route, Spec};
 use gridkv_engine::database::Database;
+use gridkv_engine::hash::slot_of_inner;
 use gridkv_engine::reply::Reply;
 use gridkv_lua::{ScriptAbort, ScriptFlags, ScriptHost};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::{inner_arguments, names_another};
+use gridkv_net::session::{answer_stateless, inner_arguments, is_stateless, names_another, numbered};
 
+use super::questions::NodeQuestion;
 use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach};
+use crate::clock;
+use crate::messages::monitor::ScriptLines;
 use crate::messages::topics::TopicKind;
 
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 /// What a message takes besides its channel and its text.
 const PER_MESSAGE: usize = 256;
+/// The bytes of the arguments of a question.
+const LONGEST_QUESTION: usize = 4096;
 /// Lines of the log for one run, and the bytes of each.
 const MOST_LINES: usize = 100;
 const LONGEST_LINE: usize = 1024;
@@ -50,6 +56,8 @@ impl From<WorkHalt> for ScriptStop {
 pub(super) struct ScriptCalls<'r, 'a, 'h> {
     work: &'r AtomicWork,
     reach: &'r mut WorkReach<'a, 'h>,
+    /// `None` while nobody monitors.
+    shown: Option<&'r mut ScriptLines>,
     database: Database,
     only_reads: bool,
     has_written: bool,
@@ -57,6 +65,7 @@ pub(super) struct ScriptCalls<'r, 'a, 'h> {
     most_message_bytes: usize,
     pub(super) messages: Vec<DeferredCommand>,
     pub(super) message_bytes: usize,
+    pub(super) flush: Option<&'static Spec>,
     pub(super) stop: Option<ScriptStop>,
 }
 
@@ -65,6 +74,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     pub(super) fn new(
         work: &'r AtomicWork,
         reach: &'r mut WorkReach<'a, 'h>,
+        shown: &'r mut ScriptLines,
         database: Database,
         (spec, flags): (&Spec, ScriptFlags),
         most_message_bytes: usize,
@@ -84,9 +94,10 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             }
         }
         let only_reads = is_call_read_only || flags.no_writes;
-        let (has_written, lines, messages, message_bytes, stop) = Default::default();
+        let (has_written, lines, messages, message_bytes, flush, stop) = Default::default();
         Ok(ScriptCalls {
             work,
+            shown: reach.messages.is_monitored().then_some(shown),
             reach,
             database,
             only_reads,
@@ -95,6 +106,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             most_message_bytes,
             messages,
             message_bytes,
+            flush,
             stop,
         })
     }
@@ -124,7 +136,6 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 "ERR Write commands are not allowed from read-only scripts."
             }
             () if writes && self.work.is_read_only => READ_ONLY,
-            () if writes && spec.first_key == 0 => "ERR a script cannot call this command, which cannot be undone",
             () => {
                 let keyless = CommandRefusal::keyless(spec, args).map(|refusal| refusal.to_string());
                 return keyless.or_else(|| self.denial(spec, args)).map_or(Ok(spec), Err);
@@ -153,8 +164,17 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 }
                 Err(text) => Writer::new(protocol, reply).error(text),
             },
-            AtomicRole::AllShards => self.reach.on_all_shards((spec, args, self.database), protocol, reply)?,
-            _ => self.without_keys(spec, args, &mut Writer::new(protocol, reply))?,
+            AtomicRole::AllShards => {
+                if spec.flags.contains(Flags::WRITE) {
+                    // A flush may fail halfway.
+                    (self.has_written, self.flush) = (true, Some(spec));
+                }
+                self.reach.on_all_shards((spec, args, self.database), protocol, reply)?
+            }
+            _ => self.without_keys(spec, args, protocol, reply)?,
+        }
+        if let Some(shown) = self.shown.as_mut().filter(|_| !spec.flags.contains(Flags::ADMIN)) {
+            shown.add(clock::unix_us(), self.database, args);
         }
         match &reply[start..] {
             [b'-', text @ ..] if self.has_written && (text.starts_with(b"OOM ") || text.starts_with(b"MISCONF ")) => {
@@ -174,36 +194,70 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         !names_another(spec) && spec.keys(args).all(|at| is_inner(args[at]))
     }
 
-    fn without_keys(&mut self, spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {
-        match (spec.name, args) {
-            ("ping", [_]) => out.simple("PONG"),
-            ("ping" | "echo", [_, text]) => out.bulk(text),
-            ("select", [_, number]) => match parse_i64(number).and_then(Database::new) {
-                Some(database) => {
+    fn without_keys(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), ScriptStop> {
+        let out = &mut Writer::new(protocol, reply);
+        match spec.name {
+            "publish" | "spublish" => return Ok(self.publish(spec, args, out)?),
+            _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
+            "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
+            "select" => match numbered(args[1]) {
+                Ok(database) => {
                     self.database = database;
                     out.ok();
                 }
-                None => out.error("ERR DB index is out of range"),
+                Err(text) => out.error(text),
             },
-            ("time", _) => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                out.array(2);
-                out.bulk(now.as_secs().to_string().as_bytes());
-                out.bulk(now.subsec_micros().to_string().as_bytes());
+            "time" => clock::write_time(out),
+            "cluster|keyslot" => {
+                out.integer(slot_of_inner(&self.reach.settings.together.inner(self.database, args[2])).into());
             }
-            ("publish" | "spublish", [_, channel, text]) => {
-                self.reach.messages.check_size(channel.len() + text.len())?;
-                self.message_bytes += PER_MESSAGE + channel.len() + text.len();
-                if self.message_bytes > self.most_message_bytes {
-                    return Err(
-                        "OOM the messages of a script must fit into the memory of scripts; nothing was done".into()
-                    );
-                }
-                self.messages.push(DeferredCommand { at: None, spec, args: owned(args) });
-                out.integer(self.reach.messages.receivers(TopicKind::of_command(spec.name), channel) as i64);
+            _ if spec.group == "pubsub" => {
+                self.reach.messages.list(spec, args, out).unwrap_or_else(|why| out.error(why))
             }
-            _ => out.error(NOT_ALLOWED),
+            _ if spec.route != Route::Node => out.error(NOT_ALLOWED),
+            _ if args.iter().map(|arg| arg.len() + 1).sum::<usize>() > LONGEST_QUESTION => {
+                out.error("ERR in a script the arguments of a command about the node may have 4 KiB");
+            }
+            _ => return Ok(self.ask_node(spec, args, protocol, reply)?),
         }
+        self.reach.own.runner.metrics.record_command(spec, 1);
+        Ok(())
+    }
+
+    fn publish(&mut self, spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {
+        let (channel, text) = (args[1], args[2]);
+        self.reach.messages.check_size(channel.len() + text.len())?;
+        self.message_bytes += PER_MESSAGE + channel.len() + text.len();
+        if self.message_bytes > self.most_message_bytes {
+            return Err("OOM the messages of a script must fit into the memory of scripts; nothing was done".into());
+        }
+        self.messages.push(DeferredCommand { at: None, spec, args: owned(args) });
+        out.integer(self.reach.messages.receivers(TopicKind::of_command(spec.name), channel) as i64);
+        Ok(())
+    }
+
+    fn ask_node(
+        &self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), WorkHalt> {
+        let mut args = owned(args);
+        // In a script `WAIT` and `WAITAOF` answer at once. Their shortest timeout is 1 ms.
+        let is_timeout = |text: &&mut Vec<u8>| spec.name.starts_with("wait") && parse_i64(text) >= Some(0);
+        if let Some(timeout) = args.last_mut().filter(is_timeout) {
+            *timeout = b"1".to_vec();
+        }
+        let question = NodeQuestion { spec, args, protocol, database: self.database };
+        let answer = self.reach.answers.iter().find(|answer| answer.question == question);
+        reply.extend_from_slice(&answer.ok_or_else(|| WorkHalt::Asks(Box::new(question)))?.reply);
         Ok(())
     }
 }

@@ -17,6 +17,7 @@
 //! | `across` | commands whose keys are on several cores, and those for all shards |
 //! | `part`, `hold` | what one core does for the work; how a sibling is held and asked |
 //! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
+//! | `questions` | how a script gets the reply of a command about the node |
 //! | `sources`, `libraries` | which scripts and functions a node remembers |
 //!
 //! Not here: choosing the span, and waiting (`commands/atomic.rs`). The reasons: `docs/decisions/0036-holds.md`.
@@ -27,6 +28,7 @@ mod calls;
 pub(crate) mod hold;
 pub(crate) mod libraries;
 mod part;
+pub(crate) mod questions;
 mod reach;
 #[cfg_attr(not(feature = "lua"), path = "no_script.rs")]
 pub(crate) mod script;

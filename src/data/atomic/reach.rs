@@ -1,5 +1,6 @@
 //! The keys that atomic work may use, and the way to the stores that have them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{Flags, Spec};
@@ -8,6 +9,7 @@ use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::resp::Protocol;
 
 use super::hold::HeldCores;
+use super::questions::NodeAnswer;
 use super::work::{fields, joined};
 use super::{WorkHalt, WorkPart};
 use crate::config::settings::Settings;
@@ -52,6 +54,7 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) span: KeySpan<'a, 'h>,
     pub(super) settings: WorkSettings,
     pub(super) messages: &'a CoreMessages,
+    pub(super) answers: Vec<Arc<NodeAnswer>>,
     pub(super) began: Instant,
     /// What its scripts have taken.
     pub(super) script_time: Duration,
@@ -65,8 +68,10 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         span: KeySpan<'a, 'h>,
         settings: WorkSettings,
         messages: &'a CoreMessages,
+        answers: Vec<Arc<NodeAnswer>>,
     ) -> WorkReach<'a, 'h> {
-        WorkReach { own, span, settings, messages, began: Instant::now(), script_time: Duration::ZERO, first_key: None }
+        let (began, script_time) = (Instant::now(), Duration::ZERO);
+        WorkReach { own, span, settings, messages, answers, began, script_time, first_key: None }
     }
 
     /// The number of cores. Without holds this one is the only one.

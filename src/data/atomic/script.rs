@@ -39,6 +39,8 @@ const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit
     just after such a script); nothing was done: work in several calls";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
+const BESIDE_FLUSH: &str = "ERR in a transaction with FLUSHALL or FLUSHDB a script cannot call a command about the \
+    node, such as INFO; the script has done nothing: send it without MULTI";
 
 thread_local! {
     /// It is lost in a panic.
@@ -197,7 +199,7 @@ pub(super) fn run(
         }
         reach.attempt(true, |reach| {
             let budget = reach.own.budget;
-            let mut calls = ScriptCalls::new(work, reach, database, (spec, flags), memory)?;
+            let mut calls = ScriptCalls::new(work, reach, &mut result.shown, database, (spec, flags), memory)?;
             let call = Invocation { keys, args, resp3, most_reply_bytes: memory };
             let end = match function {
                 [] => lua.run(hash, &call, &mut calls, &mut result.reply),
@@ -216,6 +218,7 @@ pub(super) fn run(
                 return Err(budget.refusal(&result.counted, need).into());
             }
             result.deferred.append(&mut calls.messages);
+            result.flush = calls.flush.or(result.flush);
             Ok(())
         })
     });
@@ -223,6 +226,11 @@ pub(super) fn run(
     reach.script_time +=
         began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |(since, _)| cpu_time() - since);
     match ran {
+        Err(ScriptStop::Halted(WorkHalt::Asks(_)))
+            if work.is_transaction && !reach.own.runner.store.is_attempting() =>
+        {
+            result.put_error(BESIDE_FLUSH);
+        }
         Err(ScriptStop::Halted(halt)) => return Err(halt),
         Err(ScriptStop::Refused(text)) => {
             if text == TOO_LONG && !is_wary {
@@ -232,6 +240,10 @@ pub(super) fn run(
             result.put_error(&text);
         }
         Ok(()) => {}
+    }
+    // A session sees only the reply of the whole transaction.
+    if let Some(text) = result.reply[start..].strip_prefix(b"-").filter(|_| work.is_transaction) {
+        reach.own.runner.metrics.record_error(text);
     }
     Ok(())
 }

@@ -18,7 +18,9 @@ use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::session::SessionUser;
 use gridkv_net::session::transaction::{Transaction, TransactionStep, Watched};
 
+use super::questions::NodeQuestion;
 use super::sources::{KnownScripts, ScriptSource};
+use crate::messages::monitor::ScriptLines;
 use crate::users::whole_rules;
 
 /// Most calls of scripts fit into these without growing.
@@ -64,6 +66,10 @@ pub(crate) struct WorkResult {
     pub(crate) reply: Vec<u8>,
     pub(crate) deferred: Vec<DeferredCommand>,
     pub(crate) counted: Reservation,
+    /// For the monitors of the node where the work has run.
+    pub(crate) shown: ScriptLines,
+    /// The last `FLUSHALL` or `FLUSHDB` of its scripts, for the log.
+    pub(crate) flush: Option<&'static Spec>,
 }
 
 /// Why work has no result. Nothing of it was done, unless the text says so.
@@ -75,6 +81,9 @@ pub(crate) enum WorkHalt {
     AllShards(&'static str),
     /// The primary has not compiled one of the scripts.
     NoSource,
+    /// A script needs the answer to this.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    Asks(Box<NodeQuestion>),
     /// The error for the client.
     Error(String),
 }
@@ -155,7 +164,7 @@ impl WorkHalt {
                 "CROSSSLOT '{name}' works on all shards, and a script in a cluster within one; nothing was done: send it \
                  outside the script"
             ),
-            WorkHalt::Beyond(_) | WorkHalt::NoSource => {
+            WorkHalt::Beyond(_) | WorkHalt::NoSource | WorkHalt::Asks(_) => {
                 "TRYAGAIN the cluster has changed meanwhile; nothing was done".into()
             }
         }

@@ -1,0 +1,127 @@
+//! A script's calls of commands about the node, such as `INFO`. Pure.
+//!
+//! Such a command awaits other cores, and a script cannot wait. So the script is undone, a task runs the command as it
+//! does for a client, and the script runs again and finds the reply.
+//!
+//! ```text
+//!   on its client's node   halt ─▶ the client's task asks ─▶ the answer stays with that work
+//!   on a primary           halt ─▶ a task of that core asks ─▶ the answer lies on the shelf ─▶ the work is sent again
+//! ```
+//!
+//! Not here: the tasks (`commands/atomic.rs`).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::database::Database;
+use gridkv_net::resp::Protocol;
+
+/// The most answers that one work, or one shelf, holds.
+pub(crate) const MOST_ANSWERS: usize = 16;
+const LONGEST_REPLY: usize = 1 << 20;
+/// How long an answer lies on the shelf. Work comes again after 10 ms, and may need several answers.
+const SHELF_LIFE: Duration = Duration::from_millis(500);
+
+pub(crate) const TOO_MANY_QUESTIONS: &str = "ERR a script may make 16 different calls of commands about the node, such as \
+    INFO; nothing was done: send them outside the script";
+const TOO_LONG_REPLY: &[u8] = b"-ERR a script gets at most 1 MiB from a command about the node: ask for less\r\n";
+
+/// One call.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeQuestion {
+    pub(crate) spec: &'static Spec,
+    pub(crate) args: Vec<Vec<u8>>,
+    pub(crate) protocol: Protocol,
+    pub(crate) database: Database,
+}
+
+impl PartialEq for NodeQuestion {
+    fn eq(&self, other: &NodeQuestion) -> bool {
+        (&self.args, self.protocol, self.database) == (&other.args, other.protocol, other.database)
+    }
+}
+
+#[derive(Debug)]
+#[cfg_attr(not(feature = "lua"), expect(dead_code))]
+pub(crate) struct NodeAnswer {
+    pub(super) question: NodeQuestion,
+    pub(super) reply: Vec<u8>,
+}
+
+impl NodeAnswer {
+    pub(crate) fn new(question: NodeQuestion, reply: Vec<u8>) -> Arc<NodeAnswer> {
+        let reply = if reply.len() > LONGEST_REPLY { TOO_LONG_REPLY.to_vec() } else { reply };
+        Arc::new(NodeAnswer { question, reply })
+    }
+}
+
+/// A core's recent answers, for the scripts that it runs as a primary.
+#[derive(Default)]
+pub(crate) struct AnswerShelf {
+    /// With the time when each has come, in that order.
+    answers: Vec<(Instant, Arc<NodeAnswer>)>,
+    /// Questions without an answer; a task has the first `asked`.
+    open: Vec<NodeQuestion>,
+    asked: usize,
+}
+
+impl AnswerShelf {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.answers.is_empty() && self.open.is_empty()
+    }
+
+    pub(crate) fn answers(&mut self, now: Instant) -> Vec<Arc<NodeAnswer>> {
+        self.drop_old(now);
+        self.answers.iter().map(|(_, answer)| answer.clone()).collect()
+    }
+
+    /// Notes a question, if there is room. Otherwise its work brings it again.
+    pub(crate) fn on_question(&mut self, question: NodeQuestion) {
+        if self.answers.len() + self.open.len() < MOST_ANSWERS && !self.open.contains(&question) {
+            self.open.push(question);
+        }
+    }
+
+    /// The questions that need a task.
+    pub(crate) fn take_questions(&mut self, now: Instant) -> Vec<NodeQuestion> {
+        self.drop_old(now);
+        let asked = std::mem::replace(&mut self.asked, self.open.len());
+        self.open[asked..].to_vec()
+    }
+
+    /// Call it once for each question that was taken.
+    pub(crate) fn on_answer(&mut self, now: Instant, answer: Arc<NodeAnswer>) {
+        self.open.retain(|question| *question != answer.question);
+        self.asked -= 1;
+        self.answers.push((now, answer));
+    }
+
+    fn drop_old(&mut self, now: Instant) {
+        self.answers.retain(|(since, _)| now.saturating_duration_since(*since) < SHELF_LIFE);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn question(section: usize) -> NodeQuestion {
+        let (spec, args) =
+            (gridkv_engine::command::lookup(b"info").unwrap(), vec![b"info".to_vec(), vec![section as u8]]);
+        NodeQuestion { spec, args, protocol: Protocol::Resp2, database: Database::FIRST }
+    }
+
+    #[test]
+    fn a_shelf_asks_each_question_once_and_holds_few_answers_for_a_short_time() {
+        let (mut shelf, now) = (AnswerShelf::default(), Instant::now());
+        (0..100).for_each(|n| shelf.on_question(question(n / 2)));
+        let asked = shelf.take_questions(now);
+        assert_eq!(asked, (0..MOST_ANSWERS).map(question).collect::<Vec<_>>());
+        assert_eq!(shelf.take_questions(now), []);
+        asked.into_iter().rev().for_each(|question| shelf.on_answer(now, NodeAnswer::new(question, Vec::new())));
+        assert_eq!(shelf.answers(now + SHELF_LIFE / 2).len(), MOST_ANSWERS);
+        assert!(shelf.take_questions(now + SHELF_LIFE).is_empty() && shelf.is_empty());
+    }
+}
