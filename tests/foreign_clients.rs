@@ -211,6 +211,8 @@ fn rights_are_those_of_redis() {
         .iter()
         // PFDEBUG may rewrite its key, so here it needs the right to write.
         .filter(|(name, arity)| there.get(*name) == Some(arity) && *name != "pfdebug")
+        // It is in `@blocking`, as in Valkey 9.
+        .filter(|(name, _)| *name != "wait")
         // Redis 7.0 checks no key of a PFMERGE without a source.
         .map(|(name, arity)| (name, if name == "pfmerge" { 3 } else { *arity }))
         .collect();
