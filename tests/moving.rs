@@ -1,5 +1,7 @@
 //! Moving in from Redis or Valkey: importing snapshots, and following a running server until the switch.
 
+#[path = "moving/edges.rs"]
+mod edges;
 #[path = "moving/files.rs"]
 mod files;
 #[path = "moving/judge.rs"]

@@ -27,8 +27,16 @@ use plain_lua::{LoadedBy, loaded_by};
 /// Most keys that are asked for at once, and their bytes. The requests must fit the sockets while replies wait.
 const BATCH_KEYS: usize = 64;
 const BATCH_BYTES: usize = 16 << 10;
-const FORMATS: [(&str, RdbDialect); 3] =
-    [("redis-7.0", RdbDialect::Redis70), ("redis-7.4", RdbDialect::Redis74), ("valkey-9", RdbDialect::Valkey9)];
+const FORMATS: [(&str, RdbDialect); 5] = [
+    ("redis-7.0", RdbDialect::Redis70),
+    ("redis-7.4", RdbDialect::Redis74),
+    ("redis-8.8", RdbDialect::Redis88),
+    ("valkey-9.0", RdbDialect::Valkey90),
+    ("valkey-9", RdbDialect::Valkey9),
+];
+/// Most keys that a warning names, and the bytes that it shows of each.
+const NAMED_KEYS: usize = 20;
+const NAMED_BYTES: usize = 200;
 
 /// The export that the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +61,8 @@ pub(crate) fn command() -> Command {
                 .help("The file to write or replace, such as dump.rdb"),
         )
         .arg(format.default_value("redis-7.0").help(
-            "The oldest server that loads the file. Every Valkey loads redis-7.0, in which hash fields do not expire",
+            "The oldest server that loads the file. Every Valkey loads redis-7.0, in which hash fields do not expire. \
+             A warning names streams that need the format of their server",
         ))
         .arg(
             Arg::new("no-functions")
@@ -112,16 +121,22 @@ impl Export {
         let mut writer = RdbWriter::new(BufWriter::with_capacity(1 << 20, file), self.dialect);
         let (mut counts, mut timed_hashes) = (LoadCounts::default(), 0);
         let warnings = self.write_libraries(node, &mut writer, &mut counts)?;
+        let mut disputed = DisputedStreams::default();
         for database in Database::all() {
             node.walk(database, |key, value, expires_at| {
                 let Some(value) = value.alive_at(now()) else { return Ok(()) };
                 *counts.of(value.collection().is_some()) += 1;
                 timed_hashes += u64::from(value.collection().is_some_and(|it| it.earliest_deadline() < Millis::MAX));
-                writer.write(database, key, &value, expires_at).map_err(|error| self.unwritable(error))
+                writer.write(database, key, &value, expires_at).map_err(|error| self.unwritable(error))?;
+                if writer.wrote_disputed_length() {
+                    disputed.add(database, key);
+                }
+                Ok(())
             })?;
         }
         writer.finish().map_err(|error| self.unwritable(error))?;
         let mut text = format!("{} were exported to {}\n", counts.keys(), self.file.display());
+        text += &disputed.warning(self.dialect);
         if timed_hashes > 0 && self.dialect == RdbDialect::Redis70 {
             text += &format!(
                 "warning: fields of {timed_hashes} hashes expire here, and never in this file; to keep their expiry, \
@@ -160,7 +175,7 @@ impl Export {
                     leave_out("function libraries that only Luau compiles");
                     warnings += &format!("warning: line {line} of the library {shown} is not Lua 5.1\n");
                 }
-                LoadedBy::Valkey if self.dialect != RdbDialect::Valkey9 => {
+                LoadedBy::Valkey if !matches!(self.dialect, RdbDialect::Valkey9 | RdbDialect::Valkey90) => {
                     leave_out("function libraries that only Valkey loads");
                     warnings += &format!(
                         "warning: the library {shown} uses `server`; write `redis` there, or give --format valkey-9\n"
@@ -173,6 +188,43 @@ impl Export {
             }
         }
         Ok(warnings)
+    }
+}
+
+/// The streams that some servers would load, and not survive; see [`RdbWriter::wrote_disputed_length`].
+#[derive(Default)]
+struct DisputedStreams {
+    count: usize,
+    /// A line for each of the first ones.
+    lines: String,
+}
+
+impl DisputedStreams {
+    fn add(&mut self, database: Database, key: &[u8]) {
+        self.count += 1;
+        if self.count <= NAMED_KEYS {
+            let key = key[..key.len().min(NAMED_BYTES)].escape_ascii();
+            self.lines += &format!("  \"{key}\" in database {}\n", database.index());
+        } else if self.count == NAMED_KEYS + 1 {
+            self.lines += "  and others\n";
+        }
+    }
+
+    /// Empty if every server that loads the file can read it.
+    fn warning(&self, dialect: RdbDialect) -> String {
+        let (servers, formats) = match dialect {
+            _ if self.count == 0 => return String::new(),
+            RdbDialect::Redis88 => return String::new(),
+            RdbDialect::Redis70 => ("Valkey from 9.1 and Redis from 8.8", "valkey-9 or --format redis-8.8"),
+            RdbDialect::Redis74 => ("Redis from 8.8", "redis-8.8"),
+            RdbDialect::Valkey90 => ("Valkey from 9.1", "valkey-9"),
+            _ => ("Valkey 9.0", "valkey-9.0"),
+        };
+        format!(
+            "warning: {servers} would load this file, and crash when a client reads a stream listed below ({} in all); \
+             for such a server give --format {formats}\n{}",
+            self.count, self.lines
+        )
     }
 }
 

@@ -227,18 +227,23 @@ ensure_cargo_deny() {
     say "  installed $(cargo-deny --version), in target/tools"
 }
 
-# Sets VALKEY_SERVER, or skips the step. Replies differ between versions, so a distribution's own does not do.
-ensure_valkey() {
-    local own=$TARGET/tools/valkey by_hand="set VALKEY_SERVER to the program of Valkey 9.1"
-    if [ -z "${VALKEY_SERVER:-}" ] && [ ! -x "$own/bin/valkey-server" ]; then
-        have micromamba || skip "there is no micromamba to fetch Valkey; $by_hand"
+# ensure_server VARIABLE PROGRAM VERSION FOLDER: sets and exports the variable, or skips the step. Servers differ between
+# versions, so a distribution's own does not do. On conda-forge the package has the name of the program.
+ensure_server() {
+    local variable=$1 program=$2 version=$3 own=$TARGET/tools/$4
+    local by_hand="set $variable to the path of $program $version"
+    if [ -z "${!variable:-}" ] && [ ! -x "$own/bin/$program" ]; then
+        have micromamba || skip "there is no micromamba to fetch $program; $by_hand"
         rm -rf "$own"
-        micromamba create --yes --quiet --prefix "$own" --channel conda-forge valkey-server=9.1 ||
-            skip "micromamba could not fetch Valkey from conda-forge; $by_hand"
+        micromamba create --yes --quiet --prefix "$own" --channel conda-forge "$program=$version" ||
+            skip "micromamba could not fetch $program from conda-forge; $by_hand"
     fi
-    VALKEY_SERVER=${VALKEY_SERVER:-$own/bin/valkey-server}
-    say "  have      $("$VALKEY_SERVER" --version)"
+    export "$variable=${!variable:-$own/bin/$program}"
+    say "  have      $("${!variable}" --version)"
 }
+
+ensure_valkey() { ensure_server VALKEY_SERVER valkey-server 9.1 valkey; }
+ensure_redis_8() { ensure_server REDIS_8_SERVER redis-server 8.8 redis-8; }
 
 # go-redis 9.17 says 1.18 in its go.mod, and uses what came with 1.21.
 GO_WANTED=1.21

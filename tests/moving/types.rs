@@ -46,7 +46,7 @@ pub(crate) fn content(server: &mut Client, key: &str) -> Vec<Reply> {
     all
 }
 
-fn export(file: &Path, node: &Node, format: &str) -> Output {
+pub(crate) fn export(file: &Path, node: &Node, format: &str) -> Output {
     let arguments = ["export", file.to_str().unwrap(), "--from", &node.resp.to_string(), "--format", format];
     node_command(&arguments).output().expect("gridkv-node runs")
 }
@@ -153,6 +153,33 @@ fn a_list_that_is_being_written_is_exported_as_it_was_at_one_moment() {
     assert!(exporter.wait().unwrap().success());
     assert_ends(&import(&file, &node), true, "1 collections");
     assert!(ask(client, "SORT l").elements().iter().cloned().eq((0..20_000).map(|n| Reply::bulk(n.to_string()))));
+}
+
+#[test]
+fn an_export_writes_a_disputed_length_for_its_server_and_names_the_stream() {
+    let (node, folder) = (Node::with_cores(1), Folder::new("disputed"));
+    let (client, file) = (&mut node.connect(), folder.0.join("dump.rdb"));
+    let value = "x".repeat(16_378);
+    for line in ["XADD near 1 f @x", "RPUSH list @", "SELECT 3", "XADD line\nbreak 1 f @"] {
+        assert!(!ask(client, &line.replace('@', &value)).is_error());
+    }
+    let (padded, shortest) = (&b"x\x00\xff\xff\x04"[..], &b"x\x7f\xff\x04"[..]);
+    let has = |bytes: &[u8], part: &[u8]| bytes.windows(part.len()).any(|window| window == part);
+    for (format, end, advice) in [
+        ("redis-7.0", padded, Some("valkey-9 or --format redis-8.8")),
+        ("redis-7.4", padded, Some("redis-8.8")),
+        ("redis-8.8", shortest, None),
+        ("valkey-9.0", padded, Some("valkey-9")),
+        ("valkey-9", shortest, Some("valkey-9.0")),
+    ] {
+        let said = text(&export(&file, &node, format).stdout);
+        assert!(has(&fs::read(&file).unwrap(), end), "{format}");
+        let expected = advice.map(|advice| format!("{advice}\n  \"line\\nbreak\" in database 3\n"));
+        assert_eq!(said.split_once("give --format ").map(|(_, rest)| rest.to_owned()), expected, "{format}");
+    }
+    let payload = ask(client, "DUMP line\nbreak");
+    assert!(has(payload.bytes(), shortest));
+    assert_eq!(payload.bytes()[payload.bytes().len() - 10], 80, "servers that would abort refuse this version");
 }
 
 #[test]

@@ -4,8 +4,13 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use super::resp::Client;
+use super::resp::{Client, text};
 use super::{free_address, until};
+
+/// Another server may be named for these tests.
+fn usual_program() -> String {
+    std::env::var("GRIDKV_TEST_REDIS").unwrap_or("redis-server".to_owned())
+}
 
 /// A redis-server with a directory of its own; both are gone when it is dropped.
 pub struct RedisServer {
@@ -16,22 +21,25 @@ pub struct RedisServer {
 
 impl RedisServer {
     pub fn start(flags: &[&str]) -> RedisServer {
-        RedisServer::with_file("bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
+        RedisServer::of_program(&usual_program(), flags)
+    }
+
+    /// A server of another version, or a Valkey.
+    pub fn of_program(program: &str, flags: &[&str]) -> RedisServer {
+        RedisServer::with_file(program, "bind 127.0.0.1\n", &[&["--save", ""], flags].concat())
     }
 
     /// A Sentinel that watches a server under the name `old`.
     pub fn sentinel(server: &RedisServer) -> RedisServer {
         let file = format!("bind 127.0.0.1\nsentinel monitor old 127.0.0.1 {} 1\n", server.address.port());
-        RedisServer::with_file(&file, &["--sentinel"])
+        RedisServer::with_file(&usual_program(), &file, &["--sentinel"])
     }
 
-    fn with_file(configuration: &str, flags: &[&str]) -> RedisServer {
+    fn with_file(program: &str, configuration: &str, flags: &[&str]) -> RedisServer {
         let address = free_address();
         let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("redis-{}", address.port()));
         std::fs::create_dir_all(&directory).expect("a directory in target/tmp");
         std::fs::write(directory.join("redis.conf"), configuration).expect("a file in target/tmp");
-        // Another server may be named for these tests.
-        let program = std::env::var("GRIDKV_TEST_REDIS").unwrap_or("redis-server".to_owned());
         let child = Command::new(program)
             .args(["./redis.conf", "--port", &address.port().to_string()])
             .args(flags)
@@ -49,8 +57,9 @@ impl RedisServer {
 
     /// Writes a snapshot and returns its path.
     pub fn snapshot(&self) -> PathBuf {
-        assert_eq!(self.connect().call(&["SAVE"]), super::resp::Reply::ok());
-        self.directory.join("dump.rdb")
+        let client = &mut self.connect();
+        assert_eq!(client.call(&["SAVE"]), super::resp::Reply::ok());
+        PathBuf::from(text(&client.call(&["CONFIG", "GET", "dir"]).elements()[1])).join("dump.rdb")
     }
 }
 

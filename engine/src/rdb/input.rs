@@ -127,8 +127,9 @@ impl<R: Read> RdbInput<R> {
     }
 
     fn compressed(&mut self, packed: u64, len: usize) -> Result<Vec<u8>, RdbError> {
-        let packed = self.bytes(packed)?;
-        expanded(&packed, len).ok_or(self.damaged("a compressed value makes no sense"))
+        // At worst each byte has its own control byte.
+        let value = if packed.div_ceil(2) <= len as u64 { expanded(&self.bytes(packed)?, len) } else { None };
+        value.ok_or(self.damaged("a compressed value makes no sense"))
     }
 
     fn string_of(&mut self, form: Result<u64, u8>, most: usize) -> Result<Vec<u8>, RdbError> {

@@ -316,8 +316,9 @@ impl<R: Read> RdbReader<R> {
                 }
                 [242] if !self.format.valkey => self.templates.read(input)?,
                 [code] => {
-                    let key = if code < 128 { input.string(MAX_VALUE_LEN)? } else { Vec::new() };
+                    let key = if code < 128 { input.short_string(MAX_VALUE_LEN)? } else { Some(Vec::new()) };
                     let (value, expires_at) = (self.read_value(code, seed)?, std::mem::take(&mut self.next_expiry));
+                    let Some(key) = key else { return keyless("keys that are longer than 512 MiB") };
                     return Ok(Some(RdbEntry { database: self.database, key, value, expires_at, library: None }));
                 }
             }

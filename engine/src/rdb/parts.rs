@@ -97,7 +97,11 @@ impl<'a> DumpedPart<'a> {
         bytes: usize,
     ) -> Vec<u8> {
         let mut part = head(view.kind() as u8, expiry_and_stamp, *start, view.len());
-        for element in view.range(*start..view.len()).take(PART_ELEMENTS) {
+        for (nth, element) in view.range(*start..view.len()).take(PART_ELEMENTS).enumerate() {
+            // The longest element that a cluster takes fills a command.
+            if nth > 0 && element.name.len() + element.value.len() > PART_BYTES {
+                break;
+            }
             CollectionEdit::Put(element).write(view.kind(), &mut part);
             *start += 1;
             if part.len() >= bytes.min(PART_BYTES) {

@@ -4,8 +4,10 @@
 //!   type:u8 value version:u16 crc:u64        little endian; the checksum covers all before it
 //! ```
 //!
-//! A written payload names the oldest version that has its encoding, so that most servers take it.
+//! A written payload names the oldest version that has its encoding, so that most servers take it. Where servers
+//! have no common encoding, it has that of Valkey 9.1 and names Valkey's version, which Redis and Valkey 8 refuse.
 
+use super::packed::BackLength;
 use super::skip::{self, HashTemplates};
 use super::value::{CollectionDecoder, kind_of};
 use super::write::RdbOutput;
@@ -43,9 +45,11 @@ pub(crate) async fn dump_collection(view: CollectionView<'_>) -> Vec<u8> {
         if view.kind() == CollectionKind::Hash { RdbDialect::Valkey9 } else { RdbDialect::Redis70 }.code_of(view);
     let (mut out, mut meter) = (RdbOutput(Vec::with_capacity(view.memory_bytes())), WorkMeter::default());
     out.0.push(code);
-    out.collection(view, code, &mut meter).await;
+    let is_disputed = out.collection(view, code, BackLength::Shortest, &mut meter).await;
     let version = match code {
         22 => VALKEY_VERSION,
+        // Every version that Redis 8.8 and Valkey 9.1 both take is taken by older servers, too, which would abort.
+        19 if is_disputed => VALKEY_VERSION,
         19 => 10,
         5 => 8,
         _ => 6,

@@ -28,8 +28,7 @@ impl HashTemplates {
         if self.all.len() == MOST_TEMPLATES || self.bytes > TEMPLATE_BYTES {
             return Err(input.damaged("it has too many hash templates"));
         }
-        self.all.insert(id, names);
-        Ok(())
+        self.all.insert(id, names).map_or(Ok(()), |_| Err(input.damaged("it has a hash template twice")))
     }
 
     /// Reads a count, and so many names into a listpack.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
 
-use super::packed::{ListpackDraft, PackedForm, PackedItems};
+use super::packed::{BackLength, ListpackDraft, PackedForm, PackedItems};
 use super::value::CollectionDecoder;
 use super::write::RdbOutput;
 use super::{RdbError, skip};
@@ -34,6 +34,11 @@ const HELD_BYTES: usize = 128;
 /// Redis writes -1 for none.
 fn known(number: u64) -> Option<u64> {
     (number as i64 >= 0).then_some(number)
+}
+
+/// The last item of an entry with so many fields: the number of its other items.
+fn items_of_entry(fields: usize, shares: bool) -> i64 {
+    (if shares { fields + 3 } else { 2 * fields + 4 }) as i64
 }
 
 impl<R: Read> CollectionDecoder<'_, R> {
@@ -56,11 +61,13 @@ impl<R: Read> CollectionDecoder<'_, R> {
             self.block().await?;
         }
         let len = self.input.length()?;
-        self.sound((len == StreamView(self.draft.view()).entries().len() as u64).then_some(()))?;
         header.last = self.id()?;
+        let stream = StreamView(self.draft.view());
+        self.require(len == stream.entries().len() as u64 && stream.top() <= Some(header.last))?;
         if self.code > 15 {
-            (_, header.max_deleted, header.removed) =
-                (self.id()?, self.id()?, self.input.length()?.saturating_sub(len));
+            // The entries tell the first ID. `XSETID` of Redis 7.0.0 can move `last` below the highest deleted one.
+            let (_first, max_deleted, added) = (self.id()?, self.id()?, self.input.length()?);
+            (header.max_deleted, header.removed) = (max_deleted, self.sound(added.checked_sub(len))?);
         }
         header.store(self.draft);
         for _ in 0..self.input.length()? {
@@ -74,29 +81,35 @@ impl<R: Read> CollectionDecoder<'_, R> {
         let base = EntryId(u128::from_be_bytes(self.sound(base.try_into().ok())?));
         let mut items = self.sound(PackedItems::new(PackedForm::Listpack, &bytes))?;
         let mut shared = Vec::new();
-        for _ in 0..self.sound(items.number().and(items.number()).and(items.number()))? {
+        // The live and the deleted entries that are still to come.
+        let mut missing = [self.sound(items.natural())?, self.sound(items.natural())?];
+        for _ in 0..self.sound(items.natural())? {
             shared.push(self.sound(items.item())?);
             self.step(shared.len() * HELD_BYTES).await?;
         }
-        self.sound(items.number())?;
+        self.require(items.number() == Some(0))?;
         while !items.is_done() {
             let [flags, time, sequence] = std::array::from_fn(|_| self.sound(items.number()));
             let id =
                 EntryId::new(base.time().wrapping_add_signed(time?), base.sequence().wrapping_add_signed(sequence?));
             let (flags, mut pairs) = (flags?, Vec::new());
             let shares = flags & SAME_FIELDS != 0;
-            let count = if shares { shared.len() } else { self.sound(items.number())? as usize };
+            let count = if shares { shared.len() } else { self.sound(items.natural())? as usize };
             for at in 0..count {
                 let field = if shares { shared.get(at).cloned() } else { items.item() };
                 pairs.extend([self.sound(field)?, self.sound(items.item())?]);
                 self.step(at * HELD_BYTES).await?;
             }
-            self.sound(items.number().filter(|_| count > 0))?;
+            let is_known = flags & !(DELETED | SAME_FIELDS) == 0;
+            self.require(is_known && count > 0 && items.number() == Some(items_of_entry(count, shares)))?;
+            let left = &mut missing[(flags & DELETED) as usize];
+            *left = self.sound(left.checked_sub(1))?;
             if flags & DELETED == 0 {
-                self.sound((StreamView(self.draft.view()).top() < Some(id)).then_some(()))?;
+                self.require(StreamView(self.draft.view()).top().unwrap_or_default() < id)?;
                 append(self.draft, id, &pairs.iter().map(|part| &part[..]).collect::<Vec<_>>());
             }
         }
+        self.require(missing == [0, 0])?;
         self.step(0).await
     }
 
@@ -104,15 +117,17 @@ impl<R: Read> CollectionDecoder<'_, R> {
         let (name, last) = (self.string()?, self.id()?);
         let stream = StreamView(self.draft.view());
         let read = if self.code == 15 { stream.counters().added_until(last) } else { known(self.input.length()?) };
-        self.sound(stream.group(&name).is_none().then_some(()))?;
+        self.require(stream.group(&name).is_none())?;
         let (group, mut unowned) = (ConsumerGroup::create(self.draft, &name, last, read), BTreeMap::new());
         for _ in 0..self.input.length()? {
-            unowned.insert(self.raw_id()?, (self.time()?, self.input.length()?));
+            let earlier = unowned.insert(self.raw_id()?, (self.time()?, self.input.length()?));
+            self.require(earlier.is_none())?;
             self.step(unowned.len() * HELD_BYTES).await?;
         }
         for _ in 0..self.input.length()? {
             let (name, seen_at) = (self.string()?, self.time()?);
             let active_at = known(if self.code >= 21 { self.time()? } else { seen_at });
+            self.require(group.consumer(StreamView(self.draft.view()), &name).is_none())?;
             let consumer = StreamConsumer { active_at, ..group.greet(self.draft, &name, seen_at) };
             group.store_consumer(self.draft, &name, consumer);
             self.owned(group, consumer.number, &mut unowned).await?;
@@ -126,7 +141,7 @@ impl<R: Read> CollectionDecoder<'_, R> {
             }
             self.owned(group, owner, &mut unowned).await?;
         }
-        self.sound(unowned.is_empty().then_some(()))?;
+        self.require(unowned.is_empty())?;
         self.step(0).await
     }
 
@@ -152,7 +167,14 @@ impl RdbOutput {
         self.length(id.sequence());
     }
 
-    pub(super) async fn stream(&mut self, stream: StreamView<'_>, has_active_times: bool, meter: &mut WorkMeter) {
+    /// Returns whether the other form would give other bytes.
+    pub(super) async fn stream(
+        &mut self,
+        stream: StreamView<'_>,
+        has_active_times: bool,
+        form: BackLength,
+        meter: &mut WorkMeter,
+    ) -> bool {
         let (mut blocks, mut bytes) = (Vec::<Range<usize>>::new(), 0);
         for (rank, entry) in stream.entries().zip(stream.0.range(stream.entries())) {
             match blocks.last_mut().filter(|block| block.len() < BLOCK_ENTRIES && bytes < BLOCK_BYTES) {
@@ -166,8 +188,9 @@ impl RdbOutput {
             meter.tick().await;
         }
         self.length(blocks.len() as u64);
+        let mut is_disputed = false;
         for block in blocks {
-            self.block(stream, block.clone());
+            is_disputed |= self.block(stream, block.clone(), form);
             for _ in block {
                 meter.tick().await;
             }
@@ -194,29 +217,32 @@ impl RdbOutput {
                 self.pending(stream, group, Some(consumer.number), meter).await;
             }
         }
+        is_disputed
     }
 
-    fn block(&mut self, stream: StreamView<'_>, ranks: Range<usize>) {
+    fn block(&mut self, stream: StreamView<'_>, ranks: Range<usize>, form: BackLength) -> bool {
         let (schemas, first) = (stream.schemas(), stream.0.at(ranks.start).expect("a block has an entry"));
         let (base, shared) = (EntryId::of(first), schemas.fields(first).map(|[field, _]| field));
-        let mut pack = ListpackDraft::default();
+        let mut pack = ListpackDraft::new(form);
         [ranks.len(), 0, shared.len()].into_iter().for_each(|count| pack.number(count as i64));
         shared.clone().for_each(|field| pack.string(field));
         pack.number(0);
         for entry in stream.0.range(ranks) {
             let (id, fields) = (EntryId::of(entry), schemas.fields(entry));
-            let (count, shares) = (fields.len() as i64, fields.clone().map(|[field, _]| field).eq(shared.clone()));
+            let (count, shares) = (fields.len(), fields.clone().map(|[field, _]| field).eq(shared.clone()));
             pack.number(if shares { SAME_FIELDS } else { 0 });
             pack.number(id.time().wrapping_sub(base.time()) as i64);
             pack.number(id.sequence().wrapping_sub(base.sequence()) as i64);
             if !shares {
-                pack.number(count);
+                pack.number(count as i64);
             }
             fields.for_each(|pair| pair[usize::from(shares)..].iter().for_each(|part| pack.string(part)));
-            pack.number(if shares { count + 3 } else { 2 * count + 4 });
+            pack.number(items_of_entry(count, shares));
         }
+        let is_disputed = pack.is_disputed;
         self.string(&base.0.to_be_bytes());
         self.string(&pack.finish());
+        is_disputed
     }
 
     async fn pending(

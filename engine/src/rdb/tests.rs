@@ -266,6 +266,103 @@ fn damaged_and_endless_collections_are_refused() {
     assert!(matches!(collections(&endless), Err(RdbError::TooLong { .. })));
 }
 
+fn is_damaged(head: &[u8], body: &[u8]) -> bool {
+    matches!(collections(&file(head, &[body])), Err(RdbError::Damaged { .. }))
+}
+
+#[test]
+fn values_that_contradict_themselves_are_refused() {
+    for (what, body) in [
+        ("a field twice", &b"\x04\x01k\x02\x01f\x01v\x01f\x01w"[..]),
+        ("a member twice, once as a number", b"\x14\x01k\x0c\x0c\0\0\0\x02\0\x01\x01\x811\x02\xff"),
+        ("a scored member twice", b"\x03\x01k\x02\x01a\x011\x01a\x012"),
+        ("a field without a value", b"\x10\x01k\x09\x09\0\0\0\x01\0\x01\x01\xff"),
+        ("a member without a score", b"\x11\x01k\x09\x09\0\0\0\x01\0\x01\x01\xff"),
+        ("NaN in bits", b"\x05\x01k\x01\x01a\0\0\0\0\0\0\xf8\x7f"),
+        ("NaN as a length", b"\x03\x01k\x01\x01a\xfd"),
+        ("a node of a list of no known kind", b"\x12\x01k\x01\x03\x01a"),
+        ("a negative deadline", b"\x17\x01k\x0e\x0e\0\0\0\x03\0\x01\x01\x01\x01\xdf\xff\x02\xff"),
+        ("a deadline beyond 48 bits", b"\x18\x01k\xff\xff\xff\xff\xff\xff\0\0\x01\x02\x01f\x01v"),
+        ("a template twice", b"\xf2\x07\x01\x01f\xf2\x07\x01\x01g"),
+        ("names of no known form", b"\x1f\x01k\x02\x01\x01f\x01v"),
+        ("LZF that gives too little", b"\x00\x01k\xc3\x02\x02\x00a"),
+        ("LZF that gives too much", b"\x00\x01k\xc3\x04\x03\x00a\x20\x00"),
+        ("LZF that repeats what is not there", b"\x00\x01k\xc3\x04\x04\x00a\x20\x01"),
+        ("4 GiB of LZF for one byte", b"\x00\x01k\xc3\x80\xff\xff\xff\xff\x01\x00a"),
+    ] {
+        assert!(is_damaged(b"REDIS0015", body), "{what}");
+    }
+    assert!(is_damaged(b"VALKEY080", &[&b"\x16\x01k\x01\x01f\x01v"[..], &(-2i64).to_le_bytes()].concat()));
+}
+
+/// A stream of one block with the base 5-0, whose items are these numbers. `rest` follows the block.
+fn stream(items: &[i64], rest: &[&[u8]]) -> Vec<u8> {
+    let (mut out, mut block) = (write::RdbOutput(b"\x13\x01k\x01".to_vec()), packed::ListpackDraft::default());
+    items.iter().for_each(|item| block.number(*item));
+    out.string(&(5u128 << 64).to_be_bytes());
+    out.string(&block.finish());
+    [out.0, rest.concat()].concat()
+}
+
+#[test]
+fn a_stream_that_contradicts_itself_is_refused() {
+    // The head with its one field; 5-0 with that field; 6-0, deleted; 7-0 with a field of its own.
+    let items = [2, 1, 1, 9, 0, /**/ 2, 0, 0, 9, 4, /**/ 3, 1, 0, 9, 4, /**/ 0, 2, 0, 1, 8, 9, 6];
+    // The length; the last, the first and the highest deleted ID; the entries ever added.
+    let counters: &[u8] = b"\x02\x07\0\x05\0\x06\0\x03";
+    let (id, time) = (&(5u128 << 64).to_be_bytes()[..], &[0; 8][..]);
+    let (pending, owner, idle) =
+        ([id, time, b"\x01"].concat(), [b"\x01a", time, b"\x01", id].concat(), [b"\x01b", time, b"\0"].concat());
+    let with_group = |parts: &[&[u8]]| stream(&items, &[counters, b"\x01\x01g\x05\0\x01", &parts.concat()]);
+    let sound = with_group(&[b"\x01", &pending, b"\x02", &owner, &idle]);
+    assert_eq!(collections(&file(b"REDIS0010", &[&sound])).unwrap().len(), 1);
+
+    for (what, at, wrong) in [
+        ("too few live entries", 0, 3),
+        ("too many live entries", 0, 1),
+        ("too few deleted entries", 1, 2),
+        ("too many deleted entries", 1, 0),
+        ("a negative number of fields", 2, -1),
+        ("no end of the head", 4, 1),
+        ("an unknown flag", 5, 6),
+        ("the ID 0-0", 6, -5),
+        ("a wrong count behind shared fields", 9, 5),
+        ("a wrong count behind a deleted entry", 14, 3),
+        ("an ID twice", 16, 0),
+        ("a wrong count behind own fields", 21, 4),
+    ] {
+        let mut items = items;
+        items[at] = wrong;
+        assert!(is_damaged(b"REDIS0010", &stream(&items, &[counters, b"\0"])), "{what}");
+    }
+    for (what, body) in [
+        ("a wrong length", stream(&items, &[b"\x03\x07\0\x05\0\x06\0\x03\0"])),
+        ("an entry above the last ID", stream(&items, &[b"\x02\x06\0\x05\0\x06\0\x03\0"])),
+        ("more entries than were added", stream(&items, &[b"\x02\x07\0\x05\0\x06\0\x01\0"])),
+        ("a pending entry twice", with_group(&[b"\x02", &pending, &pending, b"\x01", &owner])),
+        ("a pending entry without an owner", with_group(&[b"\x01", &pending, b"\x01", &idle])),
+        ("an owned entry that is not pending", with_group(&[b"\0\x01", &owner])),
+        ("a consumer twice", with_group(&[b"\0\x02", &idle, &idle])),
+    ] {
+        assert!(is_damaged(b"REDIS0010", &body), "{what}");
+    }
+}
+
+#[test]
+fn a_key_that_is_too_long_to_be_read_hides_no_other() {
+    let long = b"\xfc\x09\0\0\0\0\0\0\0\x00\xc3\x02\x80\x20\0\0\x01..\x01v";
+    let (strings, others, error) = read(&file(b"REDIS0010", &[long, b"\x00\x01k\x01v"]));
+    assert!(error.is_none(), "{error:?}");
+    assert_eq!((strings[&(0, "k".to_owned())].1, others["keys that are longer than 512 MiB"]), (0, 1));
+}
+
+#[test]
+fn a_long_element_has_a_part_of_its_own() {
+    let mut draft = CollectionDraft::new(Collection::new(CollectionKind::List, 1));
+    [&b"a"[..], &[0; 300_000], b"b"].into_iter().for_each(|item| _ = draft.put(Element::plain(item)));
+    assert_eq!(WholeValue::Collection(draft.into_collection()).parts(0, usize::MAX).count(), 3);
+}
+
 #[test]
 fn parts_count_only_in_their_order_and_of_one_version() {
     let list = &collections(&file(b"REDIS0010", &[b"\x01\x01k\x03\x01a\x01b\x01c"])).unwrap()[&b"k"[..]];

@@ -2,7 +2,7 @@
 //!
 //! No count is trusted, and the collection's memory has a bound. Reading can pause between elements.
 //!
-//! Not here: streams (`stream.rs`), and the forms within one string (`packed.rs`).
+//! Not here: streams (`stream.rs`), and the forms within one string (`packed/`).
 
 use std::io::Read;
 
@@ -10,6 +10,7 @@ use super::packed::PackedForm::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::PackedItems;
 use super::skip::HashTemplates;
 use super::{RdbError, RdbInput, expiry};
+use crate::Millis;
 use crate::collection::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use crate::collection::{CollectionDraft, Element, PutOutcome};
 use crate::work::WorkMeter;
@@ -37,6 +38,11 @@ pub(super) struct CollectionDecoder<'a, R> {
     pub(super) meter: WorkMeter,
 }
 
+/// The deadline of a field in a form of Redis, which keeps 48 bits of it; 0 = never.
+fn deadline_of_redis(moment: u64) -> Option<Millis> {
+    (moment < 1 << 48).then_some(moment)
+}
+
 fn score(text: &[u8]) -> Option<f64> {
     str::from_utf8(text).ok()?.parse().ok()
 }
@@ -44,6 +50,10 @@ fn score(text: &[u8]) -> Option<f64> {
 impl<R: Read> CollectionDecoder<'_, R> {
     pub(super) fn sound<T>(&self, part: Option<T>) -> Result<T, RdbError> {
         part.ok_or_else(|| self.input.damaged("a collection makes no sense"))
+    }
+
+    pub(super) fn require(&self, holds: bool) -> Result<(), RdbError> {
+        self.sound(holds.then_some(()))
     }
 
     pub(super) fn string(&mut self) -> Result<Vec<u8>, RdbError> {
@@ -95,7 +105,7 @@ impl<R: Read> CollectionDecoder<'_, R> {
             (18, 2) => return self.packed(Listpack).await,
             (18, container) => self.sound((container == 1).then_some(0))?,
             (_, 0) => 0,
-            (_, offset) => expiry(earliest.wrapping_add(offset - 1) as i64),
+            (_, offset) => self.sound(deadline_of_redis(earliest.wrapping_add(offset - 1)))?,
         };
         let name = self.string()?;
         let score = match self.code {
@@ -110,7 +120,8 @@ impl<R: Read> CollectionDecoder<'_, R> {
             _ => {
                 let value = self.string()?;
                 if self.code == 22 && self.is_valkey {
-                    deadline = expiry(i64::from_le_bytes(self.input.array()?));
+                    let moment = i64::from_le_bytes(self.input.array()?);
+                    deadline = self.sound((moment >= -1).then(|| expiry(moment)))?;
                 }
                 return self.add(Element::pair(&name, &value).until(deadline)).await;
             }
@@ -127,8 +138,8 @@ impl<R: Read> CollectionDecoder<'_, R> {
                 SortedSet => self.add_scored(&name, items.item().and_then(|text| score(&text))).await?,
                 Hash => {
                     let value = self.sound(items.item())?;
-                    let deadline = if self.code >= 23 { self.sound(items.number())?.max(0) } else { 0 };
-                    self.add(Element::pair(&name, &value).until(deadline as u64)).await?;
+                    let deadline = if self.code >= 23 { items.natural().and_then(deadline_of_redis) } else { Some(0) };
+                    self.add(Element::pair(&name, &value).until(self.sound(deadline)?)).await?;
                 }
                 _ => self.add(Element::plain(&name)).await?,
             }
@@ -140,8 +151,11 @@ impl<R: Read> CollectionDecoder<'_, R> {
     async fn templated(&mut self, templates: &HashTemplates) -> Result<(), RdbError> {
         let own = match self.code {
             30 | 32 => None,
-            _ if self.input.length()? == 0 => Some(self.string()?),
-            _ => Some(HashTemplates::names(self.input, self.most_bytes)?.1),
+            _ => Some(match self.input.length()? {
+                0 => self.string()?,
+                1 => HashTemplates::names(self.input, self.most_bytes)?.1,
+                _ => return self.require(false),
+            }),
         };
         let packed = if self.code <= 30 { Some(self.string()?) } else { None };
         let mut values = packed.as_ref().map(|bytes| self.sound(PackedItems::new(Listpack, bytes))).transpose()?;
@@ -160,6 +174,6 @@ impl<R: Read> CollectionDecoder<'_, R> {
             };
             self.add(Element::pair(&name, &value)).await?;
         }
-        self.sound(values.is_none_or(|values| values.is_done()).then_some(()))
+        self.require(values.is_none_or(|values| values.is_done()))
     }
 }

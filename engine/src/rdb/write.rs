@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use super::packed::BackLength;
 use super::{STRING, WholeValue, crc64};
 use crate::Millis;
 use crate::collection::{CollectionKind, CollectionView};
@@ -9,7 +10,8 @@ use crate::database::Database;
 use crate::stream::StreamView;
 use crate::work::{WorkMeter, without_pause};
 
-/// The oldest server that loads a file. Redis and Valkey have no common form for hash fields that expire.
+/// The oldest server that loads a file. Redis and Valkey have no common form for hash fields that expire, and old and
+/// new servers have none for [some streams](RdbWriter::wrote_disputed_length).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RdbDialect {
@@ -17,11 +19,22 @@ pub enum RdbDialect {
     Redis70,
     /// Redis 7.4.
     Redis74,
-    /// Valkey 9.
+    /// Valkey 9. A disputed length is written for 9.1.
     Valkey9,
+    /// The same, but a disputed length is written for 9.0.
+    Valkey90,
+    /// Redis 8.8.
+    Redis88,
 }
 
 impl RdbDialect {
+    fn back_length(self) -> BackLength {
+        match self {
+            RdbDialect::Redis70 | RdbDialect::Redis74 | RdbDialect::Valkey90 => BackLength::Padded,
+            RdbDialect::Redis88 | RdbDialect::Valkey9 => BackLength::Shortest,
+        }
+    }
+
     pub(super) fn code_of(self, view: CollectionView<'_>) -> u8 {
         match (view.kind(), self) {
             (CollectionKind::List, _) => 1,
@@ -29,9 +42,10 @@ impl RdbDialect {
             (CollectionKind::SortedSet, _) => 5,
             (CollectionKind::Stream, RdbDialect::Redis70) => 19,
             (CollectionKind::Stream, _) => 21,
-            (CollectionKind::Hash, RdbDialect::Redis74) if view.earliest_deadline() < Millis::MAX => 24,
-            (CollectionKind::Hash, RdbDialect::Valkey9) if view.earliest_deadline() < Millis::MAX => 22,
-            (CollectionKind::Hash, _) => 4,
+            (CollectionKind::Hash, RdbDialect::Redis70) => 4,
+            (CollectionKind::Hash, _) if view.earliest_deadline() == Millis::MAX => 4,
+            (CollectionKind::Hash, RdbDialect::Redis74 | RdbDialect::Redis88) => 24,
+            (CollectionKind::Hash, RdbDialect::Valkey9 | RdbDialect::Valkey90) => 22,
         }
     }
 }
@@ -62,11 +76,18 @@ impl RdbOutput {
         self.0.extend(number.to_le_bytes());
     }
 
-    /// Writes a collection in the encoding that [`RdbDialect::code_of`] has chosen.
-    pub(super) async fn collection(&mut self, view: CollectionView<'_>, code: u8, meter: &mut WorkMeter) {
+    /// Writes a collection in the encoding that [`RdbDialect::code_of`] has chosen. Returns whether the other form
+    /// would give other bytes.
+    pub(super) async fn collection(
+        &mut self,
+        view: CollectionView<'_>,
+        code: u8,
+        form: BackLength,
+        meter: &mut WorkMeter,
+    ) -> bool {
         let earliest = view.earliest_deadline().min(LATEST_IN_REDIS);
         match code {
-            19 | 21 => return self.stream(StreamView(view), code == 21, meter).await,
+            19 | 21 => return self.stream(StreamView(view), code == 21, form, meter).await,
             24 => self.word(earliest),
             _ => {}
         }
@@ -87,6 +108,7 @@ impl RdbOutput {
             }
             meter.tick().await;
         }
+        false
     }
 }
 
@@ -98,6 +120,7 @@ pub struct RdbWriter<W> {
     database: Option<Database>,
     unwritten: RdbOutput,
     sum: u64,
+    wrote_disputed_length: bool,
 }
 
 impl<W: Write> RdbWriter<W> {
@@ -106,9 +129,23 @@ impl<W: Write> RdbWriter<W> {
         let magic = match dialect {
             RdbDialect::Redis70 => b"REDIS0010",
             RdbDialect::Redis74 => b"REDIS0012",
-            RdbDialect::Valkey9 => b"VALKEY080",
+            RdbDialect::Redis88 => b"REDIS0014",
+            RdbDialect::Valkey9 | RdbDialect::Valkey90 => b"VALKEY080",
         };
-        RdbWriter { to, dialect, database: None, unwritten: RdbOutput(magic.to_vec()), sum: 0 }
+        RdbWriter {
+            to,
+            dialect,
+            database: None,
+            unwritten: RdbOutput(magic.to_vec()),
+            sum: 0,
+            wrote_disputed_length: false,
+        }
+    }
+
+    /// Whether the last key is a stream with a field or a value of 16,378, 2,097,146 or 268,435,450 bytes. Redis 8.8
+    /// and Valkey 9.1 have changed the form of these. A server loads the form that is not its own, and aborts later.
+    pub fn wrote_disputed_length(&self) -> bool {
+        self.wrote_disputed_length
     }
 
     /// Writes a key, which expires at that time; 0 = never.
@@ -127,10 +164,15 @@ impl<W: Write> RdbWriter<W> {
         let code = value.collection().map_or(STRING, |view| self.dialect.code_of(view));
         out.0.push(code);
         out.string(key);
-        match value {
-            WholeValue::String(string) => out.string(string),
-            WholeValue::Collection(it) => without_pause(out.collection(it.view(), code, &mut WorkMeter::default())),
-        }
+        self.wrote_disputed_length = match value {
+            WholeValue::String(string) => {
+                out.string(string);
+                false
+            }
+            WholeValue::Collection(it) => {
+                without_pause(out.collection(it.view(), code, self.dialect.back_length(), &mut WorkMeter::default()))
+            }
+        };
         self.sum = crc64(self.sum, &out.0);
         self.to.write_all(&std::mem::take(&mut out.0))
     }
