@@ -28,6 +28,8 @@ const PROGRESS: Duration = Duration::from_secs(10);
 /// A transaction of more bytes is applied before its end has come.
 const LONGEST_TRANSACTION: usize = 16 << 20;
 const REFUSED_LIBRARIES: &str = "function libraries that this node refused";
+/// Bytes of a command beside the longest value: the longest key, and options. A message of a cluster has room for them.
+const BESIDE_VALUE: usize = 96 << 10;
 /// How the errors begin that are about a command or its value, and not about the state of this node.
 const OF_THE_COMMAND: [&str; 9] = [
     "ERR string exceeds",
@@ -210,7 +212,9 @@ impl Applier {
         let (database, counts) = (Database::FIRST, LoadCounts::default());
         let node = FollowingNode { link: link.clone(), feed, answers, replies, database, counts };
         let splitter = CommandSplitter::new(max_value, LONGEST_TRANSACTION);
-        let replay = Replay::new(node, max_value).with_rules(link.settings.load().together.clone());
+        let replay = Replay::new(node, max_value)
+            .with_rules(link.settings.load().together.clone())
+            .with_longest_command(link.settings.load().longest_value + BESIDE_VALUE);
         Ok(Applier { link, max_value, splitter, position: 0, replay, refusals })
     }
 

@@ -76,6 +76,8 @@ pub(crate) struct LinkSettings {
     max_memory: u64,
     /// Holds for the next change, on the present connection too.
     max_value: usize,
+    /// The longest value that this node can ever hold, which does not change while it runs.
+    longest_value: usize,
     together: TogetherRules,
 }
 
@@ -102,6 +104,7 @@ impl LinkSettings {
             tls: config.tls_replication.then_some(LinkTls { ca, cert, key, name }),
             max_memory: config.max_memory,
             max_value: config.limits.max_value,
+            longest_value: config.longest_value(),
             together: config.together_rules(),
         }
     }

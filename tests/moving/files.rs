@@ -73,6 +73,16 @@ fn commands_alone_are_imported_up_to_an_unfinished_transaction() {
 }
 
 #[test]
+fn limits_on_clients_do_not_apply_to_the_commands_of_a_file() {
+    let node = Node::start(&["--cores", "1", "--max-args", "16", "--multi-queue", "16"]);
+    let long = format!("SREM s a{}", " x".repeat(1 << 20));
+    let file = commands(&[&["MULTI", "SADD s a b", &long][..], &["INCR n"; 100], &["EXEC"]].concat());
+    assert_ends(&piped(&file, &node), true, "1 strings and 1 collections");
+    assert_eq!(ask(&mut node.connect(), "SMEMBERS s").elements(), [Reply::bulk("b")]);
+    assert_eq!(ask(&mut node.connect(), "GET n"), Reply::bulk("100"));
+}
+
+#[test]
 fn the_files_of_a_manifest_are_imported_together() {
     let (folder, node) = (Folder::new("manifest"), Node::with_cores(1));
     let lines = b"file base.rdb seq 1 type b\nfile one.aof seq 1 type i\nfile two.aof seq 2 type i\n";

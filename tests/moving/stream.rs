@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
 use crate::support::resp::{Client, Reply, encode};
-use crate::support::{Node, PATIENCE, until};
+use crate::support::{Cluster, Node, PATIENCE, until};
 use crate::{ask, info};
 
 pub(crate) fn commands(lines: &[&str]) -> Vec<u8> {
@@ -26,8 +26,11 @@ struct Followed {
 
 impl Followed {
     fn start(flags: &[&str], body: &[u8]) -> Followed {
+        Followed::of(Node::start(&[&["--cores", "2"], flags].concat()), body)
+    }
+
+    fn of(node: Node, body: &[u8]) -> Followed {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let node = Node::start(&[&["--cores", "2"], flags].concat());
         let mut client = node.connect();
         let port = listener.local_addr().unwrap().port();
         assert_eq!(ask(&mut client, &format!("REPLICAOF 127.0.0.1 {port}")), Reply::ok());
@@ -139,6 +142,36 @@ fn limits_on_clients_do_not_apply_to_the_primary() {
     ]));
     assert_eq!((followed.values("n short").as_str(), followed.number("slave_left_out")), ("7 1", 0));
     assert_eq!(ask(&mut followed.client, "STRLEN b"), Reply::Integer(3 << 20));
+}
+
+/// A client may send 1,048,576 words.
+#[test]
+fn a_command_of_the_primary_may_have_any_number_of_words() {
+    let mut followed = Followed::start(&[], b"");
+    followed.apply(&commands(&["SADD s a b c", &format!("SREM s a{} b", " x".repeat(1 << 20)), "SADD s d"]));
+    assert_eq!(ask(&mut followed.client, "SORT_RO s ALPHA").elements(), ["c", "d"].map(Reply::bulk));
+    assert_eq!(followed.number("slave_left_out"), 0);
+}
+
+/// In a cluster a command has at most 64 MiB, and 4096 keys. The primary of this test sends no second snapshot.
+#[test]
+fn a_command_that_no_cluster_takes_is_applied_all_the_same() {
+    let mut cluster = Cluster::of_three_with(&["--replication", "log"]);
+    let mut followed = Followed::of(cluster.nodes.remove(0), b"");
+    let (half, keys) = ("v".repeat(33 << 20), (0..5000).map(|n| format!(" {{t}}{n}")).collect::<String>());
+    followed.apply(&commands(&["HSET h a 1 b 2", "PEXPIREAT h 4102444800000", &format!("HDEL h {half} a {half}")]));
+    followed.apply(&commands(&["SADD {t}7 x", &format!("SUNIONSTORE {{t}}all{keys}")]));
+    assert_eq!(ask(&mut followed.client, "HGETALL h").elements(), ["b", "2"].map(Reply::bulk));
+    assert_eq!(ask(&mut followed.client, "PEXPIRETIME h"), Reply::Integer(4_102_444_800_000));
+    assert_eq!(ask(&mut followed.client, "SMEMBERS {t}all").elements(), [Reply::bulk("x")]);
+    assert_eq!(followed.number("slave_left_out"), 0);
+}
+
+#[test]
+fn a_transaction_of_the_primary_may_have_any_number_of_commands() {
+    let mut followed = Followed::start(&["--multi-queue", "16"], b"");
+    followed.apply(&commands(&[&["MULTI"][..], &["INCR n"; 1000], &["EXEC"]].concat()));
+    assert_eq!(followed.values("n"), "1000");
 }
 
 #[test]

@@ -55,11 +55,12 @@ pub(super) fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
 }
 
 /// The limits of a session. Those on clients do not apply to the changes of the node's primary, which has accepted
-/// them; a store still refuses a value above `max_value`.
+/// them; a store still refuses a value above `max_value`. The link sends no command that is longer than this
+/// `query_buffer`, which bounds the words, too.
 #[inline]
 pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) -> &'a SessionLimits {
     static OF_PRIMARY: SessionLimits = SessionLimits {
-        wire: WireLimits { max_args: 1 << 20, max_bulk: MAX_VALUE_LEN as u32, max_line: 64 << 10 },
+        wire: WireLimits { max_args: i32::MAX as u32, max_bulk: MAX_VALUE_LEN as u32, max_line: 64 << 10 },
         max_key: MAX_KEY_LEN,
         query_buffer: 2 * MAX_VALUE_LEN,
         output_high_water: 1 << 20,

@@ -1,5 +1,5 @@
-//! Repeats commands with several keys, which the target may hold in different shards: it reads the sources, works here,
-//! and writes the result. A result is left out if one of its sources is.
+//! Repeats commands that the target cannot run, because it may hold their keys in different shards, or takes none of
+//! their length: it reads the sources, works here, and writes the result. A result is left out if a source is.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,6 +11,9 @@ use gridkv_engine::rdb::{WholeValue, join_parts};
 use gridkv_engine::record::MAX_VALUE_LEN;
 
 use super::{FeedReply, LOST_VALUES, LossVerdict, Replay, ReplayTarget, ReplayedKeys, TargetKey};
+
+/// Most sources of a command that the target runs itself. A cluster limits the keys of a command.
+const MOST_SOURCES: usize = 1024;
 
 /// What the server has under a key.
 enum SourceValue {
@@ -79,13 +82,18 @@ impl<T: ReplayTarget> Replay<T> {
 
     /// Repeats a command that computes one key from others.
     pub(super) fn combine(&mut self, words: &[&[u8]], to: TargetKey<'_>, from: &[&[u8]]) -> io::Result<()> {
-        if self.share_shard(to, from) {
+        if from.len() <= MOST_SOURCES && self.fits(words) && self.share_shard(to, from) {
             self.settle()?;
             let is_exact = |key: TargetKey<'_>| self.absent.is_lost(key.print) == LossVerdict::No;
             if is_exact(to) && from.iter().all(|key| self.locate(self.selected, key).is_ok_and(is_exact)) {
                 return self.edit(to, &[words.to_vec()], 0);
             }
         }
+        self.compute(words, to, from)
+    }
+
+    /// Runs a command here, on copies of the keys that it reads, and writes the key that it changes.
+    pub(super) fn compute(&mut self, words: &[&[u8]], to: TargetKey<'_>, from: &[&[u8]]) -> io::Result<()> {
         let mut scratch = Replay::new(ReplayedKeys::default(), MAX_VALUE_LEN);
         for key in from.iter().copied().collect::<HashSet<_>>() {
             match self.read(self.locate(self.selected, key))? {

@@ -17,7 +17,7 @@
 //! |---|---|
 //! | `split` | where a command and a transaction end |
 //! | `meaning` | what a command does to keys |
-//! | `across` | how a command with several keys is repeated |
+//! | `across` | how a command is repeated that has several keys, or is too long for the target |
 //! | `absent` | what is remembered about keys that the target lacks |
 //! | `memory` | a target in memory |
 //! | this file | what is sent to the target, and what is left out |
@@ -53,6 +53,10 @@ const MOST_GROWING: usize = 4096;
 /// Bytes of a command's name that are shown.
 const LONGEST_NAME: usize = 48;
 
+/// No encoding of a command has more bytes around a word.
+const AROUND_WORD: usize = 16;
+
+const LONG_ELEMENTS: &str = "collections with an element that is longer than the node's longest command";
 const LOST_VALUES: &str = "changes of values that were left out";
 const HIGH_COMMANDS: &str = "commands on databases above 15";
 const UNREAD_LIBRARIES: &str = "FUNCTION RESTORE commands that cannot be read, each with all libraries before it";
@@ -143,6 +147,8 @@ struct TargetKey<'a> {
 pub struct Replay<T> {
     target: T,
     max_value: usize,
+    /// Most bytes of a command that the target takes, with [`AROUND_WORD`] for each word.
+    longest_command: usize,
     /// The rules of the target.
     together: TogetherRules,
     /// The database that the server has selected.
@@ -162,6 +168,7 @@ impl<T: ReplayTarget> Replay<T> {
         Replay {
             target,
             max_value,
+            longest_command: usize::MAX,
             together: TogetherRules::NONE,
             selected: 0,
             absent: AbsentKeys::new(MOST_ABSENT),
@@ -174,6 +181,11 @@ impl<T: ReplayTarget> Replay<T> {
     /// The same, for a target that keeps keys together by these rules.
     pub fn with_rules(self, together: TogetherRules) -> Replay<T> {
         Replay { together, ..self }
+    }
+
+    /// The same, for a target that takes no command of more bytes. A `SET` of `max_value` bytes must fit.
+    pub fn with_longest_command(self, bytes: usize) -> Replay<T> {
+        Replay { longest_command: bytes, ..self }
     }
 
     /// The target.
@@ -352,6 +364,10 @@ impl<T: ReplayTarget> Replay<T> {
         }
     }
 
+    fn fits(&self, words: &[&[u8]]) -> bool {
+        words.iter().map(|word| word.len() + AROUND_WORD).sum::<usize>() <= self.longest_command
+    }
+
     fn send(&mut self, key: TargetKey<'_>, words: &[&[u8]], watched: WatchedReply) -> io::Result<()> {
         self.target.send(
             key.database,
@@ -447,10 +463,14 @@ impl<T: ReplayTarget> Replay<T> {
             return self.leave_out(key, LONG_VALUES);
         }
         self.absent.forget(key.print);
-        let mut parts = value.parts(expires_at, usize::MAX);
-        parts.try_for_each(|part| {
-            self.send(key, &restore_words(key.key, &part, false, self.max_value), WatchedReply::None)
-        })
+        for part in value.parts(expires_at, usize::MAX) {
+            let words = restore_words(key.key, &part, false, self.max_value);
+            if !self.fits(&words) {
+                return self.leave_out(key, LONG_ELEMENTS);
+            }
+            self.send(key, &words, WatchedReply::None)?;
+        }
+        Ok(())
     }
 
     fn restore(&mut self, key: TargetKey<'_>, payload: &[u8], expires_at: Millis) -> io::Result<()> {
@@ -480,7 +500,10 @@ impl<T: ReplayTarget> Replay<T> {
         if reach > self.max_value as u64 {
             return self.leave_out(key, LONG_VALUES);
         }
-        commands.iter().try_for_each(|words| self.send(key, words, WatchedReply::None))
+        commands.iter().try_for_each(|words| match self.fits(words) {
+            true => self.send(key, words, WatchedReply::None),
+            false => self.compute(words, key, &[key.key]),
+        })
     }
 
     fn append(&mut self, key: TargetKey<'_>, part: &[u8]) -> io::Result<()> {

@@ -9,7 +9,7 @@ use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::rdb::LONGEST_LIBRARY;
 use gridkv_engine::record::MAX_KEY_LEN;
 
-/// Most bytes that are held. A server takes no request of more than 1 GiB, unless it is told to.
+/// Most bytes that are held, unless the caller wants longer transactions whole. Few servers take a request of 1 GiB.
 const MOST_HELD: usize = 3 << 30;
 /// Longest line with a length or a remark.
 const LONGEST_LINE: usize = 1024;
@@ -90,8 +90,8 @@ impl CommandSplitter {
             let (used, rest) = input.split_at(self.step(input)?);
             self.taken += used.len() as u64;
             *input = rest;
-            if self.held() > MOST_HELD {
-                return Err(SplitError("a command or a transaction has more than 3 GiB"));
+            if self.held() > MOST_HELD.max(self.longest_transaction) {
+                return Err(SplitError("a command has more than 3 GiB"));
             }
         }
         Ok(self.is_whole)

@@ -64,6 +64,27 @@ fn a_long_bitfield_goes_in_parts_that_keep_their_overflow() {
     assert_eq!((commands.len(), commands[1].join(&b' ')), (2, b"BITFIELD k OVERFLOW SAT INCRBY u8 0 1".to_vec()));
 }
 
+#[test]
+fn a_command_that_is_too_long_for_the_target_is_run_here() {
+    let mut replay = Replay::new(ReplayedKeys::default(), 100).with_longest_command(500);
+    let (many, value) = (" a".repeat(40), "v".repeat(100));
+    for line in [
+        "RPUSH list first".to_owned(),
+        "PEXPIREAT list 5000".to_owned(),
+        format!("RPUSH list{many} last"),
+        "SADD gone a".to_owned(),
+        format!("SREM gone{many}"),
+        format!("XADD wide 1{}", format!(" f {value}").repeat(6)),
+        "XADD wide 2 f v".to_owned(),
+    ] {
+        replay.apply(&words(&line), NOW).unwrap();
+    }
+    for (line, number) in [("LPOS list last", 41), ("PEXPIRETIME list", 5000), ("EXISTS gone wide", 0)] {
+        assert_eq!(replay.target.ask(Database::FIRST, &words(line)).unwrap(), FeedReply::Number(number), "{line}");
+    }
+    assert_eq!(replay.target.counts.to_string(), format!("1 {LOST_VALUES}, 1 {LONG_ELEMENTS}"));
+}
+
 /// A target whose replies come only when they are waited for.
 #[derive(Default)]
 struct LateTarget {
