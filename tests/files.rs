@@ -251,3 +251,66 @@ fn what_openssl_makes_is_served_or_its_fault_is_named() {
         assert!(said.contains(named), "{said}");
     }
 }
+
+/// What `gridkv-node admin` says to a node with the certificate `shown`, which demands one that `trusted` has signed.
+/// The tool trusts the same file, and shows `own`.
+fn meeting(folder: &Saved, shown: &str, trusted: &str, own: &str) -> (Node, String) {
+    let file = |name: &str, ending: &str| folder.path(&format!("{name}.{ending}"));
+    let (trusted, certificate, key) = (file(trusted, "crt"), file(shown, "crt"), file(shown, "key"));
+    let files = ["--tls-cert", &certificate, "--tls-key", &key, "--tls-client-ca", &trusted];
+    let node = Node::start(&[&["--cores", "1", "--tls-clients", "required"], &files[..]].concat());
+    let (at, certificate, key) = (node.resp.to_string(), file(own, "crt"), file(own, "key"));
+    let said =
+        folder.run(&["admin", "hotkeys", "--node", &at, "--tls", &trusted, "--cert", &certificate, "--key", &key]);
+    (node, said)
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn one_self_signed_certificate_serves_as_server_client_and_authority() {
+    let folder = Saved::new("self-signed");
+    for name in ["own", "other"] {
+        let files = format!("-keyout {name}.key -out {name}.crt");
+        assert!(folder.openssl(&format!("req -x509 -newkey rsa:2048 -nodes {files} -subj /CN={name}")));
+    }
+    let (_, said) = meeting(&folder, "own", "own", "own");
+    assert!(!said.contains("error"), "{said}");
+    let (_, said) = meeting(&folder, "other", "own", "own");
+    assert!(said.contains("it is self-signed") && said.contains("give --tls the authority"), "{said}");
+    let (node, said) = meeting(&folder, "own", "own", "other");
+    assert!(said.contains("its log says why"), "{said}");
+    logs(&node, "it is self-signed or that of an authority (CA:TRUE), and not among the trusted ones; add its");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_refused_certificate_of_a_peer_is_named_with_its_cause() {
+    let folder = Saved::new("refused");
+    let run = |line: String| assert!(folder.openssl(&line), "openssl {line}");
+    for (name, key) in [("ca", "rsa:2048"), ("short", "rsa:1024"), ("curve", "ec -pkeyopt ec_paramgen_curve:P-521")] {
+        run(format!("req -x509 -newkey {key} -nodes -keyout {name}.key -out {name}.crt -subj /CN={name}"));
+    }
+    folder.write("all.crt", ["ca.crt", "short.crt", "curve.crt"].map(|it| fs::read(folder.path(it)).unwrap()).concat());
+    let issue = |name: &str, by: &str, flags: &str, extensions: &str| {
+        folder.write("extensions", extensions);
+        run(format!("req -newkey ed25519 -nodes -keyout {name}.key -out request -subj /CN=localhost"));
+        run(format!("x509 -req -in request -CA {by}.crt -CAkey {by}.key -extfile extensions -out {name}.crt {flags}"));
+    };
+    let named = "subjectAltName=IP:127.0.0.1";
+    issue("good", "ca", "-sha256", named);
+    for (by, flags, extensions, cause) in [
+        ("ca", "-sha1", named, "has a signature that is not supported, such as one with SHA-1"),
+        ("curve", "-sha512", named, "has a signature that is not supported"),
+        ("short", "-sha256", named, "is not trusted: a key is RSA with fewer than 2048 bits"),
+        ("ca", "-sha256", "1.2.3.4=critical,ASN1:NULL", "has a critical extension"),
+    ] {
+        issue("bad", by, flags, extensions);
+        let (_, said) = meeting(&folder, "bad", "all", "good");
+        assert!(said.contains(&format!("the node's certificate {cause}")), "{said}");
+        logs(&meeting(&folder, "good", "all", "bad").0, &format!("its certificate is not accepted: it {cause}"));
+    }
+    issue("bad", "ca", "-sha256", "extendedKeyUsage=serverAuth");
+    logs(&meeting(&folder, "good", "all", "bad").0, "is made for another purpose; issue it with extendedKeyUsage");
+    let (_, said) = meeting(&folder, "bad", "all", "good");
+    assert!(said.contains("has no subjectAltName"), "{said}");
+}

@@ -154,22 +154,14 @@ impl NodeAccess {
     fn encrypt(&self, authority: &Path, stream: TcpStream) -> Result<TlsStream, Refusal> {
         let host = self.node.rsplit_once(':').map_or(self.node.as_str(), |(host, _)| host);
         self.trusted(authority)?.connect(host, stream).map_err(|error| {
-            let hint = match error.to_string() {
-                text if text.contains("UnsupportedCertVersion") => {
-                    "the node's certificate is of X.509 version 1: issue it with a subjectAltName"
-                }
-                text if text.contains("CaUsedAsEndEntity") => {
-                    "the node's certificate is marked as an authority: issue it with basicConstraints=CA:FALSE"
-                }
-                text if text.contains("HandshakeFailure") => {
-                    "give the node's port for Redis clients, not the one for other nodes; its log says more"
-                }
-                _ => {
-                    "the file of --tls must be the authority of this cluster, and the address a name in the node's \
-                     certificate; the node's flag --tls-names adds names"
-                }
+            let (problem, hint) = match TrustedServers::fault_of_node(&error) {
+                Some(fault) => (fault.problem, fault.hint),
+                None => (
+                    error.to_string(),
+                    "give the node's port for Redis clients, not the one for other nodes; its log says more",
+                ),
             };
-            Refusal::new(format!("no TLS with {}: {error}", self.node)).with_hint(hint)
+            Refusal::new(format!("no TLS with {}: {}", self.node, OneLine(problem))).with_hint(hint)
         })
     }
 
@@ -192,7 +184,8 @@ impl NodeAccess {
     pub(crate) fn unreachable(&self, error: io::Error) -> Refusal {
         let hint = match () {
             () if error.to_string().contains("fatal alert") => {
-                "the node refuses this TLS client: give a certificate of its present secret; its log says more"
+                "the node refuses this TLS client, and its log says why: give --cert and --key of a certificate that \
+                 its `tls_client_ca` or its present secret has signed"
             }
             () if !self.node.contains([':', '/']) => "add the port for Redis clients, such as :7379",
             () => "is the node running? Give its address for Redis clients, with the port",

@@ -39,8 +39,9 @@ use rustls::{
 
 use super::overflow;
 use super::records::{KeySchedule, RECORD_HEAD, TlsRecords};
-use crate::trust::TlsKeys;
+use crate::trust::fault::certificate_fault;
 use crate::trust::wear::KeyWear;
+use crate::trust::{TlsKeys, TrustError};
 
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 0x16;
@@ -674,11 +675,16 @@ fn write_from(
 /// The library's error in words for whoever runs the node.
 fn explain(error: TlsLibraryError) -> TlsFault {
     match error {
-        TlsLibraryError::InvalidCertificate(why) if why.to_string().contains("UnsupportedCertVersion") => {
-            let why = "it is of X.509 version 1; issue it with an extension (`openssl x509 -req -extfile`)";
-            TlsFault::NotAccepted(why.to_owned())
+        TlsLibraryError::InvalidCertificate(why) => {
+            let trust = "add its authority to `tls_client_ca`, or the certificate itself if it is self-signed";
+            let TrustError { problem, hint } = certificate_fault(&why, trust, "connect to one of these names");
+            TlsFault::NotAccepted(format!("it {problem}; {hint}"))
         }
-        TlsLibraryError::InvalidCertificate(why) => TlsFault::NotAccepted(why.to_string()),
+        TlsLibraryError::NoCertificatesPresented => TlsFault::Broken(
+            "it has shown no certificate; give it one with a key of ECDSA P-256 or P-384, of RSA, or of Ed25519: a \
+             client shows none if its key is of P-521 or Ed448"
+                .into(),
+        ),
         TlsLibraryError::AlertReceived(AlertDescription::UnknownCA) => {
             TlsFault::Untrusted("it does not accept this side's key: it has another secret, or another ca.crt")
         }
@@ -699,6 +705,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::trust::authorities::TrustedAuthorities;
     use crate::trust::{ClusterSecret, certificate, cryptography};
 
     const ANYWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -862,8 +869,7 @@ mod tests {
         let keys = Arc::new(TlsKeys::new(
             certificate::made_from(&secret, &["localhost".into()], None, SystemTime::now()).unwrap(),
         ));
-        let roots =
-            Arc::new(crate::trust::client::roots(certificate::authorities(&secret).unwrap().as_bytes()).unwrap());
+        let roots = TrustedAuthorities::read(certificate::authorities(&secret).unwrap().as_bytes()).unwrap().roots;
         let is_for_ecdsa = |suite: &rustls::SupportedCipherSuite| !format!("{suite:?}").contains("_RSA_");
         cryptography().cipher_suites.into_iter().filter(is_for_ecdsa).map(move |suite| {
             let provider = rustls::crypto::CryptoProvider { cipher_suites: vec![suite], ..cryptography() };

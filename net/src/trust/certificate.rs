@@ -21,19 +21,18 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SignatureAlgorithm, SigningKey,
     date_time_ymd,
 };
-use rustls::ServerConfig;
-use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring as provider;
 use rustls::pki_types::PrivateKeyDer;
-use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
+use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
 
+use super::authorities::{SERVER_AUTH, TrustedAuthorities, check_dates, is_for};
 use super::{ClusterSecret, SecretStage, TlsKeySet, TrustError, cryptography, identity, internal};
 
 /// How long a certificate of a node is valid. The node makes another one long before.
@@ -47,8 +46,6 @@ pub const MAX_NAMES: usize = 100;
 
 /// The part of a subject that names a user.
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-/// The purpose of a server's certificate.
-const SERVER_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
 
 /// The key of the authority. It signs without random numbers, so its certificate is the same everywhere.
 struct Authority {
@@ -165,15 +162,6 @@ pub struct ClientTrust {
     pub is_required: bool,
 }
 
-impl ClientTrust {
-    fn judge(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, TrustError> {
-        let roots = Arc::new(super::client::roots(&self.authorities)?);
-        let judge = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
-        let judge = if self.is_required { judge } else { judge.allow_unauthenticated() };
-        judge.build().map_err(|_| internal("the check of clients' certificates"))
-    }
-}
-
 /// A new certificate of this node for `names`: host names and addresses. Valid from `now`.
 ///
 /// # Errors
@@ -209,12 +197,10 @@ pub fn made_from(
 /// Why clients refuse the server's certificate in a PEM file today, if it has expired or is not valid yet.
 pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> {
     let der = identity::leaf(certificate)?;
-    let validity = Certificate::from_der(&der).ok()?.tbs_certificate.validity;
     let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    match () {
-        () if now > validity.not_after.to_unix_duration() => Some("the certificate has expired"),
-        () if now < validity.not_before.to_unix_duration() => Some("the certificate is not valid yet"),
-        () => None,
+    match check_dates(&Certificate::from_der(&der).ok()?.tbs_certificate, now).err()? {
+        CertificateError::Expired => Some("the certificate has expired"),
+        _ => Some("the certificate is not valid yet"),
     }
 }
 
@@ -224,8 +210,7 @@ pub fn out_of_date(certificate: &[u8], now: SystemTime) -> Option<&'static str> 
 /// The texts contain no certificate or no key, or these two do not belong together.
 pub fn from_files(certificate: &[u8], key: &[u8], clients: Option<&ClientTrust>) -> Result<TlsKeySet, TrustError> {
     let shown = identity::from_files(certificate, key)?;
-    let purposes = Certificate::from_der(&shown.cert[0]).and_then(|own| own.tbs_certificate.get::<ExtendedKeyUsage>());
-    if matches!(purposes, Ok(Some((_, ExtendedKeyUsage(purposes)))) if !purposes.contains(&SERVER_AUTH)) {
+    if Certificate::from_der(&shown.cert[0]).is_ok_and(|own| !is_for(&own.tbs_certificate, SERVER_AUTH)) {
         let hint = "give a certificate for servers; a node with `secret_file` needs none, it makes its own";
         return Err(TrustError::new("the certificate is not for a server, so clients would refuse it", hint));
     }
@@ -233,9 +218,10 @@ pub fn from_files(certificate: &[u8], key: &[u8], clients: Option<&ClientTrust>)
 }
 
 fn keys(shown: CertifiedKey, clients: Option<&ClientTrust>) -> Result<TlsKeySet, TrustError> {
-    let provider = Arc::new(cryptography());
-    let judge = clients.map(|clients| clients.judge(&provider)).transpose()?;
-    let mut server = ServerConfig::builder_with_provider(provider)
+    let judge =
+        |clients: &ClientTrust| TrustedAuthorities::read(&clients.authorities)?.for_clients(clients.is_required);
+    let judge = clients.map(judge).transpose()?;
+    let mut server = ServerConfig::builder_with_provider(Arc::new(cryptography()))
         .with_safe_default_protocol_versions()
         .map_err(|_| internal("TLS"))?
         .with_client_cert_verifier(judge.clone().unwrap_or_else(WebPkiClientVerifier::no_client_auth))

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::pem::{self, CertificateUse};
+use super::authorities::{ServerKind, TrustedAuthorities};
+use super::fault::certificate_fault;
 use super::{TlsKeySet, TrustError, cryptography, identity, internal};
 
 /// The servers that a tool trusts.
@@ -27,25 +28,13 @@ impl std::fmt::Debug for TrustedServers {
     }
 }
 
-/// The authorities in a PEM file.
-pub(crate) fn roots(pem: &[u8]) -> Result<RootCertStore, TrustError> {
-    let mut roots = RootCertStore::empty();
-    for (number, certificate) in (1..).zip(pem::certificates(pem, CertificateUse::Trusted)?) {
-        roots.add(certificate).map_err(|error| {
-            let problem = format!("certificate {number} of the file cannot be an authority: {error}");
-            TrustError::new(problem, "remove it from the file, or copy it again from where it was made")
-        })?;
-    }
-    Ok(roots)
-}
-
 impl TrustedServers {
     /// Trusts the authorities in a PEM file, such as `gridkv-node secret ca` prints it.
     ///
     /// # Errors
     /// The text contains no certificate of an authority.
     pub fn new(pem: &[u8]) -> Result<TrustedServers, TrustError> {
-        TrustedServers::made(pem, None)
+        TrustedServers::made(pem, None, ServerKind::Node)
     }
 
     /// The same for a client that shows a certificate of its own: the texts of two PEM files.
@@ -53,14 +42,15 @@ impl TrustedServers {
     /// # Errors
     /// As [`TrustedServers::new`]; or the certificate and its key cannot be used.
     pub fn with_certificate(pem: &[u8], certificate: &[u8], key: &[u8]) -> Result<TrustedServers, TrustError> {
-        TrustedServers::made(pem, Some((certificate, key)))
+        TrustedServers::made(pem, Some((certificate, key)), ServerKind::Node)
     }
 
-    fn made(pem: &[u8], own: Option<(&[u8], &[u8])>) -> Result<TrustedServers, TrustError> {
+    fn made(pem: &[u8], own: Option<(&[u8], &[u8])>, kind: ServerKind) -> Result<TrustedServers, TrustError> {
         let config = ClientConfig::builder_with_provider(Arc::new(cryptography()))
             .with_safe_default_protocol_versions()
             .map_err(|_| internal("TLS"))?
-            .with_root_certificates(roots(pem)?);
+            .dangerous()
+            .with_custom_certificate_verifier(TrustedAuthorities::read(pem)?.for_servers(kind)?);
         let config = match own {
             None => config.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -85,7 +75,17 @@ impl TrustedServers {
         Ok(TlsStream(StreamOwned::new(conn, stream)))
     }
 
-    /// The same for connections of a [`crate::ring::Ring`].
+    /// What is wrong and what helps, if [`TrustedServers::connect`] has refused the certificate of a node.
+    #[doc(hidden)]
+    pub fn fault_of_node(error: &io::Error) -> Option<TrustError> {
+        let rustls::Error::InvalidCertificate(why) = error.get_ref()?.downcast_ref()? else { return None };
+        let trust = "give --tls the authority of this cluster, or the node's certificate if it is self-signed";
+        let name = "use a name in the node's certificate as its address; the node's flag --tls-names adds names";
+        let TrustError { problem, hint } = certificate_fault(why, trust, name);
+        Some(TrustError::new(format!("the node's certificate {problem}"), hint))
+    }
+
+    /// The same trust for connections of a [`crate::ring::Ring`].
     pub fn keys(&self) -> TlsKeySet {
         TlsKeySet { server: None, client: Some(self.0.clone()), members: None, judge: None }
     }

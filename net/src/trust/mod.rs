@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `exposure` tells who else can read a file with a secret. `pem`, `der` and `identity` read the operator's own
-//! certificates and keys.
+//! certificates and keys. `authorities` decides whose certificates are accepted, and `fault` says why one is not.
 //!
 //! Whoever has the secret is a node of the cluster: the secret is the same on all nodes. Both ends of a link show
 //! the public key that follows from it, and sign the handshake with the private one. There is no certificate, no
@@ -22,10 +22,12 @@
 //!
 //! Not here: connections (`ring::tls`, `ring::records`). These are the only modules that know the TLS library.
 
+pub(crate) mod authorities;
 pub mod certificate;
 pub mod client;
 mod der;
 pub mod exposure;
+pub(crate) mod fault;
 #[doc(hidden)]
 pub mod identity;
 mod pem;
