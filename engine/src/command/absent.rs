@@ -34,7 +34,7 @@ pub(super) static ABSENT: &[Absence] = &[
         "vrem", "vsetattr", "vsim",
     ] },
     Absence { why: "it would rename every key of both databases; fill a database that nobody reads, and have clients SELECT it", names: &["swapdb"] },
-    Absence { why: "nodes do not connect to Redis; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
+    Absence { why: "a node sends no keys to another server; copy values with a client that uses DUMP, PTTL and RESTORE", names: &[
         "migrate", "restore-asking",
     ] },
     Absence { why: "SLOWLOG, LATENCY HISTOGRAM and INFO commandstats show what the node does", names: &["commandlog"] },

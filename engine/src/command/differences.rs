@@ -53,7 +53,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
     ("select", "Always 16 databases."),
-    ("hello info", "Report Redis 7.2.0; `INFO` adds `gridkv_version`. The mode is `cluster` unless the node has `--peer-listen none`. Fields about features that GridKV lacks are 0."),
+    ("hello info", "Report Redis 7.2.0; `INFO` adds `gridkv_version`. The mode is `cluster`; with `--peer-listen none` or with rules of `together` it is `standalone`, except on the ports of `--core-ports`. Fields about features that GridKV lacks are 0."),
     ("client|list client|info client|kill", "`LIST` filters by `TYPE` and `ID` only, `KILL` also by `ADDR`, `LADDR`, `USER`, `MAXAGE` and `SKIPME`. Most fields about buffers are always 0."),
     ("client|no-evict client|no-touch asking readonly readwrite", "Accepted, without effect."),
     ("client|consistency", "GridKV's own: sets the connection's [consistency level](CONSISTENCY.md)."),
