@@ -1,7 +1,10 @@
-//! A running cluster of the last release upgrades node by node, under writes, and loses none of them. It can go back
-//! until `admin upgrade`; afterwards the release is refused. A cluster on disk then grows from one copy to three.
+//! A running cluster of a release upgrades node by node, under writes, and loses none of them.
 //!
-//! The tests need that release's `gridkv-node`, named by `GRIDKV_RELEASED_NODE`; `scripts/test-long` builds it.
+//! One of a327891 can go back until `admin upgrade`; afterwards that release is refused. One of 1152e539 can go back at
+//! cluster version 7, too.
+//!
+//! `GRIDKV_RELEASES` names a folder with the `gridkv-node` of each release, under the release's name.
+//! `scripts/test-long` builds them.
 
 mod support;
 
@@ -12,7 +15,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use serde_json::Value;
-use support::resp::{Client, Reply};
+use support::resp::{Client, Reply, ask};
 use support::{Node, cpus, free_address, free_peer_address, node_binary, node_command, until};
 
 const KEYS: usize = 1000;
@@ -77,12 +80,11 @@ fn assert_refused(mut node: Node, reason: &str) {
     assert!(!node.wait().success() && node.output().contains(reason), "{reason:?} is missing");
 }
 
-fn released() -> Option<PathBuf> {
-    let released = std::env::var_os("GRIDKV_RELEASED_NODE").map(PathBuf::from);
-    if released.is_none() {
-        eprintln!("skipped: GRIDKV_RELEASED_NODE does not name the gridkv-node of the last release");
-    }
-    released
+fn program_of(release: &str) -> PathBuf {
+    let folder = std::env::var_os("GRIDKV_RELEASES").expect("GRIDKV_RELEASES names the folder with the programs");
+    let program = Path::new(&folder).join(release);
+    assert!(program.is_file(), "{} is missing: `scripts/test-long upgrade` builds it", program.display());
+    program
 }
 
 fn until_whole(nodes: &[Node]) {
@@ -103,9 +105,19 @@ fn for_keys(node: &Node, words: impl Fn(usize) -> String) -> Vec<Reply> {
     node.connect().pipeline(&commands).into_iter().skip(1).step_by(2).collect()
 }
 
-/// Increments a counter through one node. Each increment is done at most once, and an acknowledged one exactly once.
-fn count(machine: &Machine, acknowledged: &AtomicI64, is_over: &AtomicBool) {
+/// Commands that add 1 to the counter `KEY`, and answer with the sum.
+const OF_STRING: &[&[&str]] = &[&["INCR", "KEY"]];
+const OF_HASH: &[&[&str]] = &[
+    &["HINCRBY", "KEY", "count", "1"],
+    &["EVAL", "return redis.call('hincrby', KEYS[1], 'count', 1)", "1", "KEY"],
+    &["FCALL", "count", "1", "KEY"],
+];
+
+/// Increments a counter through one node, with each command in turn. Each increment is done at most once, and an
+/// acknowledged one exactly once.
+fn count(machine: &Machine, commands: &[&[&str]], acknowledged: &AtomicI64, is_over: &AtomicBool) {
     let (key, mut client, mut unknown) = (format!("counter:{}", machine.resp), None, 0);
+    let mut commands = commands.iter().cycle();
     while !is_over.load(Ordering::Relaxed) {
         let Some(open) = &mut client else {
             let is_up = || TcpStream::connect(machine.resp).is_ok();
@@ -113,17 +125,33 @@ fn count(machine: &Machine, acknowledged: &AtomicI64, is_over: &AtomicBool) {
             client = is_up().then(|| Client::connect(machine.resp));
             continue;
         };
-        match open.try_call(&["INCR", &key]) {
+        let words = commands.next().unwrap().iter().map(|&word| if word == "KEY" { &key } else { word });
+        match open.try_call(&Vec::from_iter(words)) {
             Some(Reply::Integer(now)) => {
                 let last = acknowledged.swap(now, Ordering::Relaxed);
                 assert!((last + 1..=last + 1 + unknown).contains(&now), "{key}: {now} after {last}");
                 unknown = 0;
             }
             Some(Reply::Error(text)) if text.starts_with("UNKNOWN") => unknown += 1,
+            // A node in memory gets the functions when its first link is up.
+            Some(Reply::Error(text)) if text == "ERR Function not found" => {}
+            // A core of 1152e539 says so until it has its first map.
+            Some(Reply::Error(text)) if text.starts_with("ERR a leaderless cluster runs no script") => {}
             Some(Reply::Error(text)) => assert!(text.starts_with("TRYAGAIN") || text.starts_with("LOADING"), "{text}"),
             Some(reply) => panic!("{reply:?}"),
             None => (client, unknown) = (None, unknown + 1),
         }
+    }
+}
+
+/// Asserts that each node has all keys, and takes the writes of its counter.
+fn assert_nothing_lost(nodes: &[Node], counters: &[AtomicI64]) {
+    until_whole(nodes);
+    for (node, counter) in nodes.iter().zip(counters) {
+        let wanted = counter.load(Ordering::Relaxed) + 20;
+        until("each node takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
+        let values = (0..KEYS).map(|key| Reply::bulk(format!("v{key}")));
+        assert!(for_keys(node, |key| format!("GET k{key}")).into_iter().eq(values));
     }
 }
 
@@ -133,7 +161,7 @@ fn stop(node: &mut Node) {
 }
 
 fn upgrade(size: usize, has_secret: bool) {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let name = format!("upgrade-{}-{size}-{has_secret}", std::process::id());
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let secret = dir.join("secret");
@@ -156,19 +184,10 @@ fn upgrade(size: usize, has_secret: bool) {
 
     let counters: Vec<AtomicI64> = machines.iter().map(|_| AtomicI64::new(0)).collect();
     let is_over = AtomicBool::new(false);
-    let assert_nothing_lost = |nodes: &[Node]| {
-        until_whole(nodes);
-        for (node, counter) in nodes.iter().zip(&counters) {
-            let wanted = counter.load(Ordering::Relaxed) + 20;
-            until("each node takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
-            let values = (0..KEYS).map(|key| Reply::bulk(format!("v{key}")));
-            assert!(for_keys(node, |key| format!("GET k{key}")).into_iter().eq(values));
-        }
-    };
     std::thread::scope(|scope| {
         let _cleanup = Cleanup(&dir, &is_over);
         for (machine, counter) in machines.iter().zip(&counters) {
-            scope.spawn(|| count(machine, counter, &is_over));
+            scope.spawn(|| count(machine, OF_STRING, counter, &is_over));
         }
         // All nodes also go back once, so that the release reads the files and the copies of this version.
         for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
@@ -180,7 +199,7 @@ fn upgrade(size: usize, has_secret: bool) {
                 }
                 stop(&mut nodes[n]);
                 nodes[n] = machines[n].start(program);
-                assert_nothing_lost(&nodes);
+                assert_nothing_lost(&nodes, &counters);
             }
         }
         assert!(nodes.iter().all(|node| status(node)["version"] == 6));
@@ -190,12 +209,12 @@ fn upgrade(size: usize, has_secret: bool) {
             assert_eq!(status(node)["replication"], "leaderless");
         }
         assert_refused(machine(size).begin(&released), TOO_OLD);
-        assert_nothing_lost(&nodes);
+        assert_nothing_lost(&nodes, &counters);
         for n in 0..size {
             stop(&mut nodes[n]);
             assert_refused(machines[n].begin(&released), "identity");
             nodes[n] = machines[n].start(node_binary());
-            assert_nothing_lost(&nodes);
+            assert_nothing_lost(&nodes, &counters);
         }
         let expiries = (0..KEYS).map(|key| Reply::Integer(expiry(key)));
         assert!(for_keys(&nodes[0], |key| format!("PEXPIRETIME k{key}")).into_iter().eq(expiries));
@@ -203,33 +222,33 @@ fn upgrade(size: usize, has_secret: bool) {
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn two_nodes_upgrade_node_by_node() {
     upgrade(2, false);
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn three_nodes_upgrade_node_by_node() {
     upgrade(3, false);
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn five_nodes_upgrade_node_by_node() {
     upgrade(5, false);
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_cluster_with_a_secret_upgrades_node_by_node() {
     upgrade(3, true);
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}-disk", std::process::id()));
     let peers = [(); 3].map(|()| free_peer_address().to_string());
     let machines = [0, 1, 2].map(|n| {
@@ -262,7 +281,7 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
         let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
         until_all(&nodes, "the shards are spread", &|status| status["here"]["copies"].as_u64() >= Some(10));
         assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
-        scope.spawn(|| count(&machines[0], &counter, &is_over));
+        scope.spawn(|| count(&machines[0], OF_STRING, &counter, &is_over));
         for (node, machine) in nodes.iter_mut().zip(&machines) {
             stop(node);
             *node = machine.start(node_binary());
@@ -294,9 +313,9 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_bootstrap_with_the_release_gives_version_6() {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let peers = [(); 3].map(|()| free_peer_address().to_string());
     let flags = ["--seed", &peers.join(","), "--expect-nodes", "3"];
     let programs = [node_binary(), &released, node_binary()];
@@ -308,9 +327,9 @@ fn a_bootstrap_with_the_release_gives_version_6() {
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_node_that_is_alone_with_the_log_refuses_the_release() {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
     let node = Machine::new(&first, 1, &[]).start(node_binary());
     assert_refused(Machine::new(&second, 1, &["--seed", &first]).begin(&released), TOO_OLD);
@@ -319,9 +338,9 @@ fn a_node_that_is_alone_with_the_log_refuses_the_release() {
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_reason() {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let peers = [(); 2].map(|()| free_peer_address().to_string());
     let founder = Machine::new(&peers[0], 1, &["--replication", "leaderless"]).start(node_binary());
     let nodes = [founder, Machine::new(&peers[1], 1, &["--seed", &peers[0]]).start(&released)];
@@ -337,9 +356,9 @@ fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_rea
 }
 
 #[test]
-#[ignore = "needs the last release's program in GRIDKV_RELEASED_NODE"]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
 fn a_shutdown_names_the_nodes_of_the_release_which_it_cannot_stop() {
-    let Some(released) = released() else { return };
+    let released = program_of("a327891");
     let peers = [(); 3].map(|()| free_peer_address().to_string());
     let new = |n: usize| Machine::new(&peers[n], 1, &["--seed", &peers[0]]).start(node_binary());
     let mut nodes = [Machine::new(&peers[0], 1, &[]).start(&released), new(1), new(2)];
@@ -354,4 +373,121 @@ fn a_shutdown_names_the_nodes_of_the_release_which_it_cannot_stop() {
     nodes[0].assert_well();
     assert_eq!(nodes[0].connect().try_call(&["SHUTDOWN", "NOW"]), None);
     assert!(nodes[0].wait().success());
+}
+
+/// For each type: a command that adds the element `N` to a collection, and the one that counts its elements.
+const COLLECTIONS: [(&str, &str); 5] = [
+    ("HSET hash N N", "HLEN hash"),
+    ("RPUSH list N", "LLEN list"),
+    ("SADD set member:N", "SCARD set"),
+    ("ZADD zset N N", "ZCARD zset"),
+    ("XADD stream N-1 field N", "XLEN stream"),
+];
+
+/// Writes the next element of each collection, in a transaction with `WATCH` for the odd ones.
+fn add_elements(client: &mut Client, elements: &mut i64) {
+    *elements += 1;
+    for (add, _) in COLLECTIONS {
+        let (add, key) = (add.replace('N', &elements.to_string()), add.split(' ').nth(1).unwrap());
+        let watched = [&format!("WATCH {key}"), "MULTI", &add, "EXEC"];
+        for line in if *elements % 2 == 1 { &watched[..] } else { &watched[2..3] } {
+            let reply = ask(client, line);
+            assert!(!reply.is_error() && reply != Reply::Null, "{line}: {reply:?}");
+        }
+    }
+}
+
+/// Loads the function of `OF_HASH`, and the function `edition`, which answers with this number.
+fn load_functions(node: &Node, edition: i64) {
+    let code = format!(
+        "#!lua name=upgrade\n\
+         redis.register_function('count', function(keys) return redis.call('hincrby', keys[1], 'count', 1) end)\n\
+         redis.register_function('edition', function() return {edition} end)"
+    );
+    assert_eq!(node.connect().call(&["FUNCTION", "LOAD", "REPLACE", &code]), Reply::bulk("upgrade"));
+}
+
+/// Asserts that what is sent to each node reaches all others: collections, functions and messages.
+fn assert_all_agree(nodes: &[Node], elements: &mut i64) {
+    for sender in nodes {
+        let mut subscribers = Vec::from_iter(nodes.iter().map(Node::connect));
+        subscribers.iter_mut().for_each(|subscriber| _ = ask(subscriber, "SUBSCRIBE news"));
+        add_elements(&mut sender.connect(), elements);
+        load_functions(sender, *elements);
+        assert_eq!(ask(&mut sender.connect(), "PUBLISH news text"), Reply::Integer(nodes.len() as i64));
+        for (mut client, mut subscriber) in nodes.iter().map(Node::connect).zip(subscribers) {
+            for (_, length) in COLLECTIONS {
+                assert_eq!(ask(&mut client, length), Reply::Integer(*elements), "{length}");
+            }
+            assert_eq!(ask(&mut client, "FCALL edition 0"), Reply::Integer(*elements));
+            assert_eq!(ask(&mut client, "KEYS zse?"), Reply::Array(vec![Reply::bulk("zset")]));
+            assert_eq!(subscriber.receive().elements()[2], Reply::bulk("text"));
+            ask(&mut subscriber, "UNSUBSCRIBE");
+        }
+    }
+}
+
+/// Three nodes of 1152e539 get this program, go back, and get it again. At each step both programs work together.
+fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
+    let (released, has_log, is_on_disk) = (program_of("1152e539"), flags.contains(&"log"), flags.contains(&"file"));
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}-{name}", std::process::id()));
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let machines = [0, 1, 2].map(|n| {
+        let own = dir.join(n.to_string());
+        let mut flags = [&["--dir", own.to_str().unwrap()], flags].concat();
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    });
+    let (counters, is_over, mut elements) = ([0; 3].map(AtomicI64::new), AtomicBool::new(false), 0);
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&dir, &is_over);
+        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        until_whole(&nodes);
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+        if has_log {
+            load_functions(&nodes[0], 0);
+            // Collections take their large form above 128 elements, and the upgrade begins just below.
+            let mut client = nodes[0].connect();
+            (0..120).for_each(|_| add_elements(&mut client, &mut elements));
+        }
+        for (machine, counter) in machines.iter().zip(&counters) {
+            scope.spawn(|| count(machine, if has_log { OF_HASH } else { OF_STRING }, counter, &is_over));
+        }
+        for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
+            // A leaderless cluster goes to this program at version 6, and back at version 7.
+            if round == 1 && !has_log {
+                admin(&nodes[0], &["upgrade"]).unwrap();
+            }
+            for n in 0..3 {
+                stop(&mut nodes[n]);
+                nodes[n] = machines[n].start(program);
+                assert_nothing_lost(&nodes, &counters);
+                assert_eq!(status(&nodes[n])["version"], if has_log || round > 0 { 7 } else { 6 });
+                if has_log {
+                    assert_all_agree(&nodes, &mut elements);
+                }
+                if is_on_disk {
+                    admin(&nodes[n], &["backup", &format!("step-{round}-{n}")]).unwrap();
+                }
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
+fn a_leaderless_cluster_of_1152e539_upgrades_and_goes_back() {
+    upgrade_from_1152e539("leaderless", &["--replication", "leaderless"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
+fn a_cluster_of_1152e539_with_the_log_in_memory_upgrades_and_goes_back() {
+    upgrade_from_1152e539("log-in-memory", &["--replication", "log"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases in GRIDKV_RELEASES"]
+fn a_cluster_of_1152e539_with_the_log_on_disk_upgrades_and_goes_back() {
+    upgrade_from_1152e539("log-on-disk", &["--replication", "log", "--backend", "file"]);
 }
