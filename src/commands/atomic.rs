@@ -399,7 +399,7 @@ async fn in_cluster(core: &CoreRc, round: &WorkRound) -> Result<WorkResult, Work
             result => return result,
         },
     };
-    if !core.state.borrow().settings.has_log {
+    if core.state.borrow().settings.is_leaderless {
         return Err(WorkHalt::Error(LEADERLESS.into()));
     }
     match at_primary(core, hash, placed.level, placed.work.to_bytes(false)).await {

@@ -108,6 +108,8 @@ pub(crate) struct Settings {
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
     pub(crate) has_log: bool,
+    /// Whether the cluster is leaderless. Until this core has a map, neither this nor `has_log` is set.
+    pub(crate) is_leaderless: bool,
     /// Whether the cluster keeps several copies, as soon as it has the nodes.
     pub(crate) is_replicated: bool,
     /// Whether a primary decides which keys there are.
@@ -132,6 +134,7 @@ impl Settings {
             active_expire: true,
             copies: 1,
             has_log: false,
+            is_leaderless: false,
             is_replicated: false,
             follows: false,
             facts,

@@ -124,7 +124,7 @@ impl ClusterPart {
             state.solo = is_lonely;
         }
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
-        state.settings.has_log = map.has_log();
+        (state.settings.has_log, state.settings.is_leaderless) = (map.has_log(), !map.has_log());
         state.settings.is_replicated = map.quorums.n > 1;
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
