@@ -158,7 +158,7 @@ impl NodeAccess {
                 Some(fault) => (fault.problem, fault.hint),
                 None => (
                     error.to_string(),
-                    "give the node's port for Redis clients, not the one for other nodes; its log says more",
+                    "give the port for Redis clients of a node that has TLS, or leave out --tls; its log says more",
                 ),
             };
             Refusal::new(format!("no TLS with {}: {}", self.node, OneLine(problem))).with_hint(hint)
