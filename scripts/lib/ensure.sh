@@ -353,9 +353,6 @@ adjust_redis_suite() {
     local encodings='[a-z]+-max-(ziplist|listpack|intset)|list-compress|stream-node-max|hll-sparse|sanitize-dump'
     sed -i -E -e "s/\b(r config set|config_set|config_get_set) ($encodings)/format OK \2/I" \
         -e 's/\br debug quicklist-packed-threshold/format OK/' "$1"/tests/unit/*.tcl "$1"/tests/unit/type/*.tcl
-    # The keys that SORT reads and writes must be in one shard.
-    sed -i -E -e 's/\b(weight|wobj)_/\1{t}_/g' -e 's/\b(score|x):/\1{t}:/g' -e 's/\} 1 zset$/&{t}/' \
-        -e '/(\br|assert_encoding) /s/ (tosort|sort-res|myset|mylist|zset|testa|testb)\b(\{t\})?/ \1{t}/g' "$1/tests/unit/sort.tcl"
 }
 
 # Redis's own test-suite comes with Redis's source. We take the distribution's source package, through

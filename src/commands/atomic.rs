@@ -150,6 +150,7 @@ fn place(core: &CoreRc, caller: &Caller, watched: Option<&[Watched]>, steps: Vec
                     audit::order(core, caller, spec, &args, &Ok(()));
                     strays = true;
                 }
+                strays |= spec.may_leave_shard(&args, owners.keyspace(), &owners.together);
                 spec.keys(&args).filter(|_| spec.first_key != 0).for_each(|at| note(args[at]));
                 packer.command_in(database, spec, &args);
             }

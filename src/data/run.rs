@@ -219,6 +219,19 @@ impl Runner<'_> {
         terms: &mut ReplyTerms<'_>,
         answer: &mut impl ReplySink,
     ) -> i64 {
+        self.command_by(|context| call(spec, context), (spec, args), asker, terms, answer)
+    }
+
+    /// As [`Runner::command`], with `function` in the place of the command's own.
+    #[inline]
+    pub(crate) fn command_by(
+        &mut self,
+        mut function: impl FnMut(&mut CommandContext<'_>),
+        (spec, args): (&'static Spec, &[&[u8]]),
+        asker: Asker<'_>,
+        terms: &mut ReplyTerms<'_>,
+        answer: &mut impl ReplySink,
+    ) -> i64 {
         let empties = empties(spec);
         let flushes = self.own.as_ref().filter(|_| empties).map(|own| own.flushes);
         let _part = flushes.map(Flushes::part);
@@ -237,9 +250,15 @@ impl Runner<'_> {
             if self.store.is_tiered() {
                 cold::bring_values(self.store, spec, args)?;
             }
+            let now = self.now;
+            let mut call = |store: &mut Store, out: &mut dyn Reply| {
+                let mut context = CommandContext { store, args, now, out, aux: 0 };
+                function(&mut context);
+                context.aux
+            };
             let mut run = |out: &mut dyn Reply| match self.store.notes_events() {
-                false => call(self.store, self.now, spec, args, out),
-                true => call_with_events(self.store, self.now, spec, args, asker, out),
+                false => call(self.store, out),
+                true => with_events(self.store, now, (spec, args), asker, &mut |store| call(store, out)),
             };
             let written = answer.put_command(|out| {
                 if !spec.shows_elements() {
@@ -572,18 +591,17 @@ pub(crate) fn is_heavy(spec: &Spec, args: &[&[u8]]) -> bool {
     !spec.flags.contains(Flags::FAST) && (args.len() > 8 || on_large()) || args.iter().any(|arg| arg.len() > LARGE)
 }
 
-/// As [`call`], while somebody listens to changes of keys.
+/// Calls a command while somebody listens to changes of keys.
 #[inline(never)]
-fn call_with_events(
+fn with_events(
     store: &mut Store,
     now: Millis,
-    spec: &Spec,
-    args: &[&[u8]],
+    (spec, args): (&Spec, &[&[u8]]),
     asker: Asker<'_>,
-    out: &mut dyn Reply,
+    call: &mut dyn FnMut(&mut Store) -> i64,
 ) -> i64 {
     let mark = store.event_mark();
-    let aux = spec.with_events(args, store, now, |store| call(store, now, spec, args, out));
+    let aux = spec.with_events(args, store, now, call);
     if let Some(AskingClient::There(core, conn)) = asker.client {
         store.credit_events(mark, (core.0, conn));
     }
@@ -592,15 +610,12 @@ fn call_with_events(
 
 /// Calls the function of a command.
 #[inline]
-fn call(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> i64 {
-    inject_fault(args);
-    let Some(run) = spec.run else {
-        out.error("ERR this command does not run on a core");
-        return 0;
-    };
-    let mut context = CommandContext { store, args, now, out, aux: 0 };
-    run(&mut context);
-    context.aux
+fn call(spec: &Spec, context: &mut CommandContext<'_>) {
+    inject_fault(context.args);
+    match spec.run {
+        Some(run) => run(context),
+        None => context.out.error("ERR this command does not run on a core"),
+    }
 }
 
 #[inline(always)]

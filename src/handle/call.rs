@@ -242,7 +242,9 @@ impl<'a> CommandCall<'a> {
         let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
         let shard = keyspace.shard(keyspace.locate(first));
         if !self.db.topology().flushes.is_shared() {
-            if keys.any(|key| self.db.locate(key).0 != self.db.locate(first).0) {
+            if spec.may_leave_shard(words, keyspace, &self.db.topology().owners.together)
+                || keys.any(|key| self.db.locate(key).0 != self.db.locate(first).0)
+            {
                 return CommandCall { words: words.iter().map(|word| word.to_vec()).collect(), ..*self }
                     .node(spec)
                     .await;

@@ -156,15 +156,17 @@ impl TransactionBuilder {
         CollectionCall::of(async move {
             let (owners, mut packer) = (&db.topology().owners, Packer::new(&watched, commands.len()));
             let (mut keys, mut are_keyed): (Vec<_>, _) = (watched.iter().map(|it| it.key.clone()).collect(), true);
+            let mut strays = false;
             for words in commands {
                 let (spec, words) = checked(&db, words?)?;
                 are_keyed &= spec.first_key != 0;
+                strays |= spec.may_leave_shard(&words, owners.keyspace(), &owners.together);
                 keys.extend(spec.keys(&words).map(|at| words[at].clone()));
                 packer.command_in(Database::FIRST, spec, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
             }
             let (packed, shard) = (packer.into_bytes(), |key: &[u8]| owners.keyspace().shard(db.locate(key).1));
             let reply = match keys.first().map(|first| (first, keys.iter().all(|key| shard(key) == shard(first)))) {
-                Some((first, true)) if are_keyed => {
+                Some((first, true)) if are_keyed && (!strays || db.topology().flushes.is_shared()) => {
                     let request = Request::Exec(&packed, Protocol::Resp2);
                     db.hop(db.locate(first), level_word(level), &request, false).await?.0.bytes
                 }

@@ -82,3 +82,19 @@ fn closing_the_node_ends_every_wait() {
         (0..3).for_each(|_| ends.recv_timeout(PATIENCE).expect("a caller still waits"));
     }
 }
+
+#[test]
+fn the_patterns_of_sort_read_any_keys() {
+    let db = start();
+    for n in 0..ACCOUNTS {
+        db.list("ids").push_back(n.to_string()).wait().unwrap();
+        db.blocking().set(format!("w{n}"), format!("-{n}")).unwrap();
+    }
+    let line = ["SORT", "ids", "BY", "w*", "LIMIT", "0", "1", "GET", "w*", "STORE", "{ids}first"];
+    assert_eq!(db.command(line[0]).args(&line[1..]).wait().unwrap().as_i64(), Some(1));
+    assert_eq!(db.list("{ids}first").pop_front().wait().unwrap().unwrap(), "-15");
+    let mut tx = db.transaction();
+    tx.command(line);
+    tx.commit().wait().unwrap().check().unwrap();
+    assert_eq!(db.list("{ids}first").pop_front().wait().unwrap().unwrap(), "-15");
+}

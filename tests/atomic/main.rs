@@ -5,6 +5,7 @@ mod cores;
 mod embedded;
 mod script_calls;
 mod scripts;
+mod sort;
 #[path = "../support/mod.rs"]
 mod support;
 

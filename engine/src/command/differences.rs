@@ -73,7 +73,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
     ("zscore", "The score `-0` is stored as `0`."),
     ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),
-    ("sort sort_ro", "A `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. Patterns read at most 256 MiB, and the core serves nobody else meanwhile. `ALPHA` compares bytes, in any locale."),
+    ("sort sort_ro", "In a cluster, a `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. On one node it may name any keys. Patterns read at most 256 MiB, and other clients wait meanwhile. `ALPHA` compares bytes, in any locale."),
     ("geosearch geosearchstore", "`BYPOLYGON` finds all points of a polygon that spans much of the earth; Valkey misses some."),
     ("pfcount", "Never changes the string: it computes the count each time."),
     ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),

@@ -50,6 +50,7 @@ pub mod scan;
 mod script;
 mod set;
 mod sort;
+mod sort_patterns;
 mod sorted_set;
 mod stream;
 mod string;
@@ -75,6 +76,8 @@ pub use hyperloglog::test_hyperloglog;
 pub use keys::accepts_flush;
 #[doc(hidden)]
 pub use script::{AtomicRole, script_keys};
+#[doc(hidden)]
+pub use sort_patterns::{PatternKey, PatternReader, PatternValueSink};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]
@@ -291,10 +294,14 @@ impl Spec {
     }
 
     /// The place of the first argument with which it reads keys that [`Spec::keys`] does not list: a pattern of SORT.
-    /// Those keys are in the shard of the first key.
     #[inline]
     pub fn key_pattern(&self, args: &[&[u8]]) -> Option<usize> {
-        if self.layout == KeyLayout::Sort { movable::sort_patterns(args).next() } else { None }
+        if self.has_patterns() { movable::sort_patterns(args).next() } else { None }
+    }
+
+    #[inline]
+    fn has_patterns(&self) -> bool {
+        self.layout == KeyLayout::Sort
     }
 }
 

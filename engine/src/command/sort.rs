@@ -1,133 +1,22 @@
 //! SORT and SORT_RO: the elements of a list, a set or a sorted set, ordered as numbers or as bytes.
 //!
-//! The patterns of BY and GET name a key for each element. Such a key must be in the shard of the sorted one, which is
-//! the only shard that is surely here. Reading those keys needs the store, so it cannot pause; with GET, which reads
-//! after the sorting, neither can the sorting.
+//! Reading the keys of patterns needs a store, so it cannot pause; with GET, which reads after the sorting, neither
+//! can the sorting.
+//!
+//! Not here: what patterns mean, and where their keys are read (`sort_patterns.rs`).
 
 use std::ops::Range;
 
-use super::CommandContext;
 use super::elements::{bulk_or_null, integer, parts_of};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, ResultRoom, SHORT_WORK, STEP, TOO_MUCH_WORK, WorkMeter};
+use super::long::{self, ResultRoom, WorkMeter};
 use super::number::parse_double;
 use super::ranking::ElementRanking;
+use super::sort_patterns::{FetchedValues, PatternReader, PatternSource, SortPattern};
 use super::sorted_set::is;
-use crate::collection::CollectionKind::{Hash, List, Set, SortedSet};
+use super::{CommandContext, Flags, Spec};
+use crate::collection::CollectionKind::{List, Set, SortedSet};
 use crate::collection::{Collection, Element};
-use crate::database::{Database, KeyGroup};
-use crate::hash::{KeyHash, ShardId, hash_tag};
-use crate::store::Store;
-
-const ELSEWHERE: CommandFailure = CommandFailure::Text(
-    "ERR the keys of a BY or GET pattern of SORT must be in the shard of the sorted key; give both one hash tag, as in \
-     SORT {user}:ids BY {user}:age:*, or one rule of the setting together",
-);
-const TOO_MUCH: CommandFailure =
-    CommandFailure::Text("ERR the patterns of SORT read more than 256 MiB; sort fewer elements, or use LIMIT");
-const MAX_FETCHED_BYTES: usize = 256 << 20;
-/// What a lookup counts for, beside its key and its value.
-const LOOKUP_BYTES: usize = 64;
-
-/// What BY or GET makes of an element.
-#[derive(Clone, Copy, Debug)]
-enum SortPattern<'a> {
-    /// `#`
-    Itself,
-    /// A pattern without a star.
-    Nothing,
-    /// `before*after` or `before*after->field`.
-    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
-}
-
-impl<'a> SortPattern<'a> {
-    fn parse(text: &'a [u8], ctx: &CommandContext<'_>, home: ShardId) -> Result<SortPattern<'a>, CommandFailure> {
-        let Some(star) = memchr::memchr(b'*', text) else {
-            return Ok(if text == b"#" { SortPattern::Itself } else { SortPattern::Nothing });
-        };
-        let arrow = memchr::memmem::find(&text[star..], b"->").map(|at| star + at).filter(|at| at + 2 < text.len());
-        let key = &text[..arrow.unwrap_or(text.len())];
-        let inner = |key| ctx.store.together().inner(Database::of(ctx.args[1]).0, key);
-        // The shard must not depend on the element.
-        if KeyGroup::of(&inner(&key[..star])).is_none() {
-            hash_tag(key).filter(|tag| !tag.contains(&b'*')).ok_or(ELSEWHERE)?;
-        }
-        locate_in(home, ctx.store, &inner(key))?;
-        Ok(SortPattern::Key { before: &key[..star], after: &key[star + 1..], field: arrow.map(|at| &text[at + 2..]) })
-    }
-}
-
-fn locate_in(home: ShardId, store: &Store, key: &[u8]) -> Result<KeyHash, CommandFailure> {
-    Some(store.locate(key)).filter(|hash| store.keyspace().shard(*hash) == home).ok_or(ELSEWHERE)
-}
-
-/// Copies of what patterns have found.
-#[derive(Debug, Default)]
-struct FetchedValues {
-    bytes: Vec<u8>,
-    places: Vec<Option<Range<usize>>>,
-    room: ResultRoom,
-}
-
-impl FetchedValues {
-    /// Applies each pattern to each element.
-    fn new<'e>(
-        ctx: &mut CommandContext<'_>,
-        home: ShardId,
-        elements: impl Iterator<Item = Element<'e>>,
-        patterns: &[SortPattern<'_>],
-    ) -> Result<FetchedValues, CommandFailure> {
-        let mut all = FetchedValues { room: ctx.store.result_room(), ..FetchedValues::default() };
-        let (mut spent, database) = (0, Database::of(ctx.args[1]).0);
-        for (element, pattern) in elements.flat_map(|element| patterns.iter().map(move |pattern| (element, pattern))) {
-            let value = match *pattern {
-                SortPattern::Itself => Some(element.name),
-                SortPattern::Nothing => None,
-                SortPattern::Key { before, after, field } => {
-                    let key = [before, element.name, after].concat();
-                    spent += key.len() + field.map_or(0, <[u8]>::len);
-                    let inner = ctx.store.together().inner(database, &key);
-                    fetch(ctx, home, &inner, field)?
-                }
-            };
-            spent += LOOKUP_BYTES + value.map_or(0, <[u8]>::len);
-            if spent > MAX_FETCHED_BYTES {
-                return Err(TOO_MUCH);
-            }
-            all.places.push(value.map(|value| all.bytes.len()..all.bytes.len() + value.len()));
-            all.bytes.extend_from_slice(value.unwrap_or_default());
-            all.room.hold(all.bytes.len() + size_of_val(&all.places[..]))?;
-            if all.places.len() > SHORT_WORK && all.places.len().is_multiple_of(STEP) && !ctx.out.spend(1) {
-                return Err(TOO_MUCH_WORK);
-            }
-        }
-        Ok(all)
-    }
-
-    fn get(&self, nth: usize) -> Option<&[u8]> {
-        self.places[nth].clone().map(|place| &self.bytes[place])
-    }
-}
-
-/// A string, or a field of a hash. A key of another type counts as missing.
-fn fetch<'c>(
-    ctx: &'c mut CommandContext<'_>,
-    home: ShardId,
-    key: &[u8],
-    field: Option<&[u8]>,
-) -> Result<Option<&'c [u8]>, CommandFailure> {
-    // An element before the pattern's hash tag may have a tag of its own.
-    let (hash, now) = (locate_in(home, ctx.store, key)?, ctx.now);
-    ctx.store.bring(hash, key)?;
-    Ok(match (ctx.store.kind_of(hash, key, now), field) {
-        (None, None) => ctx.store.get(hash, key, now).map(|entry| entry.value),
-        (Some(Hash), Some(field)) => {
-            let found = ctx.store.collection(key, Hash, now)?.and_then(|fields| fields.get(field));
-            found.filter(|found| found.lives(now)).map(|found| found.value)
-        }
-        _ => None,
-    })
-}
 
 #[derive(Debug, Default)]
 struct SortOrder {
@@ -181,7 +70,7 @@ impl SortResult {
     fn len(&self) -> usize {
         match self {
             SortResult::Elements { ranks, .. } => ranks.len(),
-            SortResult::Values(values) => values.places.len(),
+            SortResult::Values(values) => values.len(),
         }
     }
 
@@ -195,17 +84,25 @@ impl SortResult {
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE target]`
 pub(super) fn sort(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, true));
+    or_error(ctx, |ctx| run(ctx, true, PatternSource::OwnShard));
 }
 
 /// `SORT_RO`: the same without STORE.
 pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| run(ctx, false));
+    or_error(ctx, |ctx| run(ctx, false, PatternSource::OwnShard));
 }
 
-fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailure> {
+#[doc(hidden)]
+impl Spec {
+    /// Runs a command that has a [`Spec::key_pattern`]. The keys of its patterns may be anywhere: `reader` reads them.
+    pub fn run_with_reader(&self, ctx: &mut CommandContext<'_>, reader: &mut PatternReader<'_>) {
+        or_error(ctx, |ctx| run(ctx, self.flags.contains(Flags::WRITE), PatternSource::Reader(reader)));
+    }
+}
+
+fn run(ctx: &mut CommandContext<'_>, may_store: bool, mut keys: PatternSource<'_, '_>) -> Result<(), CommandFailure> {
     let (key, mut options, hash) = (ctx.args[1], &ctx.args[2..], ctx.store.locate(ctx.args[1]));
-    let (mut order, home) = (SortOrder::default(), ctx.store.keyspace().shard(hash));
+    let mut order = SortOrder::default();
     let (mut by, mut gets, mut target, mut limit) = (None, Vec::new(), None, [0, -1]);
     while let Some(word) = options.split_off_first() {
         let mut value = || options.split_off_first().copied().ok_or(CommandFailure::SYNTAX);
@@ -216,11 +113,11 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
                 let (offset, count) = (value()?, value()?);
                 limit = [integer(offset)?, integer(count)?];
             }
-            _ if is(word, "by") => match SortPattern::parse(value()?, ctx, home)? {
+            _ if is(word, "by") => match keys.pattern(value()?, ctx)? {
                 pattern @ SortPattern::Key { .. } => by = Some(pattern),
                 _ => order.keeps_order = true,
             },
-            _ if is(word, "get") => gets.push(SortPattern::parse(value()?, ctx, home)?),
+            _ if is(word, "get") => gets.push(keys.pattern(value()?, ctx)?),
             _ if may_store && is(word, "store") => target = Some(value()?),
             _ => return Err(CommandFailure::SYNTAX),
         }
@@ -234,7 +131,7 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
         // What is stored must not depend on the shape of a set.
         (order.keeps_order, order.compares_bytes) = (false, true);
     } else if let Some(by) = by.filter(|_| !order.keeps_order) {
-        order.weights = Some(FetchedValues::new(ctx, home, source.view().iter(), &[by])?);
+        order.weights = Some(FetchedValues::new(ctx, &mut keys, source.view().iter(), &[by])?);
     }
     let mut room = ctx.store.result_room();
     if gets.is_empty() {
@@ -246,7 +143,7 @@ fn run(ctx: &mut CommandContext<'_>, may_store: bool) -> Result<(), CommandFailu
     }
     let ranks = long::at_once(ctx, order.ranks(&source, &mut room))??;
     let sorted = ranks.into_iter().filter_map(|rank| source.view().at(rank));
-    let result = SortResult::Values(FetchedValues::new(ctx, home, sorted, &gets)?);
+    let result = SortResult::Values(FetchedValues::new(ctx, &mut keys, sorted, &gets)?);
     deliver(ctx, result.len(), target, async move { Ok(result) })
 }
 
@@ -283,8 +180,8 @@ fn deliver(
 #[cfg(test)]
 mod tests {
     use super::super::rights::{Rights, RightsDenial};
+    use super::super::sort_patterns::ELSEWHERE;
     use super::super::{resolve, testing::Console};
-    use super::*;
 
     #[test]
     fn elements_are_sorted_as_numbers_or_as_bytes() {

@@ -6,8 +6,8 @@
 //! | one core | that core | as the next row |
 //! | any | a task, which holds cores | in parts, or refused: see `docs/TRANSACTIONS.md` |
 //!
-//! Scripts, messages and commands for all shards need a task, too. A transaction in parts runs its commands in order,
-//! each on its own. That is enough for client libraries that wrap their pipelines in MULTI.
+//! Scripts, messages, commands for all shards and patterns of SORT need a task, too. A transaction in parts runs its
+//! commands in order, each on its own. That is enough for client libraries that wrap their pipelines in MULTI.
 
 use gridkv_engine::command::{AtomicRole, Flags, Route};
 use gridkv_engine::hash::KeyHash;
@@ -48,6 +48,7 @@ pub(super) fn plan(queue: &[Queued], watched: &[Watched], back: &impl Backplane)
     for step in queue {
         let role = step.spec.atomic_role();
         let fits = match role {
+            AtomicRole::Keyed if holds && step.spec.may_leave_shard(&step.args, keyspace, back.together()) => true,
             AtomicRole::Session | AtomicRole::Keyed => continue,
             AtomicRole::Script | AtomicRole::Deferred => holds || back.orders_writes(),
             AtomicRole::AllShards => holds,

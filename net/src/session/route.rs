@@ -27,6 +27,9 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
+        if spec.may_leave_shard(args, back.keyspace(), back.together()) && back.holds_cores() {
+            return self.in_task(spec, args, loudness, back, out);
+        }
         match spec.route_of(args) {
             Route::Session => self.own(spec, args, loudness, back, out),
             Route::Key => {

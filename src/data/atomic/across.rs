@@ -17,6 +17,7 @@ use gridkv_net::frame::ReplyStatus;
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::session::{Gathering, RemoteAnswer};
 
+use super::hold::HeldCores;
 use super::work::{fields, joined};
 use super::{KeySpan, WorkHalt, WorkPart, WorkReach};
 use crate::clock::random_seed;
@@ -88,11 +89,6 @@ impl WorkReach<'_, '_> {
         out: &mut Vec<u8>,
     ) -> Result<(), WorkHalt> {
         or_refusal(out, |out| {
-            if spec.key_pattern(args).is_some() && args[2..].iter().any(|arg| arg.contains(&b'*')) {
-                return Err(refused(
-                    "CROSSSLOT SORT with a pattern needs one hash tag for all its keys, also for STORE",
-                ));
-            }
             let mut keys = BTreeMap::<usize, BTreeSet<Vec<u8>>>::new();
             for at in spec.keys(args) {
                 keys.entry(self.owner(args[at])?).or_default().insert(args[at].to_vec());
@@ -102,7 +98,8 @@ impl WorkReach<'_, '_> {
                 lent.extend(part.map_err(refused)?);
             }
             let mut changed = BTreeMap::<usize, Vec<LentEntry>>::new();
-            for entry in self.own.run_on_lent(lent, spec, args, protocol, out) {
+            let KeySpan::Node(held) = &mut self.span else { unreachable!("only held cores have several stores") };
+            for entry in self.own.run_on_lent((lent, held), spec, args, protocol, out) {
                 let owner = self.owner(&entry.key)?;
                 self.note_use(owner, spec);
                 changed.entry(owner).or_default().push(entry);
@@ -184,15 +181,17 @@ impl WorkPart<'_> {
 
     fn run_on_lent(
         &mut self,
-        lent: Vec<LentEntry>,
+        (lent, held): (Vec<LentEntry>, &mut HeldCores<'_>),
         spec: &'static Spec,
         args: &[&[u8]],
         protocol: Protocol,
         out: &mut Vec<u8>,
     ) -> Vec<LentEntry> {
         let mut scratch = scratch_like(self.runner.store);
-        let changed =
-            scratch.run_on_lent(lent, self.runner.now, |store| _ = self.run_on(Some(store), spec, args, protocol, out));
+        scratch.set_together(self.runner.store.together().clone());
+        let changed = scratch.run_on_lent(lent, self.runner.now, |store| {
+            _ = self.run_on(Some((store, held)), spec, args, protocol, out)
+        });
         let (hits, misses) = scratch.take_reads();
         self.runner.store.count_reads(hits, misses);
         SCRATCH.set(Some(scratch));

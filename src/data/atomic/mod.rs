@@ -14,7 +14,7 @@
 //! | `work` | what is asked and answered, also as bytes for a primary |
 //! | `steps` | whether work begins, and which of its commands travel together |
 //! | `reach` | which store runs a command |
-//! | `across` | commands whose keys are on several cores, and those for all shards |
+//! | `across`, `patterns` | commands whose keys are on several cores, and those for all shards; the patterns of SORT |
 //! | `part`, `hold` | what one core does for the work; how a sibling is held and asked |
 //! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
 //! | `questions` | how a script gets the reply of a command about the node |
@@ -28,6 +28,7 @@ mod calls;
 pub(crate) mod hold;
 pub(crate) mod libraries;
 mod part;
+mod patterns;
 pub(crate) mod questions;
 mod reach;
 #[cfg_attr(not(feature = "lua"), path = "no_script.rs")]

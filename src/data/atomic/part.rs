@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use gridkv_engine::command::Spec;
+use gridkv_engine::command::{PatternReader, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::resp::Protocol;
 
+use super::hold::HeldCores;
+use super::patterns;
 use crate::data::replies::RespReply;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Asker, Runner};
@@ -72,10 +74,10 @@ impl<'a> WorkPart<'a> {
         self.run_on(None, spec, args, protocol, out)
     }
 
-    /// The same on a scratch store, if there is one.
+    /// The same on a scratch store, if there is one. The held cores then read the keys of patterns.
     pub(super) fn run_on(
         &mut self,
-        scratch: Option<&mut Store>,
+        scratch: Option<(&mut Store, &mut HeldCores<'_>)>,
         spec: &'static Spec,
         args: &[&[u8]],
         protocol: Protocol,
@@ -86,19 +88,24 @@ impl<'a> WorkPart<'a> {
         let mut passing = self.attempts.contains(&true).then(|| reply_limits(self.budget));
         let (terms, room) = passing.as_mut().map_or((&mut self.terms, &mut self.room), |(terms, room)| (terms, room));
         let asker = Asker { client: None, in_transaction: self.counts_lent };
-        let run = |runner: &mut Runner<'_>| {
+        let run = |runner: &mut Runner<'_>, reader: Option<&mut PatternReader<'_>>| {
             let has_room =
                 room.as_mut().map_or(Ok(()), |room| room.take(room::of_command(runner.store, runner.now, spec, args)));
             if let Err(text) = has_undo_room.and(has_room) {
                 runner.refuse(spec.id, &text, asker, reply);
                 return 0;
             }
-            runner.command(spec, args, asker, terms, reply)
+            match reader.filter(|_| spec.key_pattern(args).is_some()) {
+                Some(reader) => {
+                    runner.command_by(|it| spec.run_with_reader(it, reader), (spec, args), asker, terms, reply)
+                }
+                None => runner.command(spec, args, asker, terms, reply),
+            }
         };
-        match scratch {
-            Some(store) => run(&mut Runner { store, metrics: self.runner.metrics, now: self.runner.now, own: None }),
-            None => run(&mut self.runner),
-        }
+        let Some((store, held)) = scratch else { return run(&mut self.runner, None) };
+        let (own, now) = (&mut *self.runner.store, self.runner.now);
+        let mut runner = Runner { store, metrics: self.runner.metrics, now, own: None };
+        run(&mut runner, Some(&mut |keys, found| patterns::read(own, held, now, keys, found)))
     }
 
     /// Takes the memory for a reply that no command has made.

@@ -101,9 +101,17 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
     }
 
-    /// The core of all keys of a command; `None` if there are several.
+    /// The core of all keys of a command; `None` if there may be several.
     pub(super) fn sole_owner(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Option<usize>, WorkHalt> {
         let (mut first, mut is_sole) = (None, true);
+        if spec.may_leave_shard(args, self.own.runner.store.keyspace(), &self.settings.together) {
+            match self.span {
+                KeySpan::Node(_) => return Ok(None),
+                KeySpan::Core => return Err(WorkHalt::AllShards(spec.name)),
+                // The command itself refuses a key of another shard.
+                KeySpan::Nothing | KeySpan::Shard(..) => {}
+            }
+        }
         for at in spec.keys(args) {
             let owner = self.owner(args[at])?;
             is_sole &= *first.get_or_insert(owner) == owner;
