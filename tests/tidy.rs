@@ -143,12 +143,28 @@ fn folders_of_src_import_only_from_those_below() {
     assert!(read(&root().join("docs/ARCHITECTURE.md")).contains(&drawing), "the layers are now:\n{drawing}");
 }
 
-/// The folder of the leaderless mode. The exceptions [`CIRCLE`] and [`AMBIGUOUS`] hold only there.
+/// The folder of the leaderless mode. The exceptions [`AMBIGUOUS`] hold only there.
 const LEADERLESS: &str = "cluster/src/leaderless";
 
-/// The parts of [`LEADERLESS`] that import from each other in a circle: a replica obeys the fences of a purge, a purge
-/// runs sync sessions, and a session stores entries as a replica does. This list may only shrink.
-const CIRCLE: [&str; 3] = ["purge", "replica", "sync"];
+/// The parts of a folder that import from each other in a circle. This list may only shrink.
+const CIRCLES: &[(&str, &str)] = &[
+    ("bench/src/measure/embed", "maps stage"),
+    ("bench/src/measure/embed/callers", "cluster crew stores"),
+    ("cluster/src/leaderless", "purge replica sync"),
+    ("engine/src/backend", "collections memory tiered"),
+    ("engine/src/command", "bitfield bits blocking counter double dump elements geo hash hash_expiry list long movable number parts ranking set sort sort_patterns sorted_set stream string table"),
+    ("engine/src/disk", "backup check cold history joint log old_keys read space writers"),
+    ("engine/src/store", "books collections databases recording replay"),
+    ("net/src/resp", "decode skip"),
+    ("net/src/ring", "kernel listen poll uring"),
+    ("src/clients", "backplane connections"),
+    ("src/cluster", "control part sharing"),
+    ("src/cluster/requests", "direct runner"),
+    ("src/commands", "admin advice backup_part cluster cluster_backup emptying following pages replication saving scans script_batch web"),
+    ("src/config", "hints settings table"),
+    ("src/data", "cold room run transaction work"),
+    ("src/data/atomic", "calls libraries reach script sources work"),
+];
 
 /// For each file or folder directly in `folder`, the names that its code imports from `module`. Tests do not count.
 fn imports_of_parts(folder: &str, module: &str) -> BTreeMap<String, BTreeSet<String>> {
@@ -164,8 +180,9 @@ fn imports_of_parts(folder: &str, module: &str) -> BTreeMap<String, BTreeSet<Str
         let text = read(&root().join(path));
         let code = text.split("#[cfg(test)]\nmod tests {").next().expect("a split has a first part");
         let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-        // In a file directly in the folder, `super` is that module too.
-        let code = if within.components().count() == 1 { code.replace("super::", module) } else { code };
+        // Enough steps of `super` lead to that module too, and more lead out of it.
+        let up = "super::".repeat(within.components().count() - usize::from(within.ends_with("mod.rs")));
+        let code = if up.is_empty() { code } else { code.replace(&format!("{up}super::"), "").replace(&up, module) };
         let found = imports.entry(part.clone()).or_default();
         for rest in code.split(module).skip(1) {
             let names = rest.strip_prefix('{').map_or(rest, |list| list.split('}').next().unwrap_or(list));
@@ -189,11 +206,12 @@ fn only_the_seam_and_the_switch_import_from_a_replication_mode() {
 
 #[test]
 fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
-    let mut circles = Vec::new();
-    let crates = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "simulator/src", "bench/src", "bin/src"];
-    let folders = crates.map(|folder| (folder, "crate::")).into_iter().chain([(LEADERLESS, "crate::leaderless::")]);
-    for (folder, module) in folders {
-        let imports = imports_of_parts(folder, module);
+    let mut circles = BTreeSet::new();
+    let sources = rust_files();
+    let folders = sources.iter().flat_map(|path| path.ancestors().skip(1)).filter_map(Path::to_str);
+    for folder in folders.collect::<BTreeSet<_>>() {
+        let Some((_, within)) = folder.split_once("src") else { continue };
+        let imports = imports_of_parts(folder, &format!("crate{}::", within.replace('/', "::")));
         let reached = |from: &str| {
             let (mut seen, mut next) = (BTreeSet::new(), vec![from.to_owned()]);
             while let Some(names) = next.pop().and_then(|name| imports.get(&name)) {
@@ -203,11 +221,14 @@ fn no_parts_of_a_crate_import_from_each_other_in_a_circle() {
             }
             seen
         };
-        let is_allowed = |part: &str| folder == LEADERLESS && CIRCLE.contains(&part);
-        let own = imports.keys().filter(|part| !is_allowed(part) && reached(part).contains(*part));
+        let own = imports.keys().filter(|part| reached(part).contains(*part));
         circles.extend(own.map(|part| format!("{folder}/{part}")));
     }
-    complain("these parts import from others that import from them", &circles);
+    let known = CIRCLES.iter().flat_map(|(folder, parts)| parts.split(' ').map(move |part| format!("{folder}/{part}")));
+    let known: BTreeSet<String> = known.collect();
+    let only_in = |these: &BTreeSet<String>, those| these.difference(those).cloned().collect::<Vec<_>>();
+    complain("these parts import from others that import from them", &only_in(&circles, &known));
+    complain("these parts are in no circle: take them off the list", &only_in(&known, &circles));
 }
 
 /// To use another executor, only these two files need to change.

@@ -3,7 +3,7 @@
 //!
 //! This file has what all faults share: choosing the nodes, asking the others whether they notice, watching the
 //! clients meanwhile, and waiting until the cluster is complete again. Not here: the faults ([`super::fault`]) and
-//! their evaluation ([`super::verdict`]).
+//! their evaluation ([`super::promises`]).
 
 use std::collections::BTreeSet;
 use std::fmt;

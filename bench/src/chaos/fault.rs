@@ -5,7 +5,7 @@
 //! ```
 //!
 //! To add a fault, add a variant. The compiler then asks for its start, its end, its length, and its [`Damage`],
-//! which determines the checks ([`super::verdict`]). Not here: choosing nodes and watching clients
+//! which determines the checks ([`super::promises`]). Not here: choosing nodes and watching clients
 //! ([`super::course`]).
 
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@
 //! | [`schedule`] | in which order, to how many nodes, and how long |
 //! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
-//! | [`verdict`] | the promises, and whether they were kept |
+//! | [`promises`], [`verdict`] | the promises, and whether they were kept |
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
 //! | [`ledger`], [`counter`], [`entries`] | what a read may find |
 //! | [`contention`], [`histories`] | requests on shared keys; whether each key is linearizable |
@@ -39,6 +39,7 @@ mod mismatches;
 mod observations;
 mod outages;
 mod probes;
+mod promises;
 mod saturation;
 mod schedule;
 mod verdict;
@@ -53,7 +54,8 @@ use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
 use self::fault::ChaosFault;
 use self::outages::Outages;
-use self::verdict::{AskedLoad, Quantiles, Verdict};
+use self::promises::{AskedLoad, Quantiles};
+use self::verdict::Verdict;
 use crate::figures::failure::RunFailure;
 use crate::figures::units;
 use crate::load::options::count;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::course::Incident;
 use super::fault::ChaosFault;
-use super::verdict::Quantiles;
+use super::promises::Quantiles;
 use crate::figures::table::TextTable;
 
 /// All faults of one kind.

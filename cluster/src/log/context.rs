@@ -8,12 +8,11 @@ use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::store::Store;
 
 use super::api::{LogLimits, ReplicationStats};
-use super::cold::ColdReads;
+use super::cold_reads::ColdReads;
 use super::hot::HotKeyCache;
 use super::links::{CoreLinks, LinkIndex};
-use super::notes::NoteWriter;
 use super::wire::LogSection;
-use crate::ids::Now;
+use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
 use crate::outbox::Outbox;
 use crate::planted::Planted;
@@ -21,6 +20,8 @@ use crate::view::View;
 
 /// How long a machine waits for an answer before it asks again.
 pub(super) const RETRY_MS: Millis = 100;
+/// The longest wait for a page. One entry may have 64 MiB.
+pub(super) const LONGEST_WAIT_MS: Millis = 12_800;
 /// Buffers that are kept for the next requests and replies, and the size of each at most.
 const SPARE_BUFFERS: usize = 8192;
 const SPARE_BYTES: usize = 512;
@@ -57,6 +58,15 @@ impl LogUsage {
         self.incoming_bytes = self.incoming_bytes + new.incoming_bytes - old.incoming_bytes;
         self.syncs = self.syncs + new.syncs - old.syncs;
     }
+}
+
+/// Who writes the [notes](super::notes).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NoteWriter {
+    pub(super) cluster: u64,
+    pub(super) life: NodeNo,
+    /// Whether output waits for a sync.
+    pub(super) syncs_always: bool,
 }
 
 /// The state that all shards of a core share.

@@ -18,9 +18,9 @@ use super::backlog::RecordLog;
 use super::context::ShardContext;
 use super::feed::ShardRecords;
 use super::record::RecordKind;
-use super::returning::ReturnedCopy;
 use super::sync::FullSync;
 use super::wire::LogStanding;
+use super::worth::ReturnedCopy;
 use crate::ids::LogPosition;
 use crate::planted::Bug;
 

@@ -39,8 +39,6 @@ const FULL_MARGIN_AT: f64 = 1.25;
 /// A room is told at once when it has changed by this part, as a divisor, and by so many bytes.
 const NEWS_PART: u64 = 8;
 const NEWS_BYTES: u64 = 4 << 10;
-/// A new copy is filled up to this part above the limit, as a divisor.
-const FILL_HEADROOM: u64 = 16;
 
 /// The keys that the policy may evict, over the shards of which a core has a copy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -209,11 +207,6 @@ pub(super) fn on_reads(store: &mut Store, hashes: &[u8]) {
     let hashes = hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash)));
     hashes.clone().for_each(|hash| store.prefetch_place(hash));
     hashes.for_each(|hash| store.count_use(hash));
-}
-
-/// Whether a new copy must wait with its next page: this core is above its limit by more than replicas differ.
-pub(super) fn is_too_full_to_fill(store: &Store) -> bool {
-    store.own_limit().is_some_and(|limit| store.needed_bytes() > limit.saturating_add(limit / FILL_HEADROOM))
 }
 
 #[cfg(test)]

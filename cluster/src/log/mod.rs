@@ -16,12 +16,12 @@
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
-//! | `notes`, `recovery`, `returning` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `notes`, `recovery`, `returning`, `worth` | what a copy writes to disk; what a start makes of it; what that is worth |
 //! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
 //! | `awaited` | when a node without a copy hears that a key has changed |
 //! | `internal` | nothing: keeps the log's own requests from the driver |
-//! | `cold` | when a request waits for a value on disk |
+//! | `cold`, `cold_reads` | when a request waits for a value on disk |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
@@ -37,6 +37,7 @@ mod api;
 mod awaited;
 mod backlog;
 mod cold;
+mod cold_reads;
 mod context;
 mod copy;
 mod feed;
@@ -65,6 +66,7 @@ mod tombstones;
 mod transfer;
 mod waiters;
 mod wire;
+mod worth;
 
 pub use api::*;
 pub use feed::ShardRecords;

@@ -20,11 +20,10 @@
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
-use super::context::{LogCommons, ShardContext};
+use super::context::{LogCommons, NoteWriter, ShardContext};
 use super::copy::ShardCopy;
-use super::returning::CopyWorth;
 use super::wire::pack_origins;
-use crate::ids::{LogPosition, NodeNo};
+use crate::ids::LogPosition;
 use crate::planted::Bug;
 
 pub(super) const STATE: u8 = 1;
@@ -33,20 +32,11 @@ pub(super) const RECORD: u8 = 3;
 pub(super) const CLOSED: u8 = 4;
 pub(super) const TORN: u8 = 5;
 
-/// Flags of a `State`. Its [`CopyWorth`] is above them.
+/// Flags of a `State`. Its [worth](super::worth) is above them.
 pub(super) const HAS_CLAIM: u8 = 1;
 pub(super) const SYNCS_ALWAYS: u8 = 2;
 pub(super) const WORTH_SHIFT: u8 = 2;
 pub(super) const STATE_WORDS: usize = 11;
-
-/// Who writes the notes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NoteWriter {
-    pub(super) cluster: u64,
-    pub(super) life: NodeNo,
-    /// Whether output waits for a sync.
-    pub(super) syncs_always: bool,
-}
 
 pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
     if let Some(journal) = store.journal() {
@@ -121,12 +111,5 @@ impl ShardCopy {
         if !cx.core.planted.has(Bug::TailNotNoted) {
             note(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes(), self.log.records(after, last.index)], &[]);
         }
-    }
-}
-
-impl CopyWorth {
-    /// The worth in two bits of a note or a message.
-    pub(super) fn from_bits(bits: u8) -> CopyWorth {
-        [CopyWorth::Current, CopyWorth::Intact, CopyWorth::Torn, CopyWorth::Short][usize::from(bits & 3)]
     }
 }

@@ -12,14 +12,13 @@ use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::{ShardRole, Store};
 
 use super::backlog::RecordLog;
+use super::context::NoteWriter;
 use super::copy::ShardCopy;
-use super::notes::{
-    CLOSED, HAS_CLAIM, NoteWriter, RECORD, STATE, STATE_WORDS, SYNCS_ALWAYS, TAIL, TORN, WORTH_SHIFT, note,
-};
+use super::notes::{CLOSED, HAS_CLAIM, RECORD, STATE, STATE_WORDS, SYNCS_ALWAYS, TAIL, TORN, WORTH_SHIFT, note};
 use super::record::LogRecord;
-use super::returning::{CopyWorth, ReturnedCopy};
 use super::sync::FullSync;
 use super::wire::unpack_origins;
+use super::worth::{CopyWorth, ReturnedCopy};
 use crate::ids::{LogPosition, NodeNo};
 
 const CUT_SHORT: &str = "it is too short";

@@ -1,10 +1,4 @@
-//! What a copy is worth that an earlier life of its node has left.
-//!
-//! | worth | its last life | in a promotion |
-//! |---|---|---|
-//! | intact | stopped cleanly, or synced before each answer | counts |
-//! | torn | synced before each answer, and the end of its file is unreadable | counts if all replicas have answered |
-//! | short | may have lost its end, or is not the last one of the map | offers its log, and never counts |
+//! How a copy that an earlier life of its node has left gets its [worth](super::worth), and becomes current again.
 //!
 //! A former primary's store shows its tail, and the undo is gone. So a returned copy treats all that it shows as
 //! committed, and gets a full sync if the log has gone another way. It tells nobody of that commit, and answers no read
@@ -15,32 +9,9 @@
 
 use super::context::ShardContext;
 use super::copy::ShardCopy;
+use super::worth::{CopyWorth, ReturnedCopy};
 use crate::ids::{LogPosition, NodeNo};
 use crate::planted::Bug;
-
-/// See the file's head. Best first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(super) enum CopyWorth {
-    #[default]
-    Current = 0,
-    Intact = 1,
-    Torn = 2,
-    Short = 3,
-}
-
-/// A copy that is not current.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ReturnedCopy {
-    pub(super) worth: CopyWorth,
-    /// The life that has left it.
-    pub(super) life: NodeNo,
-    /// The shard epoch in which this life has got it.
-    pub(super) epoch: u64,
-    /// The last record that is known to be committed, and the last one that is only treated so.
-    pub(super) sure: LogPosition,
-    pub(super) shown: u64,
-}
 
 impl ShardCopy {
     #[inline]

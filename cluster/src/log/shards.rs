@@ -14,14 +14,14 @@ use super::api::{
     CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind, RequestRunner,
 };
 use super::awaited::{OwnAwaits, PeerAwaits};
-use super::cold::ColdReads;
-use super::context::{LogCommons, LogUsage, ShardContext, prefetch_whole};
+use super::cold_reads::ColdReads;
+use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext, prefetch_whole};
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
 use super::internal::{CHECK_TOKEN, InternalRunner, REFRESH_TOKEN};
 use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
-use super::notes::{self, NoteWriter};
+use super::notes;
 use super::progress::SyncPace;
 use super::recent::RecentRecords;
 use super::recovery::LogRecovery;

@@ -20,14 +20,19 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::store::{CommittedPage, HashRange, PageObstacle, Store, StoreError};
 
 use super::cold;
-use super::context::{RETRY_MS, ShardContext};
+use super::context::{LONGEST_WAIT_MS, RETRY_MS, ShardContext};
 use super::links::LinkIndex;
 use super::transfer::{IncomingTransfer, OutgoingTransfer, TransferState};
 use super::wire::{LogSection, pack_version};
 use crate::ids::LogPosition;
 
-/// The longest wait for a page. One entry may have 64 MiB.
-pub(super) const LONGEST_WAIT_MS: Millis = 12_800;
+/// A new copy is filled up to this part above the limit, as a divisor.
+const FILL_HEADROOM: u64 = 16;
+
+/// Whether a new copy must wait with its next page: this core is above its limit by more than replicas differ.
+pub(super) fn is_too_full_to_fill(store: &Store) -> bool {
+    store.own_limit().is_some_and(|limit| store.needed_bytes() > limit.saturating_add(limit / FILL_HEADROOM))
+}
 
 /// A page that has come.
 #[derive(Clone, Debug)]

@@ -21,9 +21,8 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{PendingCollections, Store, StoreError, key_of};
 
-use super::context::{RETRY_MS, ShardContext};
+use super::context::{LONGEST_WAIT_MS, RETRY_MS, ShardContext};
 use super::links::LinkIndex;
-use super::sync::LONGEST_WAIT_MS;
 use super::wire::LogSection;
 use crate::planted::Bug;
 

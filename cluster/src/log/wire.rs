@@ -30,7 +30,7 @@ use rkyv::rancor::Failure;
 use super::api::RequestKind;
 use super::backlog::OriginTable;
 use super::record::MAX_ID;
-use super::returning::CopyWorth;
+use super::worth::CopyWorth;
 use crate::ids::{LogPosition, NodeNo};
 
 const KIND_AT: usize = 22;
