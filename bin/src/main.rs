@@ -203,8 +203,8 @@ fn announce(
     let place = match cores.cmp(&cpus) {
         Ordering::Less => format!("{cores} of {cpus} CPUs (all: --cores all)"),
         Ordering::Equal => format!("{cores} of {cpus} CPUs"),
-        // More than the quota of its control group; a separate warning covers that.
-        Ordering::Greater => format!("{cores} CPUs"),
+        // The quota of its control group, which a warning names, or the setting `oversubscribe`.
+        Ordering::Greater => format!("{cores} cores on {cpus} CPUs"),
     };
     let memory = match limit {
         0 => "no memory limit (set one: --maxmemory 4gb)".to_owned(),

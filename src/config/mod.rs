@@ -70,6 +70,9 @@ pub struct Config {
     pub cores: CoreSet,
     /// Whether to pin cores that have a CPU to themselves. Default: true.
     pub pinned: bool,
+    /// Whether a number of cores may exceed the number of CPUs. That is for tests, and makes a node slower.
+    /// Default: false.
+    pub oversubscribe: bool,
     /// The I/O driver. Default: io_uring where it works, otherwise `poll`.
     pub io: Io,
     /// Number of shards. Default: 256.
@@ -414,6 +417,7 @@ impl Default for Config {
             advertise_client: None,
             cores: CoreSet::Half,
             pinned: true,
+            oversubscribe: false,
             io: Io::Auto,
             together: String::new(),
             shards: ShardCount::DEFAULT,
@@ -798,6 +802,11 @@ impl Config {
         allowed: &[usize],
         granted: usize,
     ) -> Result<Vec<Option<usize>>, StartError> {
+        if let (CoreSet::Count(wanted), true) = (&self.cores, self.oversubscribe) {
+            let shards = u32::from(self.shards.get());
+            let fits = *wanted <= shards as usize;
+            return fits.then(|| vec![None; *wanted]).ok_or(StartError::TooFewShards { cores: *wanted, shards });
+        }
         let shares = self.cores == CoreSet::Half && !self.is_whole_process;
         let granted = if shares { granted.div_ceil(2) } else { granted };
         let mut cpus = self.cores.choose(online, allowed, granted)?;
@@ -1164,6 +1173,17 @@ mod tests {
             let expected = if is_whole_process { 4 } else { 2 };
             assert_eq!(cores(64, 4), expected, "a container's quota of four CPUs on a machine with 64");
         }
+    }
+
+    #[test]
+    fn more_cores_than_cpus_need_the_setting_and_enough_shards() {
+        let choose = |cores: usize, oversubscribe: bool| {
+            let config = Config { cores: CoreSet::Count(cores), oversubscribe, ..Config::default() };
+            config.choose_cores(&[0, 1], &[0, 1], 2)
+        };
+        assert!(matches!(choose(4, false), Err(StartError::TooFewCores { wanted: 4, available: 2, .. })));
+        assert_eq!(choose(4, true), Ok(vec![None; 4]));
+        assert!(matches!(choose(usize::MAX, true), Err(StartError::TooFewShards { .. })));
     }
 
     #[test]

@@ -177,6 +177,14 @@ pub static SETTINGS: &[Setting] = &[
                may not use (`taskset`, cpuset) is refused.",
     },
     Setting {
+        name: "oversubscribe",
+        group: DATA,
+        at: Node(|c| YesNo(&mut c.oversubscribe)),
+        help: "Allow a number of cores above the number of CPUs, for tests",
+        more: "`--cores 8 --oversubscribe` shows on a small machine how eight cores behave. They take turns on the \
+               CPUs, so the node is slower than with fewer cores.",
+    },
+    Setting {
         name: "shards",
         group: DATA,
         at: Node(|c| Shards(&mut c.shards)),

@@ -55,7 +55,7 @@ pub(crate) fn prepare(config: &mut Config) -> Result<Vec<Option<usize>>, Error> 
     if cpus.len() > shards as usize {
         return Err(StartError::TooFewShards { cores: cpus.len(), shards }.into());
     }
-    if granted < cpus.len() {
+    if granted < cpus.len() && !config.oversubscribe {
         tracing::warn!(
             cores = cpus.len(),
             granted,
