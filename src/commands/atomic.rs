@@ -26,7 +26,7 @@ use gridkv_net::resp::Writer;
 use gridkv_net::session::ClientAccess;
 use gridkv_net::session::transaction::{Packer, Watched};
 
-use super::{audit, pages, scripts};
+use super::{after_panic, audit, scripts};
 use crate::clients::{Caller, ScriptCall};
 use crate::clock::unix_ms;
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, level_of};
@@ -237,7 +237,7 @@ async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> Roun
 async fn ask_node(core: &CoreRc, caller: &Caller, question: NodeQuestion) -> Arc<NodeAnswer> {
     let caller = Caller { protocol: question.protocol, database: question.database, ..caller.clone() };
     let reply = Box::pin(super::answer(core.clone(), caller, question.spec, question.args.clone()));
-    let reply = AssertUnwindSafe(reply).catch_unwind().await.unwrap_or_else(|_| pages::after_panic(core));
+    let reply = AssertUnwindSafe(reply).catch_unwind().await.unwrap_or_else(|_| after_panic(core));
     NodeAnswer::new(question, reply)
 }
 

@@ -95,7 +95,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::reply::Reply;
-use gridkv_net::resp::Writer;
+use gridkv_net::resp::{Protocol, Writer};
 
 use crate::clients::Caller;
 
@@ -104,6 +104,7 @@ pub(crate) use slow::note_later;
 use crate::cluster::control::ControlInput;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
+use crate::error::PANIC_REPLY;
 
 /// The longest wait of `WAIT` and `DEBUG SLEEP`, whatever the client asks for; limits forgotten tasks.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -153,6 +154,14 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mu
         Writer::new(caller.protocol, &mut out).error(&refused.0);
     }
     count(&core, &caller, spec, || args, started.elapsed(), &out);
+    out
+}
+
+/// Counts the panic of a task, and returns the reply for its client.
+fn after_panic(core: &CoreRc) -> Vec<u8> {
+    core.state.borrow_mut().metrics.panics += 1;
+    let mut out = Vec::new();
+    Writer::new(Protocol::Resp2, &mut out).error(PANIC_REPLY);
     out
 }
 

@@ -5,8 +5,6 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_lite::FutureExt;
-use gridkv_engine::reply::Reply;
-use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
@@ -14,7 +12,6 @@ use crate::clients::{About, Question};
 use crate::commands::{self, readiness, restart, script_batch, web};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
-use crate::error::PANIC_REPLY;
 use crate::executor;
 use crate::metrics::NodeMetrics;
 
@@ -40,17 +37,9 @@ fn answer_later(core: &CoreRc, conn: ConnId, slot: u32, work: impl Future<Output
     let counted = Counted::new(&core);
     executor::spawn_later(async move {
         let _counted = counted;
-        let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| after_panic(&core));
+        let bytes = AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| commands::after_panic(&core));
         give(&core, conn, slot, bytes);
     });
-}
-
-/// Counts the panic of a task, and returns the reply for its client.
-pub(super) fn after_panic(core: &CoreRc) -> Vec<u8> {
-    core.state.borrow_mut().metrics.panics += 1;
-    let mut out = Vec::new();
-    Writer::new(Protocol::Resp2, &mut out).error(PANIC_REPLY);
-    out
 }
 
 pub(super) fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {

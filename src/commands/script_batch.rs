@@ -32,7 +32,7 @@ pub(super) fn answer(core: &CoreRc, conn: ConnId, caller: Caller, calls: Vec<Scr
     executor::spawn_later(async move {
         let (_counted, mut left) = (counted, &calls[..]);
         if AssertUnwindSafe(run(&core, conn, caller, &mut left)).catch_unwind().await.is_err() {
-            let reply = pages::after_panic(&core);
+            let reply = super::after_panic(&core);
             left.iter().for_each(|call| pages::give(&core, conn, call.slot, reply.clone()));
         }
     });

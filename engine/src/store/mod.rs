@@ -260,6 +260,8 @@ pub struct Store {
     limit: u64,
     bounds: MemoryBounds,
     pool: Option<PoolMember>,
+    /// See [`Store::work_for`].
+    lent_results: Option<std::sync::Arc<collections::ResultLimit>>,
     /// Longest value of a local write; `config.max_value` at most.
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
@@ -341,6 +343,7 @@ impl Store {
             limit,
             bounds: MemoryBounds::default(),
             pool: None,
+            lent_results: None,
             most_brought: usize::MAX,
             eviction: Eviction::default(),
             heat: KeyHeat::new(keyspace.seed),

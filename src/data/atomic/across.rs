@@ -188,7 +188,7 @@ impl WorkPart<'_> {
         out: &mut Vec<u8>,
     ) -> Vec<LentEntry> {
         let mut scratch = scratch_like(self.runner.store);
-        scratch.set_together(self.runner.store.together().clone());
+        scratch.work_for(self.runner.store);
         let changed = scratch.run_on_lent(lent, self.runner.now, |store| {
             _ = self.run_on(Some((store, held)), spec, args, protocol, out)
         });

@@ -220,6 +220,8 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             _ if spec.group == "pubsub" => {
                 self.reach.messages.list(spec, args, out).unwrap_or_else(|why| out.error(why))
             }
+            // A primary shares its answers among all clients, and knows nothing of this one's earlier writes.
+            "wait" | "waitaof" if matches!(self.reach.span, KeySpan::Shard(..)) => no_copies(args, out),
             _ if spec.route != Route::Node => out.error(NOT_ALLOWED),
             _ if args.iter().map(|arg| arg.len() + 1).sum::<usize>() > LONGEST_QUESTION => {
                 out.error("ERR in a script the arguments of a command about the node may have 4 KiB");
@@ -243,7 +245,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     }
 
     fn ask_node(
-        &self,
+        &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
         protocol: Protocol,
@@ -256,9 +258,23 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             *timeout = b"1".to_vec();
         }
         let question = NodeQuestion { spec, args, protocol, database: self.database };
-        let answer = self.reach.answers.iter().find(|answer| answer.question == question);
-        reply.extend_from_slice(&answer.ok_or_else(|| WorkHalt::Asks(Box::new(question)))?.reply);
+        reply.extend_from_slice(self.reach.reply_to(question)?);
         Ok(())
+    }
+}
+
+/// The reply of `WAIT` or `WAITAOF` that is never too high.
+fn no_copies(args: &[&[u8]], out: &mut dyn Reply) {
+    match args {
+        _ if args[1..].iter().any(|arg| parse_i64(arg).is_none()) => {
+            out.error("ERR value is not an integer or out of range");
+        }
+        [_wait, _replicas, _timeout] => out.integer(0),
+        _ => {
+            out.array(2);
+            out.integer(0);
+            out.integer(0);
+        }
     }
 }
 

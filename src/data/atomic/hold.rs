@@ -141,6 +141,12 @@ impl<'a> HeldCores<'a> {
         self.writers.1 |= *self.writers.0.get_or_insert(core) != core;
     }
 
+    /// Whether the work may have changed a key.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn has_written(&self) -> bool {
+        self.writers.0.is_some()
+    }
+
     /// Has the held cores end their parts. Further work may follow.
     pub(crate) fn end_work(&mut self, state: &mut CoreState) {
         let (_, is_joint) = std::mem::take(&mut self.writers);

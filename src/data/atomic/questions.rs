@@ -17,8 +17,10 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::database::Database;
 use gridkv_net::resp::Protocol;
 
-/// The most answers that one work, or one shelf, holds.
+/// The most answers that one work holds.
 pub(crate) const MOST_ANSWERS: usize = 16;
+/// The most answers and questions on a shelf.
+const SHELF_PLACES: usize = 4 * MOST_ANSWERS;
 const LONGEST_REPLY: usize = 1 << 20;
 /// How long an answer lies on the shelf. Work comes again after 10 ms, and may need several answers.
 const SHELF_LIFE: Duration = Duration::from_millis(500);
@@ -77,11 +79,15 @@ impl AnswerShelf {
         self.answers.iter().map(|(_, answer)| answer.clone()).collect()
     }
 
-    /// Notes a question, if there is room. Otherwise its work brings it again.
+    /// Notes a question. On a full shelf the oldest answer gives way; if there is none, the work brings it again.
     pub(crate) fn on_question(&mut self, question: NodeQuestion) {
-        if self.answers.len() + self.open.len() < MOST_ANSWERS && !self.open.contains(&question) {
-            self.open.push(question);
+        if self.open.len() == SHELF_PLACES || self.open.contains(&question) {
+            return;
         }
+        if self.answers.len() + self.open.len() == SHELF_PLACES {
+            self.answers.remove(0);
+        }
+        self.open.push(question);
     }
 
     /// The questions that need a task.
@@ -116,12 +122,16 @@ mod tests {
     #[test]
     fn a_shelf_asks_each_question_once_and_holds_few_answers_for_a_short_time() {
         let (mut shelf, now) = (AnswerShelf::default(), Instant::now());
-        (0..100).for_each(|n| shelf.on_question(question(n / 2)));
+        (0..200).for_each(|n| shelf.on_question(question(n / 2)));
         let asked = shelf.take_questions(now);
-        assert_eq!(asked, (0..MOST_ANSWERS).map(question).collect::<Vec<_>>());
+        assert_eq!(asked, (0..SHELF_PLACES).map(question).collect::<Vec<_>>());
         assert_eq!(shelf.take_questions(now), []);
         asked.into_iter().rev().for_each(|question| shelf.on_answer(now, NodeAnswer::new(question, Vec::new())));
-        assert_eq!(shelf.answers(now + SHELF_LIFE / 2).len(), MOST_ANSWERS);
+        assert_eq!(shelf.answers(now + SHELF_LIFE / 2).len(), SHELF_PLACES);
+        shelf.on_question(question(200));
+        assert_eq!(shelf.take_questions(now), [question(200)]);
+        shelf.on_answer(now, NodeAnswer::new(question(200), Vec::new()));
+        assert_eq!(shelf.answers(now).len(), SHELF_PLACES);
         assert!(shelf.take_questions(now + SHELF_LIFE).is_empty() && shelf.is_empty());
     }
 }

@@ -9,7 +9,7 @@ use gridkv_engine::together::{self, TogetherRules};
 use gridkv_net::resp::Protocol;
 
 use super::hold::HeldCores;
-use super::questions::NodeAnswer;
+use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
 use super::work::{fields, joined};
 use super::{WorkHalt, WorkPart};
 use crate::config::settings::Settings;
@@ -54,7 +54,9 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) span: KeySpan<'a, 'h>,
     pub(super) settings: WorkSettings,
     pub(super) messages: &'a CoreMessages,
-    pub(super) answers: Vec<Arc<NodeAnswer>>,
+    /// The answers that are at hand; the first `used_answers` have been used in this try.
+    answers: Vec<Arc<NodeAnswer>>,
+    used_answers: usize,
     pub(super) began: Instant,
     /// What its scripts have taken.
     pub(super) script_time: Duration,
@@ -71,7 +73,22 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         answers: Vec<Arc<NodeAnswer>>,
     ) -> WorkReach<'a, 'h> {
         let (began, script_time) = (Instant::now(), Duration::ZERO);
-        WorkReach { own, span, settings, messages, answers, began, script_time, first_key: None }
+        WorkReach { own, span, settings, messages, answers, used_answers: 0, began, script_time, first_key: None }
+    }
+
+    /// The reply to a script's command about the node.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn reply_to(&mut self, question: NodeQuestion) -> Result<&[u8], WorkHalt> {
+        match self.answers.iter().position(|answer| answer.question == question) {
+            Some(at) if at < self.used_answers => Ok(&self.answers[at].reply),
+            _ if self.used_answers == MOST_ANSWERS => Err(WorkHalt::Error(TOO_MANY_QUESTIONS.into())),
+            Some(at) => {
+                self.answers.swap(at, self.used_answers);
+                self.used_answers += 1;
+                Ok(&self.answers[self.used_answers - 1].reply)
+            }
+            None => Err(WorkHalt::Asks(Box::new(question))),
+        }
     }
 
     /// The number of cores. Without holds this one is the only one.

@@ -39,8 +39,8 @@ const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit
     just after such a script); nothing was done: work in several calls";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
-const BESIDE_FLUSH: &str = "ERR in a transaction with FLUSHALL or FLUSHDB a script cannot call a command about the \
-    node, such as INFO; the script has done nothing: send it without MULTI";
+const AFTER_WRITES: &str = "ERR after a transaction over several cores has written, its scripts cannot call a command \
+    about the node, such as INFO; the script has done nothing: put it first, or send it without MULTI";
 
 thread_local! {
     /// It is lost in a panic.
@@ -179,6 +179,7 @@ pub(super) fn run(
     // The scripts of a transaction have one budget.
     let allowed = allowed.saturating_sub(reach.script_time);
     let (began, start) = (Instant::now(), result.reply.len());
+    let has_written = matches!(&reach.span, KeySpan::Node(held) if held.has_written());
     let ran = with_interpreter(memory, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
         let (name, function) = args[1].split_at(args[1].len().min(size_of::<ScriptName>()));
@@ -226,11 +227,7 @@ pub(super) fn run(
     reach.script_time +=
         began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |(since, _)| cpu_time() - since);
     match ran {
-        Err(ScriptStop::Halted(WorkHalt::Asks(_)))
-            if work.is_transaction && !reach.own.runner.store.is_attempting() =>
-        {
-            result.put_error(BESIDE_FLUSH);
-        }
+        Err(ScriptStop::Halted(WorkHalt::Asks(_))) if has_written => result.put_error(AFTER_WRITES),
         Err(ScriptStop::Halted(halt)) => return Err(halt),
         Err(ScriptStop::Refused(text)) => {
             if text == TOO_LONG && !is_wary {

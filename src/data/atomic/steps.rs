@@ -44,9 +44,8 @@ pub(crate) fn run(work: &AtomicWork, mut reach: WorkReach<'_, '_>) -> Result<Wor
     }
     let is_script = |step: &_| matches!(step, WorkStep::Command(spec, ..) if spec.atomic_role() == AtomicRole::Script);
     reach.own.counts_lent = work.is_transaction || steps.iter().any(is_script);
-    // A script may halt the work. A flush is not made undoable for that: it would have to keep all data.
-    let is_flush = |step: &_| matches!(step, WorkStep::Command(spec, ..) if spec.name.starts_with("flush"));
-    match work.is_transaction && steps.iter().any(is_script) && !steps.iter().any(is_flush) {
+    // A script may halt the work. Held cores keep no undo for that: it would limit what the other commands may replace.
+    match work.is_transaction && !matches!(reach.span, KeySpan::Node(_)) && steps.iter().any(is_script) {
         true => reach.attempt(false, |reach| run_steps(work, reach, &steps, &mut result))?,
         false => run_steps(work, &mut reach, &steps, &mut result)?,
     }

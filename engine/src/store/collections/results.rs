@@ -71,7 +71,15 @@ impl Store {
     /// The room for a result that begins empty.
     pub(crate) fn result_room(&mut self) -> ResultRoom {
         self.draw_on_pool(0);
-        ResultRoom { limit: self.pool.as_ref().map(|member| member.results.clone()), bytes: 0 }
+        let own = self.pool.as_ref().map(|member| &member.results);
+        ResultRoom { limit: own.or(self.lent_results.as_ref()).cloned(), bytes: 0 }
+    }
+
+    /// Makes this scratch store work for another: under its rules of `together`, and within its limit on results.
+    #[doc(hidden)]
+    pub fn work_for(&mut self, owner: &mut Store) {
+        self.set_together(owner.together().clone());
+        self.lent_results = owner.result_room().limit.take();
     }
 
     /// The room for so many edits of a [draft](Store::draft_of), which copies what it changes. Without one, edit the
