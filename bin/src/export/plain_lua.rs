@@ -2,10 +2,10 @@
 //!
 //! A server refuses a whole RDB file for one library that fails to load. Luau's grammar is wider than that of Lua 5.1,
 //! so this file follows the narrower one (section 8 of the Lua 5.1 manual). It builds nothing, and leaves out the
-//! checks that Luau has made as well.
+//! checks that Luau has made as well. Of what only shows when the body runs, it knows the usual cases.
 
-/// Limits of the compiler of Lua 5.1.
-const MOST_NESTED: usize = 200;
+/// Limits of the compiler of Lua 5.1. The calls that lead to it take a few of its 200 levels.
+const MOST_NESTED: usize = 196;
 const MOST_UPVALUES: usize = 60;
 
 const KEYWORDS: [&str; 21] = [
@@ -47,6 +47,7 @@ struct LuaReader<'a> {
     kind: &'a str,
     text: &'a str,
     rest: &'a str,
+    last_kind: &'a str,
     nested: usize,
     /// The variables in scope, each with the depth of its function.
     locals: Vec<(&'a str, usize)>,
@@ -114,6 +115,7 @@ impl<'a> LuaReader<'a> {
             self.rest = &comment[len.or_else(|| comment.find(['\n', '\r'])).unwrap_or(comment.len())..];
         }
         let (kind, len) = token(self.rest)?;
+        self.last_kind = self.kind;
         (self.kind, (self.text, self.rest)) = (kind, self.rest.split_at(len));
         Some(())
     }
@@ -160,7 +162,8 @@ impl<'a> LuaReader<'a> {
         let Some(place) = self.locals.iter().rposition(|(local, _)| *local == name) else {
             let registers = self.kind == "." && self.rest.trim_start().starts_with("register_function");
             self.needs_server |= name == "server" && (self.upvalues.len() == 1 || registers);
-            return Some(());
+            // While a server loads a library, it has no `_G`.
+            return (name != "_G" || self.upvalues.len() > 1).then_some(());
         };
         for used in self.upvalues[self.locals[place].1..].iter_mut().filter(|used| !used.contains(&place)) {
             (used.len() < MOST_UPVALUES).then(|| used.push(place))?;
@@ -210,13 +213,19 @@ impl<'a> LuaReader<'a> {
             "if" => loop {
                 self.expression().and_then(|()| self.expect("then")).and_then(|()| self.block())?;
                 if !self.accept("elseif")? {
-                    self.accept("else")?.then(|| self.block()).unwrap_or(Some(()))?;
+                    if self.accept("else")? {
+                        self.block()?;
+                    }
                     break self.expect("end");
                 }
             },
             "for" => {
                 let names = self.list(Self::name)?;
-                (self.accept("=")? || self.accept("in")?).then(|| self.expressions())??;
+                (self.accept("=")? || self.accept("in")?).then_some(())?;
+                let (first, is_lone) = (self.kind, self.list(Self::expression)?.len() == 1);
+                // Luau also goes through a bare table. In the library's body that fails the load.
+                let is_table = is_lone && (first == "{" || [NAME, "]"].contains(&self.last_kind));
+                (!is_table || self.upvalues.len() > 1).then_some(())?;
                 self.loop_body(names)
             }
             "function" => {
@@ -234,7 +243,9 @@ impl<'a> LuaReader<'a> {
             }
             "local" => {
                 let names = self.list(Self::name)?;
-                self.accept("=")?.then(|| self.expressions()).unwrap_or(Some(()))?;
+                if self.accept("=")? {
+                    self.expressions()?;
+                }
                 self.declare(names);
                 Some(())
             }
@@ -270,9 +281,10 @@ impl<'a> LuaReader<'a> {
         self.list(Self::expression).map(drop)
     }
 
-    /// Precedence does not decide whether an expression is valid.
+    /// Precedence does not decide whether an expression is valid. But each `..` of a row takes a level.
     fn expression(&mut self) -> Option<()> {
         self.nested(|it| {
+            let level = it.nested;
             loop {
                 while it.accept("not")? || it.accept("-")? || it.accept("#")? {}
                 match it.kind {
@@ -281,10 +293,15 @@ impl<'a> LuaReader<'a> {
                     "{" => it.table(),
                     _ => it.suffixed().map(drop),
                 }?;
+                match it.kind {
+                    ".." => it.nested += 1,
+                    "+" | "-" | "*" | "/" | "%" | "^" => {}
+                    _ => it.nested = level,
+                }
                 if !BINARY.contains(&it.kind) {
                     return Some(());
                 }
-                it.advance()?;
+                (it.nested < MOST_NESTED).then(|| it.advance())??;
             }
         })
     }
@@ -314,7 +331,9 @@ impl<'a> LuaReader<'a> {
             "{" => self.table(),
             _ => {
                 self.expect("(")?;
-                (self.kind != ")").then(|| self.expressions()).unwrap_or(Some(()))?;
+                if self.kind != ")" {
+                    self.expressions()?;
+                }
                 self.expect(")")
             }
         }
@@ -359,6 +378,7 @@ mod tests {
             "if a then elseif b or c then return; else do return 1, ... end end",
             "function t.a.b:c(x, ...) return self end local function f() (f)() f'' f{} t[1].x:y(1, 2).z, t.a = 1 end",
             "local t = { 1, a == b, [1] = {}; server --[[ a key ]] = function() end, }",
+            "local function f(next) for k in next do _G.a = k end end for k in f(1) do end for k in f, 1 do end",
             "local server = redis server.register_function('f', f)",
             "redis.register_function('f', function() return server.call('PING') end)",
         ] {
@@ -387,6 +407,10 @@ mod tests {
             "a = [[ [[ ]]",
             "a = 'b\\z\n'",
             "@native function f() end",
+            "_G.redis.log(1, 'x')",
+            "for _, name in { 'a' } do end",
+            "for _, name in names.all do end",
+            &format!("a = {}'a' b = 1", "'a' .. ".repeat(MOST_NESTED)),
             &format!("local {names} local function f() return function() return {names} end end"),
             &format!("a = {}1{}", "(".repeat(MOST_NESTED), ")".repeat(MOST_NESTED)),
         ] {

@@ -13,6 +13,7 @@ const REFUSED: &str = "function libraries that the node refused";
 const EXISTING: &str = "function libraries whose name, or one of whose functions, the node had";
 const LONG: &str = "function libraries that are longer than the node's max_value";
 const NO_LUA: &str = "function libraries, because the node has no Lua";
+const NO_RIGHT: &str = "function libraries, because the user lacks +function|load";
 pub(crate) const UNWANTED: &str = "function libraries, because of --no-functions";
 
 /// Sends the libraries, and counts them. Returns the errors of those that were refused, each with the library's name.
@@ -35,6 +36,8 @@ pub(super) fn send(
     for (name, error) in unsent {
         let what = match () {
             () if has_no_functions(&error) => NO_LUA,
+            // Such a user could always import the keys.
+            () if error.starts_with("NOPERM") => NO_RIGHT,
             () if keeps_existing && error.ends_with(" already exists") => EXISTING,
             () => REFUSED,
         };
@@ -47,7 +50,6 @@ pub(super) fn send(
 /// What to do when a node refuses a library, if that is not the same as for a key.
 pub(super) fn hint(error: &str) -> Option<&'static str> {
     Some(match error.split(' ').next()? {
-        "NOPERM" => "allow the user to load functions (+function|load +function|restore), or give --no-functions",
         "OOM" if error.contains("libraries") => "make room with FUNCTION DELETE or FUNCTION FLUSH, and import again",
         "ERR" if error.ends_with(" already exists") => {
             "another library of the node has that function: remove it with FUNCTION DELETE, and import again"

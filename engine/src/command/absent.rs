@@ -2,7 +2,7 @@
 //!
 //! A client that calls one of them gets this reason, instead of "unknown command". Every command that Redis lists
 //! and [`super::all`] does not belongs in this table, once. A test asks a real redis-server for its list
-//! (`tests/foreign_clients.rs`).
+//! (`tests/standalone/foreign_clients.rs`).
 
 /// Commands that are missing for the same reason.
 pub(super) struct Absence {

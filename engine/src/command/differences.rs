@@ -64,7 +64,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("changes", "GridKV's own: the [change feed](FEED.md)."),
     ("cluster", "Needs a peer port (the default) or `--core-ports`. Every node serves every key: no `MOVED` or `ASK`. All nodes are listed as masters, and `LINKS` is empty. `GRIDKV` carries the [admin commands](CONFIGURATION.md); its `BACKUP` and `HOTKEYS` work on every node."),
     ("acl", "See [USERS](USERS.md)."),
-    ("command", "`DOCS` lists no arguments. `INFO` answers as Valkey 9.1 does, with three exceptions: every command that `MULTI` refuses has the flag `no_multi`, `REPLICAOF` has `loading`, and `FUNCTION LOAD`, `DELETE` and `RESTORE` have no tips, because one node serves the cluster. `GETKEYS` refuses a line with a wrong number of keys, and names only the last target of `GEORADIUS`."),
+    ("command", "`DOCS` lists no arguments, and key specs have no `notes`. `INFO` answers as Valkey 9.1 does, with three exceptions: every command that `MULTI` refuses has the flag `no_multi`, `REPLICAOF` has `loading`, and `FUNCTION LOAD`, `DELETE` and `RESTORE` have no tips, because one node serves the cluster. `GETKEYS` refuses a line with a wrong number of keys, and names only the last target of `GEORADIUS`."),
     ("config", "Has only the parameters that `CONFIG GET *` lists; [CONFIGURATION](CONFIGURATION.md) says which can be set. `requirepass` reads as `(redacted)`. `maxmemory-clients` takes no percentage. `hash-max-listpack-entries` and the other sizes of encodings are fixed: `SET` accepts only the value that `GET` shows. A `listpack` holds 8,000 bytes in all, which the `…-value` parameters show. `REWRITE` is refused."),
     ("bgsave bgrewriteaof", "Both take a snapshot; refused without [data on disk](DURABILITY.md). No `CANCEL`."),
     ("shutdown", "With data on disk, `NOSAVE` has no effect. Without, `SAVE` is refused unless `FORCE` is given."),
@@ -73,12 +73,12 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
     ("zscore", "The score `-0` is stored as `0`."),
     ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),
-    ("sort sort_ro", "In a cluster, a `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. On one node it may name any keys. Patterns read at most 256 MiB, and other clients wait meanwhile. `ALPHA` compares bytes, in any locale."),
+    ("sort sort_ro", "In a cluster, a `BY` or `GET` pattern with `*` needs the hash tag of the sorted key: `SORT {u}:ids BY {u}:age:*`. On one node it may name any keys. Patterns read at most 256 MiB, and all other clients wait meanwhile. If a rule of `together` covers the text before the `*`, or without rules a hash tag there, only the clients of one core wait. `ALPHA` compares bytes, in any locale."),
     ("geosearch geosearchstore", "`BYPOLYGON` finds all points of a polygon that spans much of the earth; Valkey misses some."),
     ("pfcount", "Never changes the string: it computes the count each time."),
     ("pfadd pfdebug", "A HyperLogLog becomes dense beyond 3000 bytes; there is no setting for that, and no `PFDEBUG SIMD`."),
     ("slowlog latency", "`LATENCY` has only the events `command` and `fast-command`. A standalone node records a plain `GET` or `SET` only if `slowlog-log-slower-than` is 0."),
-    ("memory", "In `STATS`, `total.allocated` counts the data and its hash tables, and `overhead.total` those tables. All databases share them, so `db.0` has its part by the number of keys. Fields about features that GridKV lacks are 0. `USAGE` is exact and ignores `SAMPLES`."),
+    ("memory", "In `STATS`, `total.allocated` counts the data and its hash tables, and `overhead.total` those tables. All databases share them, so `db.0` has its part by the number of keys. `peak.allocated` is the most resident memory of the whole process, as is `used_memory_peak` in `INFO`. Fields about features that GridKV lacks are 0. `USAGE` is exact and ignores `SAMPLES`."),
     ("debug", "Only `CHANGE-REPL-ID` (no effect), `OBJECT`, `PROTOCOL`, `SET-ACTIVE-EXPIRE` and `SLEEP`, which delays only its own connection."),
 ];
 

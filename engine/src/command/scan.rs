@@ -16,16 +16,13 @@
 use super::{glob, number};
 use crate::Millis;
 use crate::database::Database;
-use crate::hash::KeyHash;
+use crate::hash::{BELOW_LONG_CURSOR, KeyHash};
 use crate::store::{Store, ValueType};
 
 /// Keys that a step looks at by default.
 pub const DEFAULT_COUNT: usize = 10;
 /// Most keys that a step looks at.
 pub const MAX_COUNT: usize = 10_000;
-
-/// Number of low bits that a position has and a long cursor does not have.
-const BELOW_LONG_CURSOR: u32 = 11;
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -97,7 +94,7 @@ impl<'a> ScanOptions<'a> {
 pub fn parse_cursor(text: &[u8]) -> Result<KeyHash, &'static str> {
     let digits = text.first().is_some_and(u8::is_ascii_digit);
     let number = std::str::from_utf8(text).ok().filter(|_| digits).and_then(|text| text.parse().ok());
-    number.and_then(|number| KeyHash::of_cursor(number).or(of_long_cursor(number))).ok_or("ERR invalid cursor")
+    number.and_then(KeyHash::of_cursor).ok_or("ERR invalid cursor")
 }
 
 /// The position of a long cursor; `None` if the number has more than 53 bits.
@@ -213,6 +210,7 @@ mod tests {
         }
         for long in [1 << 32, 42 << 40, (1 << 53) - 1] {
             assert_eq!(parse_cursor(long.to_string().as_bytes()), Ok(KeyHash(long << 11)));
+            assert_eq!(KeyHash::of_cursor(KeyHash(long << 11).cursor()), Some(KeyHash(long << 11)));
         }
         assert_eq!(cursor(None), 0);
         for text in ["", "x", "-1", "+1", " 1", "1 ", "1.0", "9007199254740992", "18446744073709551616", "\u{661}"] {

@@ -46,6 +46,8 @@ pub const STRING: u8 = 0;
 /// The kind of a string that was skipped; see [`RdbReader::skip_values_above`].
 pub const LONG_VALUES: &str = "values that are longer than the node's max_value";
 
+/// What stands before the code of a library of functions.
+const LIBRARY: u8 = 245;
 /// Most bytes of libraries of functions that are read at once. A node takes far less.
 pub const LONGEST_LIBRARY: usize = 16 << 20;
 
@@ -304,7 +306,7 @@ impl<R: Read> RdbReader<R> {
                     skip::module(input)?;
                     return keyless("states of modules");
                 }
-                [245] => {
+                [LIBRARY] => {
                     let library = input.short_string(LONGEST_LIBRARY)?.map(RdbEntry::of_library);
                     return library.map_or(keyless("function libraries above 16 MiB"), |library| Ok(Some(library)));
                 }

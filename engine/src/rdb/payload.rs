@@ -7,6 +7,7 @@
 //! A written payload names the oldest version that has its encoding, so that most servers take it. Where servers
 //! have no common encoding, it has that of Valkey 9.1 and names Valkey's version, which Redis and Valkey 8 refuse.
 
+use super::LIBRARY;
 use super::packed::BackLength;
 use super::skip::{self, HashTemplates};
 use super::value::{CollectionDecoder, kind_of};
@@ -17,8 +18,6 @@ use crate::work::{WorkMeter, without_pause};
 
 /// Valkey's own versions begin here.
 const VALKEY_VERSION: u16 = 80;
-/// What stands before the code of a library of functions.
-pub(super) const LIBRARY: u8 = 245;
 /// Bytes whose checksum is about as much work as an element.
 const SUMMED_AT_ONCE: usize = 512;
 

@@ -179,7 +179,7 @@ impl<W: Write> RdbWriter<W> {
 
     /// Adds a library of functions. A server refuses a file with one that it cannot load.
     pub fn add_library(&mut self, code: &[u8]) {
-        self.unwritten.0.push(super::payload::LIBRARY);
+        self.unwritten.0.push(super::LIBRARY);
         self.unwritten.string(code);
     }
 

@@ -1,5 +1,5 @@
 //! Random histories in the files that the first release would write, with other numbers of cores and failing disks.
-//! Directories that it really wrote are in `tests/stored_by_releases.rs`.
+//! Directories that it really wrote are in `tests/standalone/stored_by_releases.rs`.
 
 use std::io::{ErrorKind, Write};
 use std::ops::Range;
