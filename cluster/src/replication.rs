@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A driver holds a [`Replication`], never the machines of a mode. The seam passes each input on, and decides nothing.
-//! Besides it only `switch.rs` imports from a mode, which `tests/tidy.rs` checks.
+//! Besides it only `switch.rs` imports from a mode, which `tests/tidy/code.rs` checks.
 //!
 //! Not here: what an input does ([`Shards`], [`LogShards`]).
 

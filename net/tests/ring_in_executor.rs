@@ -19,10 +19,8 @@ use gridkv_net::sleeper::Sleeper;
 use rustix::event::{EventfdFlags, eventfd};
 
 #[test]
+#[ignore = "needs io_uring"]
 fn a_sleeping_core_is_woken_by_each_request() {
-    if Ring::new(RingConfig::default()).is_err() {
-        return eprintln!("skipped: this executor needs io_uring");
-    }
     let (tell, told) = channel::<SocketAddr>();
     let core = LocalExecutorBuilder::new(Placement::Unbound)
         .io_memory(64 << 10)
@@ -73,11 +71,9 @@ fn a_sleeping_core_is_woken_by_each_request() {
 
 /// A core waits for its siblings in two ways: briefly inside the ring, then in its executor.
 #[test]
+#[ignore = "needs io_uring"]
 fn each_signal_of_another_thread_ends_a_nap_or_a_sleep() {
     const ROUNDS: u32 = 500;
-    if Ring::new(RingConfig::default()).is_err() {
-        return eprintln!("skipped: this executor needs io_uring");
-    }
     let alarm = eventfd(0, EventfdFlags::empty()).unwrap();
     let signal = Arc::new(Signal::new(alarm.try_clone().unwrap()));
     let [asked, answered] = [0, 0].map(|zero| Arc::new(AtomicU32::new(zero)));

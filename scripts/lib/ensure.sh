@@ -43,6 +43,9 @@ need() {
     fi
 }
 
+# need_or_skip COMMAND WHY PACKAGE...
+need_or_skip() { (need "$@") || skip "$1 is missing ($2), and could not be installed"; }
+
 ensure_c() {
     need gcc "some crates compile C" gcc libc6-dev
     need c++ "Luau and libFuzzer are written in C++" g++
@@ -58,8 +61,15 @@ rust_fits() {
     have cargo && [ -n "$(rust_found)" ] && version_at_least "$(rust_found)" "$(rust_wanted)"
 }
 
+# Takes the toolchain that ensure_rust has installed, if the default one is missing or too old.
+choose_rust() {
+    rust_fits || PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
+    if ! rust_fits && RUSTUP_AUTO_INSTALL=0 RUSTUP_TOOLCHAIN=stable rust_fits; then export RUSTUP_TOOLCHAIN=stable; fi
+}
+
 # A toolchain that is new enough, from rustup: a distribution's own is usually too old.
 ensure_rust() {
+    choose_rust
     if ! rust_fits; then
         if ! have rustup; then
             need curl "fetches rustup" curl ca-certificates

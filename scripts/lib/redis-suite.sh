@@ -1,13 +1,15 @@
 # shellcheck shell=bash
-# Runs Redis's own test-suite against a node. Sourced after common.sh, never run.
+# Runs Redis's own test-suite against a node. Sourced after common.sh and ensure.sh, never run.
 
-# test_redis_suite FLAGS...: those of run.py. The node has two cores, if there are two, and is optimised.
+# test_redis_suite PROGRAM FLAGS...: those of run.py. The node has two cores, if there are two.
 test_redis_suite() {
-    local port http log=$TARGET/test-logs/redis-suite-node.log code=0
-    "$CARGO" build --release --package gridkv-node --package gridkv-bench
+    local program=$1 port http log=$TARGET/test-logs/redis-suite-node.log code=0
+    shift
+    ensure_python_client
+    ensure_redis_suite
     port=$(free_port)
     http=$(free_port "$port")
-    "$TARGET/release/gridkv-node" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen none \
+    "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen none \
         --cores "$(cores_up_to 2)" >"$log" 2>&1 &
     # Not local: the trap runs when the function is over.
     pid=$!

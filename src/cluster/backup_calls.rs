@@ -210,7 +210,7 @@ mod tests {
             Finish { .. },
             Abort
         );
-        assert_each_variant!(&answers, Ok(Done), Ok(Held(_)), Ok(Linked { .. }), Err(_));
+        assert_each_variant!(&answers, Ok(Done), Ok(Held(_)), Ok(Linked { .. }), Err(StepFailure { .. }));
         let mut calls = Vec::new();
         for (step, answer) in steps.into_iter().zip(answers.into_iter().cycle()) {
             calls.push(BackupCall::Answer { id: 7, rank: step.rank(), answer });

@@ -289,7 +289,7 @@ fn every_command_on_keys_has_a_call() {
         command::resolve(&words).unwrap().id
     };
     // MOVE is missing because applications have only one database. Collections are refused by the leaderless
-    // doors; `tests/handles.rs` and `tests/valkey/` have theirs.
+    // doors; `tests/library/handles.rs` and `tests/valkey/` have theirs.
     let missing: Vec<_> = command::all()
         .filter(|spec| spec.first_key != 0 && spec.run.is_some() && spec.name != "move" && !spec.shows_elements())
         .filter(|spec| !CALLS.iter().any(|call| named(call) == spec.id))

@@ -112,10 +112,8 @@ mod tests {
     /// Seen three times in 800 starts on a busy machine: a node hung in its start. An executor whose time is over at
     /// once parks before its first task, too.
     #[test]
+    #[ignore = "needs io_uring"]
     fn an_executor_that_parks_before_its_first_task_is_replaced() {
-        if crate::executor::NO_URING_EXECUTOR.is_some() || Ring::new(RingConfig::default()).is_err() {
-            return eprintln!("skipped: only the executor on io_uring does that");
-        }
         let made = Arc::new(AtomicU32::new(0));
         let count = made.clone();
         let make = move || match count.fetch_add(1, Ordering::Relaxed) {

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Lets a released node write the small directories that tests/stored_by_releases.rs opens with every later one.
+"""Lets a released node write the small directories that the tests `stored_by_releases` open with every later one.
 
     record_stored.py RELEASE PROGRAM                  into tests/releases/stored/RELEASE
     record_stored.py RELEASE PROGRAM --first PROGRAM  also directories that the first release began

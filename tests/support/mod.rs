@@ -6,15 +6,17 @@
 //!   dropped. If the test fails, the node's output is printed.
 //! - [`Cluster`] owns three nodes that all hold every key.
 //! - [`resp`] is a small RESP client of our own, which can also send invalid bytes.
+//! - [`Scratch`] is a folder for the files of one test.
 //! - [`until`] waits for a condition; no test waits for a fixed time.
 //!
 //! The binary is `$GRIDKV_NODE` if set (`scripts/test` sets it), otherwise the one that cargo builds with
 //! the profile that this test was built with.
 
-#![allow(unreachable_pub, dead_code, reason = "every test binary has a copy and uses its own part of it")]
+#![allow(unreachable_pub, dead_code, reason = "every test program has a copy and uses its own part of it")]
 
 pub mod redis;
 pub mod resp;
+mod scratch;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -25,6 +27,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
+
+pub use scratch::Scratch;
 
 /// How long a test waits before it fails. Long, because only a broken node reaches it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -215,9 +219,10 @@ impl Node {
         ports.iter().map(i64::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a node with `cores` cores, or fewer if the machine has fewer.
+    /// Starts a node with `cores` cores, however many CPUs the machine has.
     pub fn with_cores(cores: usize) -> Node {
-        Node::start(&["--cores", &cores.min(cpus()).to_string()])
+        let more: &[&str] = if cores > cpus() { &["--oversubscribe"] } else { &[] };
+        Node::start(&[&["--cores", &cores.to_string()], more].concat())
     }
 
     pub fn pid(&self) -> u32 {
@@ -307,7 +312,7 @@ impl Node {
 /// Three nodes that all hold every key. Dropping it removes them and their directories.
 pub struct Cluster {
     pub nodes: Vec<Node>,
-    directories: PathBuf,
+    directories: Scratch,
 }
 
 impl Cluster {
@@ -318,11 +323,7 @@ impl Cluster {
 
     /// The same, with more flags for each node.
     pub fn of_three_with(more: &[&str]) -> Cluster {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let directories =
-            PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("cluster-{}-{count}", std::process::id()));
-        let mut cluster = Cluster { nodes: Vec::new(), directories };
+        let mut cluster = Cluster { nodes: Vec::new(), directories: Scratch::new("cluster") };
         let mut founder: Option<String> = None;
         for n in 0..3 {
             let peer = free_peer_address().to_string();
@@ -356,13 +357,6 @@ impl Cluster {
     /// The nodes' client ports, for programs that read them from their environment.
     pub fn ports(&self) -> String {
         self.nodes.iter().map(|node| node.resp.port().to_string()).collect::<Vec<_>>().join(",")
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.nodes.clear();
-        let _ = std::fs::remove_dir_all(&self.directories);
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use super::resp::{Client, text};
-use super::{free_address, until};
+use super::{Scratch, free_address, until};
 
 /// Another server may be named for these tests.
 fn usual_program() -> String {
@@ -16,7 +16,7 @@ fn usual_program() -> String {
 pub struct RedisServer {
     child: Child,
     pub address: SocketAddr,
-    directory: PathBuf,
+    _directory: Scratch,
 }
 
 impl RedisServer {
@@ -37,8 +37,7 @@ impl RedisServer {
 
     fn with_file(program: &str, configuration: &str, flags: &[&str]) -> RedisServer {
         let address = free_address();
-        let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("redis-{}", address.port()));
-        std::fs::create_dir_all(&directory).expect("a directory in target/tmp");
+        let directory = Scratch::new("redis");
         std::fs::write(directory.join("redis.conf"), configuration).expect("a file in target/tmp");
         let child = Command::new(program)
             .args(["./redis.conf", "--port", &address.port().to_string()])
@@ -48,7 +47,7 @@ impl RedisServer {
             .spawn()
             .expect("redis-server runs; scripts/test installs it");
         until("redis-server answers", || TcpStream::connect(address).ok());
-        RedisServer { child, address, directory }
+        RedisServer { child, address, _directory: directory }
     }
 
     pub fn connect(&self) -> Client {
@@ -67,6 +66,5 @@ impl Drop for RedisServer {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }

@@ -999,12 +999,8 @@ fn timeouts(addr: SocketAddr) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "needs Linux 6.15"]
 fn both_ends_of_a_link_resend_early_unless_the_kernel_is_left_alone() {
-    let release = rustix::system::uname();
-    let version = release.release().to_str().unwrap().split('.').map_while(|part| part.parse::<u32>().ok());
-    if release.sysname() != c"Linux" || version.lt([6, 15]) {
-        return eprintln!("skipped: this kernel lacks the options");
-    }
     for tcp_min_rto in [LinkConfig::default().tcp_min_rto, None] {
         let [mut server, mut client] =
             [1, 2].map(|n| Core::with(LinkConfig { tcp_min_rto, ..LinkConfig::default() }, n, 0));

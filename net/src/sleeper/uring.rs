@@ -44,7 +44,6 @@ impl Sleeper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Ring, RingConfig};
     use crate::signal::Signal;
     use glommio::{LocalExecutorBuilder, Placement};
     use rustix::event::{EventfdFlags, eventfd};
@@ -52,10 +51,8 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
+    #[ignore = "needs io_uring"]
     fn a_parked_core_is_woken_by_a_signal_and_by_a_kick() {
-        if Ring::new(RingConfig::default()).is_err() {
-            return eprintln!("skipped: this executor needs io_uring");
-        }
         let fd = eventfd(0, EventfdFlags::empty()).unwrap();
         let signal = Arc::new(Signal::new(fd.try_clone().unwrap()));
         let waker = signal.clone();

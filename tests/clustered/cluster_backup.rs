@@ -1,0 +1,273 @@
+//! One backup of a cluster of real processes under the replicated log: it shows one moment, and is restored into any
+//! number of nodes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::support::resp::Reply;
+use crate::support::{Node, Scratch, cpus, free_peer_address, refused, until};
+use serde_json::Value;
+
+/// Keys of a chain: more than there are shards.
+const LINKS: u64 = 64;
+const CHAINS: usize = 3;
+
+/// Nodes on disk. Node `n` has the directory `n` of the folder.
+struct DiskCluster {
+    nodes: Vec<Node>,
+    folder: Scratch,
+}
+
+impl DiskCluster {
+    fn start(count: usize, more: &[&str]) -> DiskCluster {
+        let (folder, peers) =
+            (Scratch::new("backup"), Vec::from_iter((0..count).map(|_| free_peer_address().to_string())));
+        let start = |n: usize| {
+            let (dir, cores) = (folder.at(&n.to_string()), (1 + n % 2).min(cpus()).to_string());
+            let flags = ["--backend", "file", "--shards", "32", "--dir", &dir, "--cores", &cores];
+            let seed: &[&str] = if n == 0 { &[] } else { &["--seed", &peers[0]] };
+            Node::start(&[&flags[..], &["--peer-listen", &peers[n]], seed, more].concat())
+        };
+        let nodes: Vec<Node> = (0..count).map(start).collect();
+        until("each node is a primary, and no shard moves", || {
+            let is_settled = |node: &Node| {
+                let status = json(admin(node, &["STATUS"]));
+                status["members"]["alive"] == count
+                    && status["lag"]["primary_of"].as_u64() >= Some(32 / count as u64 - 1)
+                    && status["voters"].as_array().is_some_and(|voters| count < 3 || voters.len() >= 3)
+                    && ["moving", "filling", "blocked"].iter().all(|what| status["shards"][what] == 0)
+            };
+            nodes.iter().all(is_settled).then_some(())
+        });
+        DiskCluster { nodes, folder }
+    }
+
+    fn backups(&self, n: usize) -> Vec<String> {
+        let found = fs::read_dir(self.folder.at(&format!("{n}/data/backups"))).into_iter().flatten().flatten();
+        let mut names: Vec<String> = found.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+}
+
+fn admin(node: &Node, words: &[&str]) -> Reply {
+    node.connect().call(&[&["CLUSTER", "GRIDKV"], words].concat())
+}
+
+fn json(reply: Reply) -> Value {
+    assert!(!reply.is_error(), "{reply:?}");
+    serde_json::from_slice(reply.bytes()).expect("the answer is JSON")
+}
+
+fn copy(from: &str, to: &str) {
+    assert!(Command::new("cp").args(["-r", from, to]).status().unwrap().success());
+}
+
+/// Makes a backup, and copies its parts into the subfolders 0, 1, … of a new folder.
+fn gather(node: &Node, name: &str) -> Scratch {
+    let (made, folder) = (json(admin(node, &["BACKUP", name])), Scratch::new("backup"));
+    assert!(made["path"].is_string() && made["files"].as_u64() > Some(0) && made["bytes"].as_u64() > Some(0));
+    for (n, part) in made["parts"].as_array().unwrap().iter().enumerate() {
+        copy(part["path"].as_str().unwrap(), &folder.at(&n.to_string()));
+    }
+    folder
+}
+
+fn succeeds(arguments: &[&str]) -> String {
+    let ended = refused(arguments);
+    assert!(ended.status.success(), "{}", ended.output);
+    ended.output
+}
+
+fn fails(arguments: &[&str]) -> String {
+    let ended = refused(arguments);
+    assert!(!ended.status.success(), "{}", ended.output);
+    ended.output
+}
+
+fn import(backup: &Scratch, into: &Node) {
+    succeeds(&["import", &backup.at(""), "--into", &into.resp.to_string()]);
+}
+
+/// Writes 1, 2, 3, … to the keys of a chain in turn, each after the one before was answered.
+fn write_chain(
+    node: &Node,
+    chain: usize,
+    written: &Arc<AtomicU64>,
+    is_over: &Arc<AtomicBool>,
+) -> impl FnOnce() + use<> {
+    let (mut client, written, is_over) = (node.connect(), written.clone(), is_over.clone());
+    move || {
+        while !is_over.load(Ordering::Relaxed) {
+            let next = written.load(Ordering::Relaxed) + 1;
+            if client.call(&["SET", &format!("chain{chain}:{}", next % LINKS), &next.to_string()]) == Reply::ok() {
+                written.store(next, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+/// Asserts that a chain has no gap. Returns its last number.
+fn end_of_chain(node: &Node, chain: usize) -> u64 {
+    let mut client = node.connect();
+    let mut number = |link| {
+        let read = || Some(client.call(&["GET", &format!("chain{chain}:{link}")])).filter(|reply| !reply.is_error());
+        str::from_utf8(until("the key is served", read).bytes()).unwrap().parse::<u64>().unwrap()
+    };
+    let mut numbers: Vec<u64> = (0..LINKS).map(&mut number).collect();
+    numbers.sort_unstable();
+    assert!(numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "chain {chain} is of several moments: {numbers:?}");
+    numbers[numbers.len() - 1]
+}
+
+fn metric(node: &Node, name: &str) -> f64 {
+    let page = node.http_get("/metrics").unwrap().1;
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).expect(name)
+}
+
+#[test]
+fn a_backup_under_load_shows_one_moment_in_one_two_and_five_nodes() {
+    let cluster = DiskCluster::start(3, &[]);
+    let (written, is_over) = ([(); CHAINS].map(|()| Arc::new(AtomicU64::new(0))), Arc::new(AtomicBool::new(false)));
+    let writers = (0..CHAINS).map(|n| std::thread::spawn(write_chain(&cluster.nodes[n], n, &written[n], &is_over)));
+    let writers: Vec<_> = writers.collect();
+    let now = || written.each_ref().map(|written| written.load(Ordering::Relaxed));
+    until("the chains are closed", || now().iter().all(|written| *written > LINKS).then_some(()));
+    let make = |round: usize| {
+        if round == 4 {
+            cluster.nodes.iter().for_each(|node| assert!(!node.connect().call(&["BGSAVE"]).is_error()));
+        }
+        (now(), gather(&cluster.nodes[round % 3], &format!("b{round}")), now())
+    };
+    let backups: Vec<_> = (0..9).map(make).collect();
+    is_over.store(true, Ordering::Relaxed);
+    writers.into_iter().for_each(|writer| writer.join().unwrap());
+    drop(cluster);
+
+    for (count, backups) in [(1, &backups[..]), (2, &backups[4..5]), (5, &backups[8..])] {
+        let restored = DiskCluster::start(count, &[]);
+        for (before, backup, after) in backups {
+            assert!(succeeds(&["check", &backup.at("")]).contains("has all its 3 parts"));
+            import(backup, &restored.nodes[0]);
+            for chain in 0..CHAINS {
+                let end = end_of_chain(&restored.nodes[count - 1], chain);
+                assert!(before[chain] <= end && end <= after[chain] + 1, "{before:?} {end} {after:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leaves_nothing() {
+    let (cluster, target) = (DiskCluster::start(3, &[]), Node::with_cores(1));
+    let (first, into) = (&cluster.nodes[0], target.resp.to_string());
+    (0..100).for_each(|key| assert_eq!(first.connect().call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
+    let printed = succeeds(&["admin", "backup", "shown", "--node", &first.resp.to_string()]);
+    assert!(cluster.nodes.iter().all(|node| printed.contains(&node.resp.to_string())), "{printed}");
+    let (backup, other, aside) = (gather(first, "monday"), gather(first, "tuesday"), Scratch::new("backup"));
+    let both_refuse = |dir: &str, why: &str| {
+        for output in [fails(&["check", dir]), fails(&["import", dir, "--into", &into])] {
+            assert!(output.contains(why) && output.contains("hint: "), "{output}");
+        }
+    };
+    both_refuse(&backup.at("0"), "restore PART NEW");
+    assert!(fails(&["restore", &backup.at(""), &aside.at("new")]).contains("gridkv-node import"));
+    fs::rename(backup.at("2"), aside.at("2")).unwrap();
+    both_refuse(&backup.at(""), "has 3 parts; missing are those of: 127.");
+    copy(&other.at("2"), &backup.at("2"));
+    both_refuse(&backup.at(""), "parts of different backups");
+    fs::copy(aside.at("2/manifest"), backup.at("2/manifest")).unwrap();
+    both_refuse(&backup.at(""), "belongs to another backup");
+    let files = fs::read_dir(other.at("2")).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|path| path.extension().is_some_and(|end| end == "log")).for_each(|log| fs::remove_file(log).unwrap());
+    both_refuse(&other.at(""), "copy that part again");
+    assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 0);
+
+    succeeds(&["restore", &aside.at("2"), &aside.at("own")]);
+    assert!(!Path::new(&aside.at("own/data/manifest")).exists());
+    succeeds(&["import", &aside.at("own"), "--into", &into]);
+
+    succeeds(&["admin", "backup", "taken", "--local", "--node", &cluster.nodes[1].resp.to_string()]);
+    let refusal = fails(&["admin", "backup", "taken", "--node", &first.resp.to_string()]);
+    assert!(refusal.contains("there is a backup of this name already"), "{refusal}");
+    let have_it = [0, 1, 2].map(|n| cluster.backups(n).contains(&"taken".to_owned()));
+    assert_eq!(have_it, [false, true, false]);
+}
+
+#[test]
+fn a_backup_is_made_while_one_node_of_three_is_dead() {
+    let (mut cluster, target) = (DiskCluster::start(3, &[]), Node::with_cores(1));
+    let mut client = cluster.nodes[1].connect();
+    (0..200).for_each(|key| assert_eq!(client.call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
+    cluster.nodes[0].signal(libc::SIGKILL);
+    cluster.nodes[0].wait();
+    let backup = gather(&cluster.nodes[1], "monday");
+    assert!(succeeds(&["check", &backup.at("")]).contains("has all its 2 parts"));
+    import(&backup, &target);
+    assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 200);
+}
+
+#[test]
+fn a_backup_follows_a_change_of_the_number_of_copies() {
+    let (cluster, target) = (DiskCluster::start(2, &["--replicas", "1"]), Node::with_cores(1));
+    let (mut client, at) = (cluster.nodes[0].connect(), cluster.nodes[1].resp.to_string());
+    (0..200).for_each(|key| assert_eq!(client.call(&["SET", &format!("k{key}"), "v"]), Reply::ok()));
+    import(&gather(&cluster.nodes[0], "one"), &target);
+    assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 200);
+    assert!(succeeds(&["admin", "replicas", "2", "--dry-run", "--node", &at]).contains("2 instead of 1 copies"));
+    assert!(succeeds(&["admin", "replicas", "2", "--node", &at]).contains("done: copies are added"));
+    assert_eq!(target.connect().call(&["FLUSHALL"]), Reply::ok());
+    import(&gather(&cluster.nodes[0], "two"), &target);
+    assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 200);
+}
+
+#[test]
+fn the_leader_makes_backups_by_schedule_and_every_node_keeps_the_last_ones() {
+    let cluster = DiskCluster::start(3, &["--backup-interval", "1s", "--backups-kept", "2"]);
+    let same_two = || {
+        let names = cluster.backups(0);
+        (names.len() == 2 && (1..3).all(|n| cluster.backups(n) == names)).then_some(names)
+    };
+    let first = until("all nodes have the same two backups", same_two);
+    until("both are replaced", || same_two().filter(|names| names[0] > first[1]));
+    until("one is copied before it is removed", || {
+        let (name, folder) = (same_two()?.remove(1), Scratch::new("backup"));
+        for n in 0..3 {
+            let part = cluster.folder.at(&format!("{n}/data/backups/{name}"));
+            Command::new("cp").args(["-r", &part, &folder.at(&n.to_string())]).output().unwrap();
+        }
+        refused(&["check", &folder.at("")]).output.contains("has all its 3 parts").then_some(())
+    });
+    for node in &cluster.nodes {
+        let started = metric(node, "gridkv_last_snapshot_timestamp_seconds");
+        assert!(started > 1e9 && metric(node, "gridkv_last_backup_timestamp_seconds") >= started);
+        assert_eq!(metric(node, "gridkv_backup_interval_seconds"), 1.0);
+        assert_eq!(metric(node, "gridkv_cluster_log_lost_commits_total"), 0.0);
+    }
+}
+
+#[test]
+fn the_libraries_of_all_parts_are_merged_and_a_deleted_one_stays_away() {
+    let cluster = DiskCluster::start(3, &[]);
+    let mut client = cluster.nodes[0].connect();
+    for name in ["kept", "gone"] {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() return 42 end)");
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &code]), Reply::bulk(name));
+    }
+    let earlier = fs::read(cluster.folder.at("0/data/functions")).unwrap();
+    assert_eq!(client.call(&["FUNCTION", "DELETE", "gone"]), Reply::ok());
+    let backup = gather(&cluster.nodes[1], "b");
+    assert_eq!(succeeds(&["check", &backup.at("")]).matches("functions: 1 libraries, whole").count(), 3);
+    // The node of this part has missed the last change.
+    fs::write(backup.at("0/functions"), earlier).unwrap();
+
+    let new = DiskCluster::start(2, &[]);
+    let said = succeeds(&["import", &backup.at(""), "--into", &new.nodes[0].resp.to_string()]);
+    assert!(said.contains("1 function libraries were imported") && said.ends_with("left out: nothing\n"), "{said}");
+    let mut client = new.nodes[1].connect();
+    assert_eq!(client.call(&["FCALL", "kept", "0"]), Reply::Integer(42));
+    assert!(client.call(&["FCALL", "gone", "0"]).is_error());
+}

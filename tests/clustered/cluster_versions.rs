@@ -1,0 +1,140 @@
+//! The replication mode and the version of a cluster, as an operator sets and sees them.
+//!
+//! Not here: what needs the program of the last release (`rolling_upgrade.rs`).
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::support::resp::Reply;
+use crate::support::{Node, Scratch, free_peer_address, node_command, refused, until};
+use futures_lite::future::block_on;
+use gridkv::{GridKv, ReplicationMode};
+use serde_json::Value;
+
+fn begin(peer: &str, flags: &[&str]) -> Node {
+    Node::begin(&[&["--cores", "1", "--shards", "32", "--peer-listen", peer], flags].concat())
+}
+
+/// The version and the mode of the node's cluster, once the node is a member.
+fn version_and_mode(node: &Node) -> (u64, String) {
+    until("the node is a member, and listens", || node.output().contains("ready: ").then_some(()));
+    let status = until("the node answers", || {
+        let Reply::Bulk(text) = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]) else { return None };
+        serde_json::from_slice::<Value>(&text).ok()
+    });
+    (status["version"].as_u64().unwrap(), status["replication"].as_str().unwrap().to_owned())
+}
+
+/// What `gridkv-node admin` prints, and whether it succeeds.
+fn admin(node: &Node, words: &[&str]) -> (bool, String) {
+    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn the_founder_sets_the_mode_and_a_joiner_with_the_other_one_warns() {
+    for (mode, other, version) in [("log", "leaderless", 7), ("leaderless", "log", 6)] {
+        let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
+        let founder = begin(&first, &["--replication", mode]);
+        assert_eq!(version_and_mode(&founder), (version, mode.into()));
+        assert!(founder.output().contains("the setting `replication` says so"));
+        let differing = begin(&second, &["--seed", &first, "--replication", other]);
+        let indifferent = begin(&third, &["--seed", &first]);
+        for joiner in [&differing, &indifferent] {
+            assert_eq!(version_and_mode(joiner), (version, mode.into()));
+        }
+        let warning = format!("the cluster has replication {mode}; this node's setting, {other}, has no effect");
+        assert!(differing.output().contains(&warning));
+        assert!(!indifferent.output().contains("has no effect") && !founder.output().contains("has no effect"));
+    }
+}
+
+#[test]
+fn an_application_sees_the_mode_the_version_and_the_primaries() {
+    let start = |mode, seeds: &[String]| {
+        let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().shutdown_timeout(Duration::ZERO);
+        builder.peer_listen("127.0.0.1:0".parse().unwrap()).seeds(seeds.to_vec()).replication(mode).start().unwrap()
+    };
+    let view = |db: &GridKv| block_on(db.cluster_status()).unwrap().unwrap();
+    let alone = start(ReplicationMode::Leaderless, &[]);
+    let seen = view(&alone);
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Leaderless, 6, 0));
+    assert!(Arc::ptr_eq(&seen.map, &view(&alone).map), "a map is converted once");
+
+    let first = start(ReplicationMode::Log, &[]);
+    let second = start(ReplicationMode::Log, &[first.peer_addr().unwrap().to_string()]);
+    let seen = until("the joiner is a primary", || {
+        Some(view(&second)).filter(|seen| seen.primaries.iter().any(|primary| primary.node == seen.me))
+    });
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Log, 7, 32));
+    for (placement, primary) in seen.map.placements.iter().zip(seen.primaries.iter()) {
+        assert_eq!(placement.orderer(), Some(primary.node));
+        assert!((1..=placement.epoch).contains(&primary.term));
+    }
+}
+
+#[test]
+fn the_log_is_refused_with_scratch_files() {
+    let scratch = Scratch::new("log-on-disk");
+    let dir = scratch.join("node");
+    let flags = ["--backend", "lsm-memory", "--maxmemory", "64mb", "--replicas", "1", "--dir", dir.to_str().unwrap()];
+    let refusal = refused(&[&flags[..], &["--replication", "log", "--peer-listen", "127.0.0.1:0"]].concat());
+    let said = refusal.output;
+    assert!(!refusal.status.success() && !dir.exists(), "{said}");
+    assert!(said.contains("`log` does not support") && said.contains("leave `replication` out"), "{said}");
+}
+
+#[test]
+fn values_on_disk_are_refused_in_a_cluster_with_the_log() {
+    let scratch = Scratch::new("log-and-scratch");
+    let dir = scratch.join("node");
+    let (peer, own) = (free_peer_address().to_string(), [0, 1].map(|n| dir.join(n.to_string())));
+    let mut founder = begin(&peer, &["--replication", "log", "--replicas", "1", "--dir", own[0].to_str().unwrap()]);
+    founder.until_ready();
+    let assert_refused = |peer: &str, dir: &Path, more: &[&str]| {
+        let flags =
+            ["--backend", "lsm-memory", "--maxmemory", "64mb", "--replicas", "1", "--dir", dir.to_str().unwrap()];
+        let mut node = begin(peer, &[&flags[..], more].concat());
+        assert!(!node.wait().success() && node.output().contains("--replication log, which `lsm-memory`"));
+    };
+    assert_refused(&free_peer_address().to_string(), &own[1], &["--seed", &peer]);
+    drop(founder);
+    assert_refused(&peer, &own[0], &[]);
+}
+
+#[test]
+fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
+    let scratch = Scratch::new("upgrade-alone");
+    let dir = scratch.join("node");
+    let (first, second) = (free_peer_address().to_string(), free_peer_address().to_string());
+    let own = [0, 1].map(|n| dir.join(n.to_string()));
+    let has_version = |n: usize| fs::read_to_string(own[n].join("identity")).unwrap().contains("version = 7");
+    let on_disk = |n: usize| {
+        ["--backend", "file", "--replication", "leaderless", "--replicas", "1", "--dir", own[n].to_str().unwrap()]
+    };
+    let mut node = begin(&first, &on_disk(0));
+    node.until_ready();
+    assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
+    assert!(admin(&node, &["status"]).1.contains("6; this node's program speaks 7\n") && !has_version(0));
+
+    let monitor = ["ACL", "SETUSER", "monitor", "on", ">sesame", "+cluster|info"];
+    assert_eq!(node.connect().call(&monitor), Reply::ok());
+    let (is_done, said) = admin(&node, &["upgrade", "--user", "monitor", "--password", "sesame"]);
+    assert!(!is_done && said.contains("+cluster|gridkv"), "{said}");
+
+    let done = "done: the cluster has version 7, and admits no older program\n";
+    assert_eq!(admin(&node, &["upgrade"]), (true, done.into()));
+    assert!(has_version(0));
+    assert_eq!(admin(&node, &["upgrade", "--json"]), (true, "{\"ok\":true,\"version\":7}\n".into()), "once more");
+
+    drop(node);
+    let mut nodes = [begin(&first, &on_disk(0)), begin(&second, &[&on_disk(1)[..], &["--seed", &first]].concat())];
+    for node in &mut nodes {
+        node.until_ready();
+        assert_eq!(version_and_mode(node), (7, "leaderless".into()));
+        until("the key is read", || (node.connect().call(&["GET", "k"]) == Reply::bulk("v")).then_some(()));
+    }
+    until("the joiner's directory has the version", || has_version(1).then_some(()));
+}

@@ -1,0 +1,289 @@
+//! Nodes that start together with one configuration form one cluster. A refused node says why.
+
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use crate::support::resp::Reply;
+use crate::support::{Node, Scratch, free_address, free_peer_address, node_command, refused, until};
+
+/// Instances with the same configuration; their seeds are the addresses of all of them.
+struct Instances {
+    peers: Vec<String>,
+    seeds: String,
+    nodes: Vec<Node>,
+}
+
+impl Instances {
+    fn start(count: usize) -> Instances {
+        let peers: Vec<String> = (0..count).map(|_| free_peer_address().to_string()).collect();
+        let mut instances = Instances { seeds: peers.join(","), peers, nodes: Vec::new() };
+        for at in 0..count {
+            let node = instances.begin(at);
+            instances.nodes.push(node);
+        }
+        instances.nodes.iter_mut().for_each(Node::until_ready);
+        instances
+    }
+
+    fn begin(&self, at: usize) -> Node {
+        let count = self.peers.len().to_string();
+        let common = ["--cores", "1", "--shards", "32", "--seed", &self.seeds, "--expect-nodes", &count];
+        Node::begin(&[&common[..], &["--peer-listen", &self.peers[at]]].concat())
+    }
+
+    /// Waits until all nodes are members of one cluster. Returns its name.
+    fn cluster(&self) -> String {
+        let names: Vec<String> = self.nodes.iter().map(|node| cluster(node, self.nodes.len())).collect();
+        assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
+        names[0].clone()
+    }
+}
+
+/// Waits until a node's cluster has `members` members. Returns its name.
+fn cluster(node: &Node, members: usize) -> String {
+    until("the cluster has all members", || {
+        let Reply::Bulk(json) = node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]) else { return None };
+        let status: serde_json::Value = serde_json::from_slice(&json).expect("the status is JSON");
+        (status["members"]["alive"] == members).then(|| status["cluster"].to_string())
+    })
+}
+
+#[test]
+fn three_instances_with_one_configuration_found_one_cluster_and_a_restart_finds_it() {
+    let mut instances = Instances::start(3);
+    let name = instances.cluster();
+    let founders = instances.nodes.iter().filter(|node| node.output().contains("founds a new, empty cluster")).count();
+    assert_eq!(founders, 1);
+    let founder = instances.nodes.iter().position(|node| node.output().contains("founds a new")).expect("there is one");
+    assert_eq!(instances.nodes[founder].connect().call(&["SET", "key", "value"]), Reply::ok());
+
+    // It has no directory, so it has forgotten everything. It returns at once, so no node has noticed its absence.
+    instances.nodes[founder].signal(libc::SIGKILL);
+    instances.nodes[founder].wait();
+    instances.nodes[founder] = instances.begin(founder);
+    instances.nodes[founder].until_ready();
+    assert_eq!(instances.cluster(), name);
+    assert_eq!(instances.nodes[founder].connect().call(&["GET", "key"]), Reply::bulk("value"));
+}
+
+/// In these seconds shards get their copies and orderers, and links to new members are not up yet. Once, 1 to 3 of
+/// 40 logins ended with `UNKNOWN` long before their timeout.
+#[test]
+fn whoever_logs_in_in_the_first_seconds_of_a_cluster_is_served() {
+    let peers: Vec<String> = (0..3).map(|_| free_peer_address().to_string()).collect();
+    let mut instances = Instances { seeds: peers.join(","), peers, nodes: Vec::new() };
+    instances.nodes = (0..3).map(|at| instances.begin(at)).collect();
+    let login = |node: &Node, at: usize| {
+        let mut client = until("it answers", || TcpStream::connect(node.resp).ok().map(|_| node.connect()));
+        let (begun, mut count) = (Instant::now(), 0);
+        while begun.elapsed() < Duration::from_secs(4) {
+            let token = format!("{at}-{count}");
+            let commands: [(&[&str], Reply); 3] = [
+                (&["SET", &format!("session:{token}"), &token, "NX", "EX", "60"], Reply::ok()),
+                (&["INCR", &format!("logins:{token}")], Reply::Integer(1)),
+                (&["GET", &format!("session:{token}")], Reply::bulk(&token)),
+            ];
+            for (command, expected) in commands {
+                let (asked, reply) = (Instant::now(), client.call(command));
+                assert_eq!(
+                    reply,
+                    expected,
+                    "{command:?}, {:?} after the first, {:?}",
+                    begun.elapsed(),
+                    asked.elapsed()
+                );
+            }
+            count += 1;
+        }
+    };
+    std::thread::scope(|scope| {
+        for (at, node) in instances.nodes.iter().enumerate() {
+            scope.spawn(move || login(node, at));
+        }
+    });
+    instances.cluster();
+}
+
+/// Two instances were deployed anew without waiting. The second one was alone when it was told to stop, so it ended at
+/// once, with code 0, and its successors founded an empty cluster.
+#[test]
+fn the_last_of_the_expected_instances_waits_for_a_successor() {
+    let mut instances = Instances::start(2);
+    let name = instances.cluster();
+    assert_eq!(instances.nodes[0].connect().call(&["SET", "key", "value"]), Reply::ok());
+    instances.nodes[0].signal(libc::SIGTERM);
+    assert!(instances.nodes[0].wait().success());
+    instances.nodes[1].signal(libc::SIGTERM);
+    until("it waits", || instances.nodes[1].output().contains("no other node runs").then_some(()));
+    instances.nodes[0] = instances.begin(0);
+    assert!(instances.nodes[1].wait().success());
+    instances.nodes[0].until_ready();
+    assert_eq!(cluster(&instances.nodes[0], 1), name);
+    let mut client = instances.nodes[0].connect();
+    assert_eq!(client.call(&["GETDEL", "key"]), Reply::bulk("value"));
+    instances.nodes[0].signal(libc::SIGTERM);
+    assert!(instances.nodes[0].wait().success(), "without keys it has nothing to wait for");
+}
+
+/// Two new instances that expect each other, and have one more seed: the address of an old node.
+struct Successors([Node; 2]);
+
+impl Successors {
+    fn of(old: &str, more: &[&str]) -> Successors {
+        let peers = [0; 2].map(|_| free_peer_address().to_string());
+        let seeds = format!("{old},{}", peers.join(","));
+        let common = ["--cores", "1", "--shards", "32", "--seed", &seeds, "--expect-nodes", "2", "--http", "none"];
+        let launch = |peer: &String| {
+            Node::launch(&[&common[..], more, &["--listen", "127.0.0.1:0", "--peer-listen", peer]].concat())
+        };
+        Successors(peers.each_ref().map(launch))
+    }
+
+    /// How many of them have logged this text.
+    fn said(&self, text: &str) -> usize {
+        self.0.iter().filter(|node| node.output().contains(text)).count()
+    }
+
+    /// Asserts that both wait for this reason, and found no cluster.
+    fn assert_wait(&self, reason: &str) {
+        until("they decide", || (self.said("founds a new") > 0 || self.said(reason) == 2).then_some(()));
+        assert_eq!(self.said("founds a new"), 0, "{}", self.0[0].output());
+    }
+}
+
+/// The path of a new secret.
+struct SecretFile(String, #[expect(dead_code, reason = "it removes the file")] Scratch);
+
+impl SecretFile {
+    fn new(name: &str) -> SecretFile {
+        let folder = Scratch::new(name);
+        let path = folder.at("secret");
+        std::fs::write(&path, node_command(&["secret"]).output().expect("gridkv-node runs").stdout).unwrap();
+        SecretFile(path, folder)
+    }
+}
+
+/// New instances had a wrong flag, or the first secret. The members refused them, so they saw no cluster, and founded
+/// an empty one that was ready for traffic.
+#[test]
+fn instances_that_a_member_refuses_found_no_cluster_beside_it() {
+    let secret = SecretFile::new("first");
+    for (shards, more) in [("64", &[][..]), ("32", &["--secret-file", &secret.0])] {
+        let peer = free_peer_address().to_string();
+        let mut member = Node::start(&["--cores", "1", "--shards", shards, "--peer-listen", &peer]);
+        let new = Successors::of(&peer, more);
+        new.assert_wait("no other one is founded");
+        member.signal(libc::SIGTERM);
+        member.wait();
+        until("they found a cluster", || (new.said("founds a new") == 1).then_some(()));
+    }
+}
+
+/// The last old instance stood still for two seconds while its successors started. They were as many as expected, so
+/// they founded an empty cluster after one second.
+#[test]
+fn instances_wait_for_a_seed_that_is_slow_to_answer() {
+    let peer = free_peer_address().to_string();
+    let member = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &peer]);
+    member.signal(libc::SIGSTOP);
+    let new = Successors::of(&peer, &[]);
+    new.assert_wait("may only be slow");
+    member.signal(libc::SIGCONT);
+    cluster(&member, 3);
+}
+
+/// A proxy in front of a dead node accepts connections and hangs up. That was taken for a node without a secret.
+#[test]
+fn a_seed_that_only_hangs_up_does_not_prevent_a_founding() {
+    let proxy = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (seed, secret) = (proxy.local_addr().unwrap().to_string(), SecretFile::new("proxy"));
+    std::thread::spawn(move || proxy.incoming().for_each(drop));
+    let new = Successors::of(&seed, &["--secret-file", &secret.0]);
+    until("they decide", || (new.said("founds a new") + new.said("no other one is founded") > 0).then_some(()));
+    assert_eq!(new.said("founds a new"), 1);
+}
+
+/// One of three instances had `--replicas 1` by mistake, and happened to found the cluster. Nobody said a word.
+#[test]
+fn instances_with_other_replicas_do_not_vote_together() {
+    let peers = [0; 2].map(|_| free_peer_address().to_string());
+    let common = ["--cores", "1", "--seed", &peers.join(","), "--expect-nodes", "2", "--http", "none", "--listen"];
+    let launch = |peer: &str, replicas| {
+        Node::launch(&[&common[..], &["127.0.0.1:0", "--peer-listen", peer, "--replicas", replicas]].concat())
+    };
+    Successors([launch(&peers[0], "3"), launch(&peers[1], "1")]).assert_wait("give all the same replicas");
+}
+
+#[test]
+fn five_instances_with_one_configuration_found_one_cluster() {
+    Instances::start(5).cluster();
+}
+
+#[test]
+fn a_node_that_cannot_be_admitted_ends_at_once_and_says_why() {
+    let peer = free_peer_address().to_string();
+    let member = Node::start(&["--cores", "1", "--shards", "32", "--peer-listen", &peer]);
+    let (resp, http) = (member.resp.to_string(), member.http.to_string());
+    for (shards, seed, hint) in [
+        ("64", &peer, "hint: start it with --shards 32"),
+        ("32", &resp, "hint: name a --peer-listen address"),
+        ("32", &http, "hint: name a --peer-listen address"),
+    ] {
+        let (listen, own) = (free_address().to_string(), free_peer_address().to_string());
+        let flags = ["--cores", "1", "--listen", &listen, "--http", "none", "--peer-listen", &own];
+        let begun = Instant::now();
+        let refusal = refused(&[&flags[..], &["--shards", shards, "--seed", seed]].concat());
+        assert!(!refusal.status.success() && refusal.output.contains(hint), "{}", refusal.output);
+        assert!(refusal.output.contains(&format!("{seed} refuses it")), "{}", refusal.output);
+        // The node gets the refusal within milliseconds; otherwise it would wait for a minute.
+        assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
+    }
+    let output = member.output();
+    assert!(output.contains("this node refuses another one") && output.contains("--shards 32"), "{output}");
+}
+
+/// The second node was once ready, and nobody noticed that there were two clusters.
+#[test]
+fn a_founder_by_mistake_that_is_started_again_with_a_seed_names_both_clusters() {
+    let scratch = Scratch::new("founding");
+    let dir = scratch.join("node");
+    let (first, second) = (free_peer_address().to_string(), free_peer_address().to_string());
+    let common = ["--cores", "1", "--shards", "32"];
+    let one = Node::start(&[&common[..], &["--peer-listen", &first]].concat());
+    assert_eq!(one.connect().call(&["SET", "key", "value"]), Reply::ok());
+    let place = ["--peer-listen", &second, "--dir", dir.to_str().expect("a plain path")];
+    let mut two = Node::start(&[&common[..], &place].concat());
+    two.signal(libc::SIGTERM);
+    assert!(two.wait().success());
+    let (listen, http) = (free_address().to_string(), free_address().to_string());
+    let again = refused(&[&common[..], &place, &["--seed", &first, "--listen", &listen, "--http", &http]].concat());
+    let told = "does not take a node of cluster";
+    assert!(!again.status.success() && again.output.contains(told), "{}", again.output);
+    assert!(again.output.contains("hint: correct the seeds, or restart"), "{}", again.output);
+    assert!(one.output().contains(told), "{}", one.output());
+    assert_eq!(one.connect().call(&["GET", "key"]), Reply::bulk("value"));
+}
+
+/// In a container a node listens on all addresses, and nobody knows its own before it starts.
+#[test]
+fn instances_on_all_addresses_find_their_own_and_the_health_check_waits_for_them() {
+    let peers = [0; 3].map(|_| free_peer_address());
+    let seeds = peers.map(|peer| peer.to_string()).join(",");
+    let begin = |peer: &std::net::SocketAddr| {
+        let everywhere = format!("0.0.0.0:{}", peer.port());
+        let common = ["--cores", "1", "--shards", "32", "--seed", &seeds, "--expect-nodes", "3", "--insecure"];
+        Node::begin(&[&common[..], &["--peer-listen", &everywhere]].concat())
+    };
+    let health = |node: &Node| refused(&["health", "--http", &node.http.to_string()]);
+    let mut nodes = vec![begin(&peers[0])];
+    let alone = until("it says why", || Some(health(&nodes[0])).filter(|said| said.output.contains("not a member")));
+    assert_eq!(alone.status.code(), Some(1), "{}", alone.output);
+    nodes.extend(peers[1..].iter().map(begin));
+    for (node, peer) in nodes.iter_mut().zip(peers) {
+        node.until_ready();
+        cluster(node, 3);
+        assert!(node.output().contains(&format!("advertise={peer}")), "{}", node.output());
+        let ready = health(node);
+        assert!(ready.status.success() && ready.output == "ready\n", "{}", ready.output);
+    }
+}

@@ -1,0 +1,32 @@
+//! Clusters of real processes.
+
+mod cluster;
+mod cluster_backup;
+mod cluster_versions;
+mod founding;
+mod replicated_cache;
+mod replicated_commands;
+mod replicated_disks;
+mod replicated_log;
+mod rolling_upgrade;
+mod scans;
+mod shutdown;
+#[path = "../support/mod.rs"]
+mod support;
+mod switch;
+mod transports;
+
+/// The same tests run in each replication mode.
+#[path = "."]
+mod log {
+    const MODE: &str = "log";
+    mod cluster_on_disk;
+}
+
+/// The clusters on disk of a327891 have this one.
+#[path = "."]
+mod leaderless {
+    const MODE: &str = "leaderless";
+    #[expect(clippy::duplicate_mod, reason = "it runs once for each mode")]
+    mod cluster_on_disk;
+}

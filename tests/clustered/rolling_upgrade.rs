@@ -1,0 +1,488 @@
+//! A running cluster of a release upgrades node by node, under writes, and loses none of them.
+//!
+//! One of a327891 can go back until `admin upgrade`; afterwards that release is refused. One of 1152e539 can go back at
+//! cluster version 7, too.
+//!
+//! `GRIDKV_RELEASES` names a folder with the `gridkv-node` of each release, under the release's name.
+//! `scripts/test-long` builds them.
+
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use crate::support::resp::{Client, Reply, ask};
+use crate::support::{Node, Scratch, cpus, free_address, free_peer_address, node_binary, node_command, until};
+use serde_json::Value;
+
+const KEYS: usize = 1000;
+const TOO_OLD: &str = "the cluster has version 7, and this node's program speaks only version 6";
+
+/// The addresses and the directory that a node has with either program.
+struct Machine {
+    resp: SocketAddr,
+    http: SocketAddr,
+    flags: Vec<String>,
+}
+
+impl Machine {
+    fn new(peer: &str, cores: usize, flags: &[&str]) -> Machine {
+        let cores = cores.min(cpus()).to_string();
+        let common = ["--cores", &cores, "--shards", "32", "--cluster-timeout", "20s", "--peer-listen", peer];
+        let flags = common.iter().chain(flags).map(ToString::to_string).collect();
+        Machine { resp: free_address(), http: free_address(), flags }
+    }
+
+    /// Unless a flag says otherwise, the new program asks for the log. That must not harm a cluster with the release.
+    fn begin(&self, program: &Path) -> Node {
+        let mut command = Command::new(program);
+        command.env_clear().args(&self.flags).args(["--listen", &self.resp.to_string()]);
+        command.args(["--http", &self.http.to_string()]);
+        command.envs((program == node_binary()).then_some(("GRIDKV_REPLICATION", "log")));
+        let mut node = Node::spawn(command);
+        (node.resp, node.http) = (self.resp, self.http);
+        node
+    }
+
+    fn start(&self, program: &Path) -> Node {
+        let mut node = self.begin(program);
+        node.until_ready();
+        node
+    }
+}
+
+/// Ends the writers, after a failure too.
+struct Cleanup<'a>(&'a AtomicBool);
+
+impl Drop for Cleanup<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn status(node: &Node) -> Value {
+    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", "STATUS"]).bytes()).expect("the answer is JSON")
+}
+
+/// Runs this program's `admin` at a node. Returns what it prints, as an error if it fails.
+fn admin(node: &Node, words: &[&str]) -> Result<String, String> {
+    let output = node_command(&[&["admin", "--node", &node.resp.to_string()], words].concat()).output().unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() { Ok(said) } else { Err(said) }
+}
+
+/// Waits for a node that must fail with this reason.
+fn assert_refused(mut node: Node, reason: &str) {
+    assert!(!node.wait().success() && node.output().contains(reason), "{reason:?} is missing");
+}
+
+fn program_of(release: &str) -> PathBuf {
+    let folder = std::env::var_os("GRIDKV_RELEASES").expect("GRIDKV_RELEASES names the folder with the programs");
+    let program = Path::new(&folder).join(release);
+    assert!(program.is_file(), "{} is missing: `scripts/test-long upgrade` builds it", program.display());
+    program
+}
+
+fn until_whole(nodes: &[Node]) {
+    for node in nodes {
+        until("all copies of every shard, and any node may stop", || {
+            let status = status(node);
+            let is_whole = ["degraded", "moving", "filling"].iter().all(|what| status["shards"][what] == 0);
+            (is_whole && status["members"]["alive"] == nodes.len() && node.http_get("/safe-to-restart")?.0 == 200)
+                .then_some(())
+        });
+    }
+}
+
+/// For each key, this command with the key behind its name, in the key's database.
+fn for_keys(node: &Node, words: impl Fn(usize) -> String) -> Vec<Reply> {
+    let commands = (0..KEYS).flat_map(|key| [format!("SELECT {}", key % 16), words(key)]);
+    let commands: Vec<_> = commands.map(|command| command.split(' ').map(Vec::from).collect()).collect();
+    node.connect().pipeline(&commands).into_iter().skip(1).step_by(2).collect()
+}
+
+/// Commands that add 1 to the counter `KEY`, and answer with the sum.
+const OF_STRING: &[&[&str]] = &[&["INCR", "KEY"]];
+const OF_HASH: &[&[&str]] = &[
+    &["HINCRBY", "KEY", "count", "1"],
+    &["EVAL", "return redis.call('hincrby', KEYS[1], 'count', 1)", "1", "KEY"],
+    &["FCALL", "count", "1", "KEY"],
+];
+
+/// Increments a counter through one node, with each command in turn. Each increment is done at most once, and an
+/// acknowledged one exactly once.
+fn count(machine: &Machine, commands: &[&[&str]], acknowledged: &AtomicI64, is_over: &AtomicBool) {
+    let (key, mut client, mut unknown) = (format!("counter:{}", machine.resp), None, 0);
+    let mut commands = commands.iter().cycle();
+    while !is_over.load(Ordering::Relaxed) {
+        let Some(open) = &mut client else {
+            let is_up = || TcpStream::connect(machine.resp).is_ok();
+            until("the node is back", || (is_over.load(Ordering::Relaxed) || is_up()).then_some(()));
+            client = is_up().then(|| Client::connect(machine.resp));
+            continue;
+        };
+        let words = commands.next().unwrap().iter().map(|&word| if word == "KEY" { &key } else { word });
+        match open.try_call(&Vec::from_iter(words)) {
+            Some(Reply::Integer(now)) => {
+                let last = acknowledged.swap(now, Ordering::Relaxed);
+                assert!((last + 1..=last + 1 + unknown).contains(&now), "{key}: {now} after {last}");
+                unknown = 0;
+            }
+            Some(Reply::Error(text)) if text.starts_with("UNKNOWN") => unknown += 1,
+            // A node in memory gets the functions when its first link is up.
+            Some(Reply::Error(text)) if text == "ERR Function not found" => {}
+            // A core of 1152e539 says so until it has its first map.
+            Some(Reply::Error(text)) if text.starts_with("ERR a leaderless cluster runs no script") => {}
+            Some(Reply::Error(text)) => assert!(text.starts_with("TRYAGAIN") || text.starts_with("LOADING"), "{text}"),
+            Some(reply) => panic!("{reply:?}"),
+            None => (client, unknown) = (None, unknown + 1),
+        }
+    }
+}
+
+/// Asserts that each node has all keys, and takes the writes of its counter.
+fn assert_nothing_lost(nodes: &[Node], counters: &[AtomicI64]) {
+    until_whole(nodes);
+    for (node, counter) in nodes.iter().zip(counters) {
+        let wanted = counter.load(Ordering::Relaxed) + 20;
+        until("each node takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
+        let values = (0..KEYS).map(|key| Reply::bulk(format!("v{key}")));
+        assert!(for_keys(node, |key| format!("GET k{key}")).into_iter().eq(values));
+    }
+}
+
+fn stop(node: &mut Node) {
+    node.signal(libc::SIGTERM);
+    assert!(node.wait().success());
+}
+
+fn upgrade(size: usize, has_secret: bool) {
+    let released = program_of("a327891");
+    let dir = Scratch::new("upgrade");
+    let secret = dir.join("secret");
+    fs::write(&secret, Command::new(&released).arg("secret").output().expect("the release runs").stdout).unwrap();
+    let peers: Vec<String> = (0..=size).map(|_| free_peer_address().to_string()).collect();
+    let machine = |n: usize| {
+        let own = dir.join(n.to_string());
+        let mut flags = vec!["--dir", own.to_str().unwrap()];
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        flags.extend(["--secret-file", secret.to_str().unwrap()].into_iter().filter(|_| has_secret));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    };
+    let machines: Vec<Machine> = (0..size).map(machine).collect();
+    let mut nodes: Vec<Node> = machines.iter().map(|machine| machine.start(&released)).collect();
+    until_whole(&nodes);
+    let expiry = |key: usize| 4_102_444_800_000 + key as i64;
+    let written = for_keys(&nodes[0], |key| format!("SET k{key} v{key} PXAT {}", expiry(key)));
+    assert!(written.iter().all(|reply| *reply == Reply::ok()));
+
+    let counters: Vec<AtomicI64> = machines.iter().map(|_| AtomicI64::new(0)).collect();
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&is_over);
+        for (machine, counter) in machines.iter().zip(&counters) {
+            scope.spawn(|| count(machine, OF_STRING, counter, &is_over));
+        }
+        // All nodes also go back once, so that the release reads the files and the copies of this version.
+        for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
+            for n in 0..size {
+                if round == 0 && n == size - 1 {
+                    let refusal = admin(&nodes[0], &["upgrade"]).unwrap_err();
+                    assert!(refusal.contains("an older program runs on member ") && refusal.contains(&peers[n]));
+                    assert!(admin(&nodes[n], &["upgrade"]).unwrap_err().contains("runs an older program"));
+                }
+                stop(&mut nodes[n]);
+                nodes[n] = machines[n].start(program);
+                assert_nothing_lost(&nodes, &counters);
+            }
+        }
+        assert!(nodes.iter().all(|node| status(node)["version"] == 6));
+        admin(&nodes[size - 1], &["upgrade"]).unwrap();
+        for node in &nodes {
+            until("each node has the version", || (status(node)["version"] == 7).then_some(()));
+            assert_eq!(status(node)["replication"], "leaderless");
+        }
+        assert_refused(machine(size).begin(&released), TOO_OLD);
+        assert_nothing_lost(&nodes, &counters);
+        for n in 0..size {
+            stop(&mut nodes[n]);
+            assert_refused(machines[n].begin(&released), "identity");
+            nodes[n] = machines[n].start(node_binary());
+            assert_nothing_lost(&nodes, &counters);
+        }
+        let expiries = (0..KEYS).map(|key| Reply::Integer(expiry(key)));
+        assert!(for_keys(&nodes[0], |key| format!("PEXPIRETIME k{key}")).into_iter().eq(expiries));
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn two_nodes_upgrade_node_by_node() {
+    upgrade(2, false);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn three_nodes_upgrade_node_by_node() {
+    upgrade(3, false);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn five_nodes_upgrade_node_by_node() {
+    upgrade(5, false);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_with_a_secret_upgrades_node_by_node() {
+    upgrade(3, true);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
+    let released = program_of("a327891");
+    let dir = Scratch::new("upgrade");
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let machines = [0, 1, 2].map(|n| {
+        let own = dir.join(n.to_string());
+        let mut flags = vec!["--dir", own.to_str().unwrap(), "--backend", "file", "--replicas", "1"];
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    });
+    let until_all = |nodes: &[Node], what: &str, is_so: &dyn Fn(&Value) -> bool| {
+        for node in nodes {
+            until(what, || {
+                let status = status(node);
+                let rests = ["degraded", "blocked", "moving", "filling"].iter().all(|of| status["shards"][of] == 0);
+                (rests && status["members"]["alive"] == 3 && is_so(&status)).then_some(())
+            });
+        }
+    };
+    let assert_keys = |node: &Node| {
+        let values = Vec::from_iter((0..KEYS).map(|key| Reply::bulk(format!("v{key}"))));
+        let read = || Some(for_keys(node, |key| format!("GET k{key}")));
+        assert!(until("every key is served", || read().filter(|all| !all.iter().any(Reply::is_error))) == values);
+    };
+    let (counter, is_over) = (AtomicI64::new(0), AtomicBool::new(false));
+    let until_counted = || {
+        let wanted = counter.load(Ordering::Relaxed) + 20;
+        until("the cluster takes writes", || (counter.load(Ordering::Relaxed) >= wanted).then_some(()));
+    };
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&is_over);
+        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        until_all(&nodes, "the shards are spread", &|status| status["here"]["copies"].as_u64() >= Some(10));
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+        scope.spawn(|| count(&machines[0], OF_STRING, &counter, &is_over));
+        for (node, machine) in nodes.iter_mut().zip(&machines) {
+            stop(node);
+            *node = machine.start(node_binary());
+            assert_keys(node);
+            until_counted();
+        }
+        until_all(&nodes, "all nodes are back", &|_| true);
+        admin(&nodes[0], &["upgrade"]).unwrap();
+        until_all(&nodes, "each node has the version", &|status| status["version"] == 7);
+        admin(&nodes[1], &["replication", "log"]).unwrap();
+        until_all(&nodes, "each node has the log", &|status| status["replication"] == "log");
+        until_counted();
+        assert_eq!(nodes[2].connect().call(&["CLUSTER", "GRIDKV", "REPLICAS", "3"]), Reply::ok());
+        let has_all = |status: &Value| status["replicas"] == 3 && status["here"]["copies"] == 32;
+        until_all(&nodes, "each node has every shard", &has_all);
+        // Any two nodes have all data, and the third gets it back from them.
+        for n in 0..3 {
+            until_whole(&nodes);
+            stop(&mut nodes[n]);
+            assert_keys(&nodes[(n + 1) % 3]);
+            fs::remove_dir_all(dir.join(format!("{n}/data"))).unwrap();
+            nodes[n] = machines[n].start(node_binary());
+            until_all(&nodes, "each node has every shard again", &has_all);
+            until_counted();
+        }
+        assert_keys(&nodes[2]);
+        assert_eq!(status(&nodes[0])["shards"]["losses"], 0);
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_bootstrap_with_the_release_gives_version_6() {
+    let released = program_of("a327891");
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let flags = ["--seed", &peers.join(","), "--expect-nodes", "3"];
+    let programs = [node_binary(), &released, node_binary()];
+    let mut nodes = [0, 1, 2].map(|n| Machine::new(&peers[n], 1, &flags).begin(programs[n]));
+    nodes.iter_mut().for_each(Node::until_ready);
+    until_whole(&nodes);
+    assert_eq!(status(&nodes[0])["version"], 6);
+    assert!(nodes[2].output().contains("this node's setting, log, has no effect"));
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_node_that_is_alone_with_the_log_refuses_the_release() {
+    let released = program_of("a327891");
+    let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
+    let node = Machine::new(&first, 1, &[]).start(node_binary());
+    assert_refused(Machine::new(&second, 1, &["--seed", &first]).begin(&released), TOO_OLD);
+    assert_refused(Machine::new(&third, 1, &["--seed", &first, "--expect-nodes", "2"]).begin(&released), TOO_OLD);
+    assert_eq!(status(&node)["members"]["present"], 1);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_reason() {
+    let released = program_of("a327891");
+    let peers = [(); 2].map(|()| free_peer_address().to_string());
+    let founder = Machine::new(&peers[0], 1, &["--replication", "leaderless"]).start(node_binary());
+    let nodes = [founder, Machine::new(&peers[1], 1, &["--seed", &peers[0]]).start(&released)];
+    until_whole(&nodes);
+    let [founder, old] = nodes;
+    old.signal(libc::SIGSTOP);
+    let refusal = admin(&founder, &["upgrade"]).unwrap_err();
+    assert!(refusal.contains(&format!("no answer from member 2 ({})", peers[1])), "{refusal}");
+    until("the member is removed", || admin(&founder, &["remove", "2"]).ok());
+    admin(&founder, &["upgrade"]).unwrap();
+    old.signal(libc::SIGCONT);
+    assert_refused(old, TOO_OLD);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_shutdown_names_the_nodes_of_the_release_which_it_cannot_stop() {
+    let released = program_of("a327891");
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let new = |n: usize| Machine::new(&peers[n], 1, &["--seed", &peers[0]]).start(node_binary());
+    let mut nodes = [Machine::new(&peers[0], 1, &[]).start(&released), new(1), new(2)];
+    until_whole(&nodes);
+    for node in &nodes {
+        let said = admin(node, &["shutdown", "--yes"]).unwrap_err();
+        assert!(said.contains("older program"), "{said}");
+    }
+    let said = admin(&nodes[1], &["shutdown", "--force"]).unwrap();
+    assert!(said.contains(&format!("these may still run: {} (older program)", peers[0])), "{said}");
+    assert!(nodes[1].wait().success() && nodes[2].wait().success());
+    nodes[0].assert_well();
+    assert_eq!(nodes[0].connect().try_call(&["SHUTDOWN", "NOW"]), None);
+    assert!(nodes[0].wait().success());
+}
+
+/// For each type: a command that adds the element `N` to a collection, and the one that counts its elements.
+const COLLECTIONS: [(&str, &str); 5] = [
+    ("HSET hash N N", "HLEN hash"),
+    ("RPUSH list N", "LLEN list"),
+    ("SADD set member:N", "SCARD set"),
+    ("ZADD zset N N", "ZCARD zset"),
+    ("XADD stream N-1 field N", "XLEN stream"),
+];
+
+/// Writes the next element of each collection, in a transaction with `WATCH` for the odd ones.
+fn add_elements(client: &mut Client, elements: &mut i64) {
+    *elements += 1;
+    for (add, _) in COLLECTIONS {
+        let (add, key) = (add.replace('N', &elements.to_string()), add.split(' ').nth(1).unwrap());
+        let watched = [&format!("WATCH {key}"), "MULTI", &add, "EXEC"];
+        for line in if *elements % 2 == 1 { &watched[..] } else { &watched[2..3] } {
+            let reply = ask(client, line);
+            assert!(!reply.is_error() && reply != Reply::Null, "{line}: {reply:?}");
+        }
+    }
+}
+
+/// Loads the function of `OF_HASH`, and the function `edition`, which answers with this number.
+fn load_functions(node: &Node, edition: i64) {
+    let code = format!(
+        "#!lua name=upgrade\n\
+         redis.register_function('count', function(keys) return redis.call('hincrby', keys[1], 'count', 1) end)\n\
+         redis.register_function('edition', function() return {edition} end)"
+    );
+    assert_eq!(node.connect().call(&["FUNCTION", "LOAD", "REPLACE", &code]), Reply::bulk("upgrade"));
+}
+
+/// Asserts that what is sent to each node reaches all others: collections, functions and messages.
+fn assert_all_agree(nodes: &[Node], elements: &mut i64) {
+    for sender in nodes {
+        let mut subscribers = Vec::from_iter(nodes.iter().map(Node::connect));
+        subscribers.iter_mut().for_each(|subscriber| _ = ask(subscriber, "SUBSCRIBE news"));
+        add_elements(&mut sender.connect(), elements);
+        load_functions(sender, *elements);
+        assert_eq!(ask(&mut sender.connect(), "PUBLISH news text"), Reply::Integer(nodes.len() as i64));
+        for (mut client, mut subscriber) in nodes.iter().map(Node::connect).zip(subscribers) {
+            for (_, length) in COLLECTIONS {
+                assert_eq!(ask(&mut client, length), Reply::Integer(*elements), "{length}");
+            }
+            assert_eq!(ask(&mut client, "FCALL edition 0"), Reply::Integer(*elements));
+            assert_eq!(ask(&mut client, "KEYS zse?"), Reply::Array(vec![Reply::bulk("zset")]));
+            assert_eq!(subscriber.receive().elements()[2], Reply::bulk("text"));
+            ask(&mut subscriber, "UNSUBSCRIBE");
+        }
+    }
+}
+
+/// Three nodes of 1152e539 get this program, go back, and get it again. At each step both programs work together.
+fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
+    let (released, has_log, is_on_disk) = (program_of("1152e539"), flags.contains(&"log"), flags.contains(&"file"));
+    let dir = Scratch::new(name);
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let machines = [0, 1, 2].map(|n| {
+        let own = dir.join(n.to_string());
+        let mut flags = [&["--dir", own.to_str().unwrap()], flags].concat();
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    });
+    let (counters, is_over, mut elements) = ([0; 3].map(AtomicI64::new), AtomicBool::new(false), 0);
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&is_over);
+        let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+        until_whole(&nodes);
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+        if has_log {
+            load_functions(&nodes[0], 0);
+            // Collections take their large form above 128 elements, and the upgrade begins just below.
+            let mut client = nodes[0].connect();
+            (0..120).for_each(|_| add_elements(&mut client, &mut elements));
+        }
+        for (machine, counter) in machines.iter().zip(&counters) {
+            scope.spawn(|| count(machine, if has_log { OF_HASH } else { OF_STRING }, counter, &is_over));
+        }
+        for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
+            // A leaderless cluster goes to this program at version 6, and back at version 7.
+            if round == 1 && !has_log {
+                admin(&nodes[0], &["upgrade"]).unwrap();
+            }
+            for n in 0..3 {
+                stop(&mut nodes[n]);
+                nodes[n] = machines[n].start(program);
+                assert_nothing_lost(&nodes, &counters);
+                assert_eq!(status(&nodes[n])["version"], if has_log || round > 0 { 7 } else { 6 });
+                if has_log {
+                    assert_all_agree(&nodes, &mut elements);
+                }
+                if is_on_disk {
+                    admin(&nodes[n], &["backup", &format!("step-{round}-{n}")]).unwrap();
+                }
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_leaderless_cluster_of_1152e539_upgrades_and_goes_back() {
+    upgrade_from_1152e539("leaderless", &["--replication", "leaderless"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_1152e539_with_the_log_in_memory_upgrades_and_goes_back() {
+    upgrade_from_1152e539("log-in-memory", &["--replication", "log"]);
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_of_1152e539_with_the_log_on_disk_upgrades_and_goes_back() {
+    upgrade_from_1152e539("log-on-disk", &["--replication", "log", "--backend", "file"]);
+}

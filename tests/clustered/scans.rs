@@ -1,0 +1,308 @@
+//! Scans of the whole cluster and deletion by prefix: on real nodes, and through the crate.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::support::resp::{Client, Reply, ask, text};
+use crate::support::{self, Node, free_peer_address, until};
+use futures_lite::future::block_on;
+use gridkv::Change;
+use serde_json::Value;
+
+/// A cluster of 32 shards, whose nodes have one or two cores.
+struct Members {
+    nodes: Vec<Node>,
+    seed: String,
+    flags: String,
+    has_core_ports: bool,
+}
+
+impl Members {
+    fn start(count: usize, has_core_ports: bool, flags: &str) -> Members {
+        let (seed, flags) = (free_peer_address().to_string(), flags.to_owned());
+        let mut members = Members { nodes: Vec::new(), seed, flags, has_core_ports };
+        (0..count).for_each(|_| members.add());
+        until("the cluster is at rest", || members.is_at_rest(count).then_some(()));
+        members
+    }
+
+    fn add(&mut self) {
+        let cores = (1 + self.nodes.len() % 2).min(support::cpus());
+        let mut flags = format!("{} --shards 32 --cores {cores} --peer-listen ", self.flags);
+        flags += &if self.nodes.is_empty() {
+            self.seed.clone()
+        } else {
+            format!("{} --seed {}", free_peer_address(), self.seed)
+        };
+        if self.has_core_ports {
+            flags += &format!(" --core-ports {}", support::free_port_pair());
+        }
+        self.nodes.push(Node::start(&flags.split(' ').collect::<Vec<_>>()));
+    }
+
+    /// Whether so many members are alive, and have equal parts of complete copies.
+    fn is_at_rest(&self, alive: usize) -> bool {
+        let status = |node: &Node| serde_json::from_slice(ask(&mut node.connect(), "CLUSTER GRIDKV STATUS").bytes());
+        let all: Vec<Value> = self.nodes.iter().map(|node| status(node).expect("JSON")).collect();
+        let copies = |status: &Value| status["here"]["copies"].as_u64().unwrap();
+        all.iter().all(|status| {
+            let is_whole = status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0;
+            is_whole && status["members"]["alive"] == alive && copies(status).abs_diff(copies(&all[0])) <= 3
+        })
+    }
+}
+
+/// Writes so many keys, and returns them sorted.
+fn fill(client: &mut Client, prefix: &str, count: usize) -> Vec<String> {
+    let keys: Vec<String> = (0..count).map(|number| format!("{prefix}{number:04}")).collect();
+    let sets: Vec<_> = keys.iter().map(|key| ["SET", key, key].map(Vec::from).to_vec()).collect();
+    until("all are written", || client.pipeline(&sets).iter().all(|reply| *reply == Reply::ok()).then_some(()));
+    keys
+}
+
+fn sorted(keys: impl IntoIterator<Item = String>) -> Vec<String> {
+    let mut keys = Vec::from_iter(keys);
+    keys.sort();
+    keys
+}
+
+fn listed(client: &mut Client, line: &str) -> Vec<String> {
+    sorted(ask(client, line).elements().iter().map(text))
+}
+
+fn error(reply: Reply) -> String {
+    let Reply::Error(text) = reply else { panic!("no error: {reply:?}") };
+    text
+}
+
+#[derive(Default)]
+struct Walk {
+    cursor: u64,
+    keys: Vec<String>,
+}
+
+impl Walk {
+    /// One `SCAN`. Returns whether it was the last; an error leaves the cursor as it is.
+    fn step(&mut self, client: &mut Client, options: &str) -> Result<bool, String> {
+        let reply = ask(client, &format!("SCAN {} {options}", self.cursor));
+        if reply.is_error() {
+            return Err(error(reply));
+        }
+        self.cursor = text(&reply.elements()[0]).parse().unwrap();
+        self.keys.extend(reply.elements()[1].elements().iter().map(text));
+        Ok(self.cursor == 0)
+    }
+
+    /// Walks to the end, with each step at the next client.
+    fn finish(mut self, clients: &mut [Client], options: &str) -> Vec<String> {
+        let mut turns = (0..clients.len()).cycle();
+        while !until("a step", || self.step(&mut clients[turns.next()?], options).ok()) {}
+        sorted(self.keys)
+    }
+}
+
+fn check_all_commands(nodes: &[Node]) {
+    let clients = &mut nodes.iter().map(Node::connect).collect::<Vec<_>>();
+    assert_eq!(ask(&mut clients[0], "RANDOMKEY"), Reply::Null);
+    // Those with a hash tag take several pages and slices.
+    let (spread, tagged) = (fill(&mut clients[0], "key:", 400), fill(&mut clients[0], "{t}*", 600));
+    let (all, other) = ([&spread[..], &tagged].concat(), &mut nodes[nodes.len() - 1].connect());
+    ask(other, "SELECT 3");
+    let few = fill(other, "key:", 3);
+    for client in clients.iter_mut() {
+        // Leaderless replicas count for themselves.
+        until("all are counted", || (ask(client, "DBSIZE").integer() == 1000).then_some(()));
+        assert_eq!(listed(client, "KEYS *"), all);
+        assert_eq!(listed(client, "KEYS key:0123"), ["key:0123"]);
+        assert!(all.contains(&text(&ask(client, "RANDOMKEY"))));
+    }
+    assert_eq!(Walk::default().finish(clients, "COUNT 17"), all);
+    assert_eq!(Walk::default().finish(clients, "MATCH key:00?? TYPE string COUNT 300"), spread[..100]);
+    assert!(Walk::default().finish(clients, "TYPE list").is_empty());
+
+    let (mut short, mut drawn) = (Walk::default(), BTreeSet::new());
+    assert_eq!(short.step(other, "COUNT 10"), Ok(true), "a few keys take one call");
+    assert_eq!(sorted(short.keys), few);
+    until("each key was drawn", || (drawn.insert(text(&ask(other, "RANDOMKEY"))) && drawn.len() == 3).then_some(()));
+    assert_eq!(sorted(drawn), few);
+    let [.., done] = ["MULTI", "SET k v", "DBSIZE", "DELPREFIX key:", "KEYS *", "EXEC"].map(|line| ask(other, line));
+    let left = Reply::Array(vec![Reply::bulk("k")]);
+    assert_eq!(done.elements(), [Reply::ok(), Reply::Integer(4), Reply::Integer(3), left]);
+
+    let client = &mut clients[0];
+    assert!(error(client.call(&["DELPREFIX", ""])).contains("FLUSHDB"));
+    for (prefix, deleted) in [("key*", 0), ("{t}*", 600), ("key:00", 100), ("key:00", 0)] {
+        assert_eq!(client.call(&["DELPREFIX", prefix]).integer(), deleted, "{prefix}");
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(listed(client, "KEYS *"), spread[100..]));
+}
+
+/// Asserts that the ports of `CLUSTER SLOTS` have each key once, as soon as the slots stay where they are.
+fn check_core_ports(node: &Node, keys: usize) {
+    let connect = || redis::cluster::ClusterClient::new([format!("redis://{}", node.resp)])?.get_connection();
+    until("a cluster client counts each key once", || {
+        let mut knowing = connect().unwrap();
+        let count: usize = redis::cmd("DBSIZE").query(&mut knowing).unwrap();
+        let all = sorted(redis::cmd("KEYS").arg("*").query::<Vec<String>>(&mut knowing).unwrap());
+        let slots = ask(&mut node.connect(), "CLUSTER SLOTS");
+        let ports = BTreeSet::from_iter(slots.elements().iter().map(|it| it.elements()[2].elements()[1].integer()));
+        let clients = ports.iter().map(|port| Client::connect(SocketAddr::new(node.resp.ip(), *port as u16)));
+        let walked = sorted(clients.flat_map(|client| Walk::default().finish(&mut [client], "COUNT 20")));
+        ([count, all.len(), BTreeSet::from_iter(&all).len()] == [keys; 3] && walked == all).then_some(())
+    });
+}
+
+fn set_scope(nodes: &[Node], scope: &str) {
+    nodes.iter().for_each(|node| assert_eq!(node.connect().call(&["CONFIG", "SET", "scan-scope", scope]), Reply::ok()));
+}
+
+/// Waits until the nodes' answers add up to so many keys.
+fn until_sum(nodes: &[Node], sum: usize) {
+    let walked = |node: &Node| Walk::default().finish(&mut [node.connect()], "COUNT 1000").len();
+    let counted = |node: &Node| ask(&mut node.connect(), "DBSIZE").integer() as usize;
+    until("the sum", || {
+        ([sum; 2] == [nodes.iter().map(walked).sum::<usize>(), nodes.iter().map(counted).sum()]).then_some(())
+    });
+}
+
+#[test]
+fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
+    let Members { nodes, .. } = &Members::start(5, true, "--cluster-timeout 20s");
+    check_all_commands(nodes);
+    check_core_ports(&nodes[0], 300);
+    let (mut wide, mut narrow, clients) = (Walk::default(), Walk::default(), &mut [nodes[0].connect()]);
+    assert_eq!(wide.step(&mut clients[0], "COUNT 50"), Ok(false));
+    set_scope(nodes, "node");
+    assert!(wide.step(&mut clients[0], "COUNT 50").unwrap_err().contains("scan_scope"));
+    until_sum(nodes, 900);
+    check_core_ports(&nodes[1], 300);
+
+    let own = listed(&mut clients[0], "KEYS *");
+    assert_eq!(narrow.step(&mut clients[0], "COUNT 50"), Ok(false));
+    set_scope(nodes, "cluster");
+    assert_eq!(wide.finish(clients, "COUNT 50").len(), 300);
+    let widened = narrow.finish(clients, "COUNT 50");
+    assert!(own.iter().all(|key| widened.contains(key)));
+}
+
+#[test]
+fn leaderless_nodes_and_single_copies_answer_for_themselves_unless_they_are_told_otherwise() {
+    for (count, copies, mode) in [(5, 3, "leaderless"), (2, 1, "leaderless"), (2, 1, "log")] {
+        let flags = format!("--cluster-timeout 20s --replicas {copies} --replication {mode}");
+        let Members { nodes, .. } = &Members::start(count, true, &flags);
+        fill(&mut nodes[0].connect(), "first:", 200);
+        until_sum(nodes, 200 * copies);
+        check_core_ports(&nodes[0], 200);
+        assert_eq!(ask(&mut nodes[1].connect(), "DELPREFIX first:").integer(), 200, "whatever the scope");
+        until_sum(nodes, 0);
+        set_scope(nodes, "cluster");
+        check_all_commands(nodes);
+    }
+}
+
+#[test]
+fn a_standalone_node_answers_the_same_and_deletes_only_what_its_user_may_write() {
+    let nodes = [Node::with_cores(support::cpus().min(2))];
+    check_all_commands(&nodes);
+    let client = &mut nodes[0].connect();
+    assert_eq!(ask(client, "ACL SETUSER app on >secret +@all ~key:01* %R~key:02* ~key:03 ~key:?"), Reply::ok());
+    assert_eq!(ask(client, "AUTH app secret"), Reply::ok());
+    for prefix in ["key:0", "key:02", "key:03"] {
+        assert!(error(client.call(&["DELPREFIX", prefix])).starts_with("NOPERM"), "{prefix}");
+    }
+    assert_eq!(
+        ["DELPREFIX key:011", "DELPREFIX key:01", "DBSIZE"].map(|line| ask(client, line).integer()),
+        [10, 90, 200]
+    );
+    let is_audit = |line: &str| line.contains("DELPREFIX key:011") && line.contains("user=\"app\"");
+    until("the audit log has it", || nodes[0].output().lines().any(is_audit).then_some(()));
+}
+
+fn check_moves_and_kills(mode: &str) {
+    let mut members =
+        Members::start(3, false, &format!("--replace-after 2s --scan-scope cluster --replication {mode}"));
+    let (keys, mut slow) = (fill(&mut members.nodes[0].connect(), "key:", 1500), Walk::default());
+    // One walk lasts through all changes. Others follow each other while shards move.
+    let mut walk_until_rest = |members: &Members| {
+        let clients = &mut members.nodes.iter().map(Node::connect).collect::<Vec<_>>();
+        assert!(!until("a step", || slow.step(clients.last_mut()?, "COUNT 200").ok()));
+        until("the cluster is at rest", || {
+            assert_eq!(Walk::default().finish(clients, "COUNT 100"), keys);
+            members.is_at_rest(clients.len()).then_some(())
+        });
+    };
+    for _ in 0..2 {
+        members.add();
+        walk_until_rest(&members);
+    }
+    members.nodes.remove(0).signal(libc::SIGKILL);
+    walk_until_rest(&members);
+    assert_eq!(slow.finish(&mut [members.nodes[0].connect()], "COUNT 50"), keys);
+
+    // The last node lacks some shards, and has no quorum for the others.
+    members.nodes[1..].iter().for_each(|node| node.signal(libc::SIGKILL));
+    members.nodes.truncate(1);
+    std::thread::scope(|scope| {
+        for line in ["SCAN 0 COUNT 10000", "KEYS *", "DBSIZE", "RANDOMKEY", "DELPREFIX key:"] {
+            let mut client = members.nodes[0].connect();
+            scope.spawn(move || assert!(error(ask(&mut client, line)).contains("shard"), "{line}"));
+        }
+    });
+}
+
+#[test]
+fn a_walk_is_whole_or_fails_while_shards_move_and_nodes_die() {
+    check_moves_and_kills("log");
+}
+
+#[test]
+fn a_leaderless_walk_is_whole_or_fails_while_shards_move_and_nodes_die() {
+    check_moves_and_kills("leaderless");
+}
+
+#[test]
+fn keys_beyond_the_memory_for_clients_are_refused_and_a_walk_gets_them() {
+    let flags = "--cluster-timeout 20s --replicas 1 --scan-scope cluster --maxmemory-clients 16mb";
+    let Members { nodes, .. } = &Members::start(2, false, flags);
+    let mut client = nodes[0].connect();
+    let keys: Vec<_> = (10..30).flat_map(|part| fill(&mut client, &part.to_string().repeat(25_000), 10)).collect();
+    assert!(error(ask(&mut client, "KEYS *")).starts_with("OOM"));
+    let mut walk = Walk::default();
+    assert_eq!(walk.step(&mut client, "COUNT 10000"), Ok(false));
+    assert!(walk.finish(&mut [client], "COUNT 10000") == keys);
+}
+
+#[test]
+fn an_application_scans_and_deletes_in_its_whole_cluster() {
+    for mode in ["log", "leaderless"] {
+        let members = Members::start(4, false, &format!("--cluster-timeout 20s --replication {mode}"));
+        let client = &mut members.nodes[0].connect();
+        let (keys, _) = (fill(client, "key:", 1200), fill(client, "other:", 100));
+        let scope = if mode == "log" { gridkv::ScanScope::Auto } else { gridkv::ScanScope::Cluster };
+        let mut config = gridkv::Config::default();
+        config.cluster.get_or_insert_default().timeout = Duration::from_secs(20);
+        let builder = gridkv::Builder::from_config(config).cores("1").unwrap().shards(32).unwrap().scan_scope(scope);
+        let builder = builder.peer_listen(free_peer_address()).seeds([&members.seed]);
+        let node = builder.shutdown_timeout(Duration::ZERO).start().unwrap();
+        block_on(node.ready()).unwrap();
+        let (db, word) = (node.blocking(), |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap());
+        assert_eq!(sorted(db.scan_keys("key:").map(|key| word(&key.unwrap()))), keys);
+        let pairs = db.scan("key:").map(Result::unwrap).inspect(|(key, value)| assert_eq!(key, value));
+        assert_eq!(sorted(pairs.map(|(key, _)| word(&key))), keys);
+        until("the cluster is at rest", || members.is_at_rest(5).then_some(()));
+        assert_eq!(node.command("DBSIZE").wait().unwrap().as_i64(), Some(1300));
+        let (mut begun, set_scope) =
+            (db.scan("key:"), |to| node.command("CONFIG").arg("SET").arg("scan-scope").arg(to).wait());
+        begun.next().unwrap().unwrap();
+        set_scope("node").unwrap();
+        assert_eq!(begun.flatten().count(), 1199, "a scan keeps its scope");
+        set_scope("cluster").unwrap();
+        assert_eq!(db.delete_prefix("key:"), Ok(1200));
+        assert_eq!(ask(client, &format!("EXISTS other:0000 {}", keys.join(" "))).integer(), 1);
+        assert_eq!(db.scan_keys("").count(), 100);
+        let slot = ask(client, "CLUSTER KEYSLOT other:0007").integer() as u16;
+        db.apply(&[Change::Reset { slots: 0..=slot - 1 }, Change::Reset { slots: slot + 1..=16383 }]).unwrap();
+        assert_eq!(sorted(db.scan_keys("").map(|key| word(&key.unwrap()))), ["other:0007"]);
+    }
+}

@@ -1,0 +1,10 @@
+//! What clients cannot make a node do: outgrow its memory, stall, or fail.
+
+mod big_keys;
+mod client_memory;
+mod control_group;
+mod long_commands;
+mod memory;
+mod robustness;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,131 @@
+//! Scripts in a pipeline act as if each had waited for the reply before it.
+
+use super::{assert_error, words};
+use crate::support::resp::{Client, Reply, ask, encode};
+use crate::support::{Node, until};
+
+fn script(text: &str, rest: &str) -> Vec<Vec<u8>> {
+    [vec![b"EVAL".to_vec(), text.into()], words(rest)].concat()
+}
+
+fn count(client: &mut Client) -> i64 {
+    match ask(client, "GET count") {
+        Reply::Bulk(digits) => str::from_utf8(&digits).unwrap().parse().unwrap(),
+        _ => 0,
+    }
+}
+
+/// Scripts that stay on a core, hold cores, stray midway, publish, fail or are refused; and other commands.
+#[test]
+fn a_pipeline_gets_the_replies_of_single_calls() {
+    let mut seed = 1_u64;
+    let mut draw = |below: u64| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) % below
+    };
+    let lines = Vec::from_iter((0..1500).map(|n| {
+        let (a, b, own) = (n / 7 % 5, draw(5), "redis.call('INCR', KEYS[1])");
+        match draw(20) {
+            0 => words(&format!("INCR k{b}")),
+            1 => script(&format!("{own} error('own')"), &format!("1 k{a}")),
+            2 => script("return (", "0"),
+            3 => words("EVALSHA none 0"),
+            4 => words("EVAL"),
+            5 => script("return 1", "1 forbidden"),
+            6 => script(&format!("redis.call('PUBLISH', 'news', {own})"), &format!("1 k{a}")),
+            7..=9 => script(&format!("return {{{own}, redis.call('INCR', 'k{b}'), {n}}}"), &format!("1 k{a}")),
+            10..=13 => script(&format!("return {{{own}, redis.call('INCR', KEYS[2])}}"), &format!("2 k{a} k{b}")),
+            _ => script(&format!("return {own}"), &format!("1 k{a}")),
+        }
+    }));
+    let [single, piped] = [1, 100].map(|depth| {
+        let node = Node::with_cores(2);
+        let client = &mut node.connect();
+        assert_eq!(ask(client, "ACL SETUSER default resetkeys ~k*"), Reply::ok());
+        Vec::from_iter(lines.chunks(depth).flat_map(|lines| client.pipeline(lines)))
+    });
+    (0..lines.len()).for_each(|n| assert_eq!(piped[n], single[n], "line {n}"));
+}
+
+#[test]
+fn a_script_that_is_undone_leaves_its_neighbours_done() {
+    let node = Node::with_cores(2);
+    let client = &mut node.connect();
+    ask(client, "CONFIG SET script-time-limit 50");
+    let text = "for _, key in KEYS do redis.call('INCR', key) end while ARGV[1] == 'for-ever' do end";
+    for keys in ["1 a", "4 b c d e"] {
+        let mut replies = client.pipeline(&["", "for-ever", ""].map(|end| script(text, &format!("{keys} {end}"))));
+        assert_error(replies.remove(1), "nothing was done");
+    }
+    assert_eq!(ask(client, "MGET a b c d e").elements(), ["2"; 5].map(Reply::bulk));
+}
+
+/// The replies do not fit into the memory for clients together.
+#[test]
+fn scripts_wait_for_a_client_that_reads_late() {
+    let node = Node::start(&["--cores", "1", "--maxmemory-clients", "32mb"]);
+    let (client, other) = (&mut node.connect(), &mut node.connect());
+    let line = script("redis.call('INCR', KEYS[1]) return string.rep('x', 3e6)", "1 count");
+    client.send_raw(&encode(&line).repeat(16));
+    until("the first script", || (count(other) > 0).then_some(()));
+    // Each of these takes a turn, in which a script could run.
+    (0..100).for_each(|_| assert!(count(other) < 8));
+    (0..16).for_each(|_| assert_eq!(client.receive().bytes().len(), 3_000_000));
+}
+
+/// Pauses a node amid 16 scripts of the user `ann`. Returns her connection, another one, and how many have run.
+fn amid_a_pipeline(node: &Node) -> (Client, Client, i64) {
+    let (mut client, mut other) = (node.connect(), node.connect());
+    ask(&mut other, "ACL SETUSER ann on >secret ~* +@all");
+    assert_eq!(ask(&mut client, "AUTH ann secret"), Reply::ok());
+    let line = script("for n = 1, 2e5 do end return redis.call('INCR', KEYS[1])", "1 count");
+    client.send_raw(&encode(&line).repeat(16));
+    assert_eq!(client.receive(), Reply::Integer(1));
+    assert_eq!(ask(&mut other, "CLIENT PAUSE 600000 WRITE"), Reply::ok());
+    let done = count(&mut other);
+    (2..=done).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+    (client, other, done)
+}
+
+#[test]
+fn a_pause_stops_a_pipeline_of_scripts_and_a_half_closed_connection_does_not() {
+    let node = Node::with_cores(1);
+    let (mut client, mut other, done) = amid_a_pipeline(&node);
+    (0..20).for_each(|_| assert_eq!(count(&mut other), done));
+    ask(&mut other, "CLIENT UNPAUSE");
+    client.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    (done + 1..=16).for_each(|n| assert_eq!(client.receive(), Reply::Integer(n)));
+}
+
+#[test]
+fn a_kill_and_changed_rights_reach_the_rest_of_a_pipeline() {
+    for order in ["CLIENT KILL USER ann", "ACL DELUSER ann", "ACL SETUSER ann -eval", "ACL SETUSER ann -incr"] {
+        let node = Node::with_cores(1);
+        let (mut client, mut other, done) = amid_a_pipeline(&node);
+        assert!(!ask(&mut other, order).is_error());
+        ask(&mut other, "CLIENT UNPAUSE");
+        assert!((done..16).map_while(|_| client.try_receive()).all(|reply| reply.is_error()), "{order}");
+        assert_eq!(count(&mut other), done, "{order}");
+    }
+}
+
+#[test]
+fn a_node_that_stops_refuses_the_rest_of_a_pipeline() {
+    let node = Node::with_cores(1);
+    let (mut client, _other, done) = amid_a_pipeline(&node);
+    node.signal(libc::SIGTERM);
+    (done..16).for_each(|_| assert_error(client.receive(), "nothing was done"));
+}
+
+#[test]
+fn a_script_is_unknown_before_its_eval() {
+    let node = Node::with_cores(1);
+    let client = &mut node.connect();
+    let name = client.call(&["SCRIPT", "LOAD", "return 1"]);
+    ask(client, "SCRIPT FLUSH");
+    let by_name = words(&format!("EVALSHA {} 0", name.bytes().escape_ascii()));
+    let lines = [script("for n = 1, 2e5 do end", "0"), by_name.clone(), script("return 1", "0"), by_name];
+    let mut replies = client.pipeline(&lines);
+    assert_eq!(replies[3], Reply::Integer(1));
+    assert_error(replies.remove(1), "NOSCRIPT");
+}

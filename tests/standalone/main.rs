@@ -1,0 +1,33 @@
+//! One node as a process, with its clients, its files and the servers that it takes data from. Some topics also try
+//! a cluster.
+
+mod atomic;
+mod blocking;
+mod command_statistics;
+mod disk_remedies;
+mod drivers;
+mod faults;
+mod feed;
+mod files;
+mod following;
+mod foreign_clients;
+mod functions;
+mod hot_keys;
+mod kept;
+mod manual;
+mod messages;
+mod model;
+mod monitoring;
+mod moving;
+mod operating;
+mod redis_crate;
+mod replaced_files;
+mod reply_shapes;
+mod secured;
+mod stored_by_releases;
+#[path = "../support/mod.rs"]
+mod support;
+mod tiered;
+mod together;
+mod unix_socket;
+mod users;

@@ -1,0 +1,520 @@
+//! What users stored with a release opens, whole, in this one. `tests/releases/stored/` has directories that the
+//! releases themselves wrote (`tests/releases/record_stored.py`); the tests work on copies. If one fails, mend the
+//! node: a recording never changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::support::resp::{Client, Reply};
+use crate::support::{Node, Scratch, cpus, node_command, root, until};
+use serde_json::Value;
+
+/// Values and expiries (0: none) by database and key. A collection has the text of [`value_of`].
+type Keys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, i64)>;
+
+/// A part of the warning about keys in doubt.
+const WARNING: &str = "gridkv-node convert-keys";
+
+/// All files below a folder, by their paths in it.
+fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        let name = PathBuf::from(entry.file_name());
+        if entry.path().is_dir() {
+            found.extend(files(&entry.path()).into_iter().map(|(path, bytes)| (name.join(path), bytes)));
+        } else if name != Path::new("LOCK") {
+            found.insert(name, fs::read(entry.path()).unwrap());
+        }
+    }
+    found
+}
+
+struct Recording {
+    path: PathBuf,
+    about: Value,
+}
+
+impl Recording {
+    fn named(name: &str) -> Recording {
+        Recording::at(root().join("tests/releases/stored").join(name))
+    }
+
+    fn at(path: PathBuf) -> Recording {
+        let name = path.display();
+        let about = fs::read(path.join("recording.json")).unwrap_or_else(|error| panic!("{name}: {error}"));
+        Recording { path, about: serde_json::from_slice(&about).unwrap() }
+    }
+
+    /// Those of all releases. A failure names the last one in the test's output.
+    fn all(kind: &'static str) -> impl Iterator<Item = Recording> {
+        let folder = root().join("tests/releases/stored");
+        let paths = files(&folder).into_keys().map(move |path| folder.join(path));
+        let paths = paths.filter(|path| path.ends_with("recording.json"));
+        let all = paths.map(|path| Recording::at(path.parent().unwrap().to_owned()));
+        all.filter(move |found| found.about["kind"] == kind).inspect(|found| println!("{}", found.path.display()))
+    }
+
+    fn copy(&self) -> Scratch {
+        let copy = Scratch::new("releases");
+        for (path, bytes) in files(&self.path) {
+            let path = copy.join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, bytes).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+        }
+        copy
+    }
+
+    /// A copy whose folder `dir` is a node's: a backup is restored there.
+    fn for_node(&self) -> Scratch {
+        let copy = self.copy();
+        if self.path.join("dir/backup").exists() {
+            fs::rename(copy.at("dir"), copy.at("backup")).unwrap();
+            run(&["restore", &copy.at("backup"), &copy.at("dir")]);
+        }
+        copy
+    }
+
+    fn start(&self, dir: &str, cores: usize) -> Node {
+        let cores = cores.min(cpus()).to_string();
+        Node::start(&[&["--dir", dir, "--cores", &cores][..], &words(&self.about["flags"])].concat())
+    }
+
+    /// Asserts that a node has the libraries of functions that were recorded, if any.
+    fn assert_functions(&self, node: &Node) {
+        if self.about["functions"] == true {
+            assert_eq!(node.connect().call(&["FCALL", "greet", "0", "you"]), Reply::bulk("hello you"));
+            assert_eq!(node.connect().call(&["FUNCTION", "LIST"]).elements().len(), 1);
+        }
+    }
+
+    /// The keys of a table that have not expired.
+    fn table(&self, name: &str) -> Keys {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+        let row = |line: &str| {
+            let [database, key, expiry, count, pattern] = line.split('\t').collect::<Vec<_>>()[..] else {
+                panic!("no row: {line}")
+            };
+            let value = unquoted(pattern).repeat(count.parse().unwrap());
+            ((database.parse().unwrap(), unquoted(key)), (value, expiry.parse().unwrap()))
+        };
+        let text = fs::read_to_string(self.path.join(format!("{name}.tsv"))).unwrap();
+        text.lines().map(row).filter(|(_, (_, expiry))| *expiry == 0 || *expiry > now).collect()
+    }
+}
+
+fn words(list: &Value) -> Vec<&str> {
+    list.as_array().unwrap().iter().map(|word| word.as_str().unwrap()).collect()
+}
+
+fn unquoted(text: &str) -> Vec<u8> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap());
+    for part in parts {
+        bytes.push(u8::from_str_radix(&part[..2], 16).unwrap());
+        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    }
+    bytes
+}
+
+/// The output of a command of `gridkv-node` that must succeed.
+fn run(words: &[&str]) -> String {
+    let output = node_command(words).output().expect("gridkv-node runs");
+    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn in_database(node: &Node, database: u8) -> Client {
+    let mut client = node.connect();
+    assert_eq!(client.call(&["SELECT", &database.to_string()]), Reply::ok());
+    client
+}
+
+fn flat(reply: &Reply) -> Vec<Vec<u8>> {
+    match reply {
+        Reply::Array(parts) => parts.iter().flat_map(flat).collect(),
+        Reply::Integer(number) => vec![number.to_string().into()],
+        Reply::Null => vec![Vec::new()],
+        text => vec![text.bytes().to_vec()],
+    }
+}
+
+/// A string; or the type and all parts of a collection, with colons between them, as `record_stored.py` writes them.
+fn value_of(client: &mut Client, key: &[u8]) -> Vec<u8> {
+    let mut ask = |command: &str, words: &str| {
+        let words = words.split_whitespace().map(str::as_bytes);
+        flat(&client.call(&Vec::from_iter([command.as_bytes(), key].into_iter().chain(words))))
+    };
+    let sorted = |words: Vec<Vec<u8>>| Vec::from_iter(BTreeSet::from_iter(words));
+    let kind = ask("TYPE", "");
+    let parts = match &kind[0][..] {
+        b"hash" => {
+            let fields = sorted(ask("HKEYS", ""));
+            let names = String::from_utf8(fields.join(&b' ')).unwrap();
+            let expiries = ask("HPEXPIRETIME", &format!("FIELDS {} {names}", fields.len()));
+            [fields, ask("HMGET", &names), expiries].concat()
+        }
+        b"set" => sorted(ask("SMEMBERS", "")),
+        b"list" => ask("LRANGE", "0 -1"),
+        b"zset" => ask("ZRANGE", "0 -1 WITHSCORES"),
+        b"stream" => [ask("XRANGE", "- +"), ask("XPENDING", "group")].concat(),
+        _ => return ask("GET", "").concat(),
+    };
+    [kind, parts].concat().join(&b':')
+}
+
+/// Asserts that the nodes list these keys and no others, and that the first one has their values and expiries.
+#[track_caller]
+fn assert_keys(nodes: &[&Node], expected: &Keys) {
+    let show = |(database, key): &(u8, Vec<u8>)| format!("{database} {}", key.escape_ascii());
+    let mut listed = BTreeSet::new();
+    for (node, database) in nodes.iter().flat_map(|node| (0..16).map(move |database| (node, database))) {
+        let keys = in_database(node, database).call(&["KEYS", "*"]);
+        listed.extend(keys.elements().iter().map(|key| show(&(database, key.bytes().to_vec()))));
+    }
+    let names: BTreeSet<_> = expected.keys().map(show).collect();
+    let (missing, others): (Vec<_>, Vec<_>) =
+        (names.difference(&listed).collect(), listed.difference(&names).collect());
+    assert!(missing.is_empty() && others.is_empty(), "missing: {missing:#?}, too many: {others:#?}");
+    let mut client = nodes[0].connect();
+    for (name @ (database, key), (value, expiry)) in expected {
+        assert_eq!(client.call(&["SELECT", &database.to_string()]), Reply::ok());
+        let found = [Reply::bulk(value_of(&mut client, key)), client.call(&[b"PEXPIRETIME", &key[..]])];
+        let expiry = Reply::Integer(if *expiry == 0 { -1 } else { *expiry });
+        assert_eq!(found, [Reply::bulk(value), expiry], "{}", show(name));
+    }
+}
+
+/// Deletes some keys, overwrites others, and adds one.
+fn write_over(node: &Node, keys: &mut Keys) {
+    let names: Vec<_> = keys.keys().step_by(3).cloned().chain([(3, b"new".to_vec())]).collect();
+    for (at, (database, key)) in names.into_iter().rev().enumerate() {
+        let mut client = in_database(node, database);
+        if at % 2 == 0 {
+            assert_eq!(client.call(&[b"SET", &key[..], b"today"]), Reply::ok());
+            keys.insert((database, key), (b"today".to_vec(), 0));
+        } else {
+            assert_eq!(client.call(&[b"DEL", &key[..]]), Reply::Integer(1));
+            keys.remove(&(database, key));
+        }
+    }
+}
+
+/// Returns when snapshots have replaced all logs.
+fn snapshot(node: &Node, dir: &str) {
+    let paths = fs::read_dir(Path::new(dir).join("data")).unwrap().map(|entry| entry.unwrap().path());
+    let logs: Vec<_> = paths.filter(|path| path.extension().is_some_and(|kind| kind == "log")).collect();
+    until("a snapshot begins", || (!node.connect().call(&["BGSAVE"]).is_error()).then_some(()));
+    until("the logs are replaced", || logs.iter().all(|log| !log.exists()).then_some(()));
+}
+
+/// The keys are there, and stay through writes, kills, other numbers of cores, and a snapshot.
+fn assert_lasting(recording: &Recording, dir: &str, cores: usize, mut keys: Keys) {
+    let node = recording.start(dir, cores);
+    assert_keys(&[&node], &keys);
+    write_over(&node, &mut keys);
+    drop(node);
+    let node = recording.start(dir, 3 - cores);
+    assert_keys(&[&node], &keys);
+    snapshot(&node, dir);
+    drop(node);
+    run(&["check", dir]);
+    let node = recording.start(dir, cores);
+    assert_keys(&[&node], &keys);
+    recording.assert_functions(&node);
+    assert!(!node.output().contains(WARNING));
+}
+
+/// Asserts what `import` sends of a directory or a backup.
+fn assert_imported(dir: &str, keys: &Keys) {
+    let (node, before) = (Node::with_cores(1), files(Path::new(dir)));
+    run(&["import", dir, "--into", &node.resp.to_string()]);
+    assert_keys(&[&node], keys);
+    assert!(files(Path::new(dir)) == before, "an import changes no file");
+}
+
+#[test]
+fn no_recording_is_gone() {
+    for name in ["file", "file-flushed", "cluster-in-memory"] {
+        Recording::named(&format!("b5790df/{name}"));
+    }
+    let later = "file file-flushed file-backup tiered tiered-backup cluster-in-memory cluster-on-disk access \
+                 first-alone first-then-log first-then-snapshot first-then-backup first-then-tiered";
+    for name in later.split(' ') {
+        Recording::named(&format!("a327891/{name}"));
+    }
+    let later = "file file-flushed file-backup tiered tiered-backup tiered-collections access format-05-backup \
+                 format-11-backup cluster-in-memory cluster-on-disk cluster-replicated cluster-leaderless cluster-backup";
+    for name in later.split(' ') {
+        Recording::named(&format!("1152e539/{name}"));
+    }
+    for format in 1..=16 {
+        let layout = Recording::named(&format!("1152e539/format-{format:02}")).path.join("dir/data/layout");
+        assert!(fs::read_to_string(layout).unwrap().starts_with(&format!("format = {format}\n")));
+    }
+}
+
+#[test]
+fn directories_open_with_every_key_and_any_number_of_cores() {
+    for recording in Recording::all("node") {
+        for cores in [1, 2] {
+            let copy = recording.copy();
+            assert!(run(&["check", &copy.at("dir")]).contains("are in order"));
+            assert_lasting(&recording, &copy.at("dir"), cores, recording.table("keys"));
+        }
+    }
+}
+
+#[test]
+fn directories_are_imported_and_salvaged_with_every_key() {
+    for recording in Recording::all("node") {
+        let (copy, keys) = (recording.copy(), recording.table("keys"));
+        assert_imported(&copy.at("dir"), &keys);
+        assert!(run(&["salvage", &copy.at("dir"), &copy.at("new")]).contains("; 0 bytes could not be used"));
+        assert_keys(&[&recording.start(&copy.at("new"), 2)], &keys);
+    }
+}
+
+#[test]
+fn backups_are_checked_restored_and_imported_as_of_their_moment() {
+    for recording in Recording::all("backup") {
+        let (copy, keys) = (recording.for_node(), recording.table("keys"));
+        assert!(run(&["check", &copy.at("backup")]).contains("are in order"));
+        assert_imported(&copy.at("backup"), &keys);
+        assert_lasting(&recording, &copy.at("dir"), 2, keys);
+    }
+}
+
+#[test]
+fn backups_of_clusters_are_checked_and_imported() {
+    for recording in Recording::all("cluster-backup") {
+        let copy = recording.copy();
+        run(&["check", &copy.at("dir")]);
+        assert_imported(&copy.at("dir"), &recording.table("keys"));
+    }
+}
+
+/// Asserts that the change feed goes on from a recorded cursor, with the keys of database 0 that its reader lacked.
+fn assert_feed_goes_on(node: &Node, recorded: &Value) {
+    let (mut cursor, mut changed) = (Vec::from(recorded["cursor"].as_str().unwrap()), BTreeSet::new());
+    until("the reader is current", || {
+        let reply = Some(node.connect().call(&[b"CHANGES", &cursor[..]])).filter(|reply| !reply.is_error())?;
+        let [next, state, changes] = reply.elements() else { panic!("{reply:?}") };
+        for change in changes.elements().iter().map(flat) {
+            assert!(change[0] != b"reset", "the cursor is not understood");
+            changed.extend((change[1] == b"0").then(|| String::from_utf8(change[2].clone()).unwrap()));
+        }
+        cursor = next.bytes().to_vec();
+        (state.bytes() == b"current").then_some(())
+    });
+    assert_eq!(changed, words(&recorded["lacks"]).into_iter().map(String::from).collect());
+}
+
+fn ask(node: &Node, what: &str) -> Value {
+    serde_json::from_slice(node.connect().call(&["CLUSTER", "GRIDKV", what]).bytes()).expect("the answer is JSON")
+}
+
+#[test]
+fn clusters_come_back_with_their_members_keys_functions_and_cursors() {
+    // The nodes listen where their maps say, so one such test runs on a machine at a time.
+    let addresses = File::create(std::env::temp_dir().join("gridkv-recorded-addresses.lock")).unwrap();
+    addresses.lock().unwrap();
+    for recording in Recording::all("cluster") {
+        let (copy, members) = (recording.copy(), recording.about["nodes"].as_array().unwrap());
+        // Without seeds a node that does not understand its files founds a cluster of its own.
+        let begin = |member: &Value| {
+            let (dir, peer) = (copy.at(member["dir"].as_str().unwrap()), member["peer"].as_str().unwrap());
+            let own = ["--dir", &dir, "--peer-listen", peer, "--cores", "1", "--cluster-timeout", "20s"];
+            Node::begin(&[&own[..], &words(&recording.about["flags"]), &words(&member["flags"])].concat())
+        };
+        let start = || {
+            let mut nodes: Vec<Node> = members.iter().map(begin).collect();
+            nodes.iter_mut().for_each(Node::until_ready);
+            for node in &nodes {
+                until("all members serve", || {
+                    let status = ask(node, "STATUS");
+                    let is_idle = ["moving", "filling", "blocked"].iter().all(|what| status["shards"][what] == 0);
+                    (is_idle && status["members"]["alive"] == members.len()).then_some(())
+                });
+                assert!(!node.output().contains("the saved map is ignored"));
+            }
+            nodes
+        };
+        let (nodes, mut keys) = (start(), recording.table("keys"));
+        let found = ask(&nodes[0], "MEMBERS");
+        for member in members {
+            let lives = Vec::from_iter(found.as_array().unwrap().iter().filter(|life| life["peer"] == member["peer"]));
+            let is_same = |life: &&Value| life["id"] == member["id"] && life["zone"] == member["flags"][1];
+            assert!(!lives.is_empty() && lives.iter().all(|life| is_same(life) && life["cores"] == 1), "{found:#}");
+        }
+        assert_keys(&Vec::from_iter(&nodes), &keys);
+        for (node, cursor) in nodes.iter().zip(recording.about["cursors"].as_array().into_iter().flatten()) {
+            assert_feed_goes_on(node, cursor);
+        }
+        nodes.iter().for_each(|node| recording.assert_functions(node));
+        let is_on_disk = !keys.is_empty();
+        write_over(&nodes[1], &mut keys);
+        if is_on_disk {
+            snapshot(&nodes[0], &copy.at("node0"));
+            drop(nodes);
+            assert_keys(&Vec::from_iter(&start()), &keys);
+        }
+    }
+}
+
+#[test]
+fn users_keep_their_passwords_and_rights_and_a_secret_its_authority() {
+    for recording in Recording::all("access") {
+        let copy = recording.copy();
+        let trusted = fs::read_to_string(copy.at("dir/ca.pem")).unwrap();
+        assert_eq!(run(&["secret", "ca", &copy.at("dir/secret")]), trusted);
+        let node = Node::start(&["--cores", "1", "--aclfile", &copy.at("dir/users")]);
+        for (user, password, command, answer) in [
+            ("writer", "päss word", "SET shop:1 a", "OK"),
+            ("writer", "päss word", "SET other a", "NOPERM"),
+            ("writer", "päss word", "FLUSHALL", "NOPERM"),
+            ("reader", "first", "GET shop:1", "a"),
+            ("reader", "second", "SET shop:1 b", "NOPERM"),
+            ("reader", "second", "KEYS *", "NOPERM"),
+            ("reader", "third", "PING", "WRONGPASS"),
+            ("former", "gone", "PING", "WRONGPASS"),
+        ] {
+            let mut client = node.connect();
+            let login = client.call(&["AUTH", user, password]);
+            let reply = if login.is_error() { login } else { client.call(&Vec::from_iter(command.split(' '))) };
+            assert!(reply.bytes().starts_with(answer.as_bytes()), "{user}: {command}: {reply:?}");
+        }
+    }
+}
+
+/// What a node has before anybody converts: all that a327891 showed, and in database 0 all that it lost.
+fn before_conversion(recording: &Recording) -> Keys {
+    let (shown, mut keys) = (recording.table("shown"), recording.table("keys"));
+    keys.retain(|name, entry| match name {
+        (0, key) if key.len() > 1 && key[0] == 0xff => shown.get(&(key[1], key[2..].to_vec())) != Some(entry),
+        _ => true,
+    });
+    keys.extend(shown);
+    keys
+}
+
+#[test]
+fn keys_that_begin_with_0xff_return_at_the_start_or_by_the_command_of_the_warning() {
+    for recording in Recording::all("marked") {
+        let (copy, before) = (recording.for_node(), before_conversion(&recording));
+        let dir = copy.at("dir");
+        assert!(before.contains_key(&(0, b"\xff".to_vec())) && before.contains_key(&(0, b"\xff\x10a1".to_vec())));
+        assert!(before.keys().any(|(database, _)| *database == 15));
+        assert_imported(&dir, &before);
+        // A snapshot must not lose what the command needs.
+        for cores in [2, 1] {
+            let node = recording.start(&dir, cores);
+            assert_keys(&[&node], &before);
+            assert!(node.output().contains(WARNING));
+            snapshot(&node, &dir);
+        }
+        // Where a snapshot or a backup mixes the writes of both releases, only the operator knows their border.
+        let border = recording.about["upgraded"].as_str().map_or(Vec::new(), |time| vec!["--before", time]);
+        let (command, unchanged) = ([&["convert-keys", &dir][..], &border].concat(), files(&copy));
+        let announced = run(&command);
+        assert!(announced.contains("keys would be converted") && announced.contains(r#"-> database 0 "\xff\x"#));
+        assert!(files(&copy) == unchanged, "without --yes nothing changes");
+        let done = run(&[&command[..], &["--yes"]].concat());
+        assert!(announced.replace("would be", "were").replace("would stay", "stay").starts_with(&done), "{done}");
+        assert_eq!(run(&["convert-keys", &dir, "--yes"]), "no key needs a conversion\n");
+        assert_lasting(&recording, &dir, 2, recording.table("keys"));
+    }
+}
+
+#[test]
+fn the_command_works_before_any_start() {
+    let recording = Recording::named("a327891/first-then-log");
+    let (copy, keys) = (recording.copy(), recording.table("keys"));
+    run(&["convert-keys", &copy.at("dir"), "--yes"]);
+    let node = recording.start(&copy.at("dir"), 1);
+    assert_keys(&[&node], &keys);
+    let in_first = keys.keys().filter(|(database, _)| *database == 0).count();
+    assert_eq!(node.connect().call(&["DBSIZE"]), Reply::Integer(in_first as i64));
+    let in_use = node_command(&["convert-keys", &copy.at("dir"), "--yes"]).output().unwrap();
+    assert!(String::from_utf8_lossy(&in_use.stderr).contains("in use by another process"));
+}
+
+#[test]
+fn keys_can_be_kept_in_their_databases_which_ends_the_warning() {
+    let recording = Recording::named("a327891/first-then-snapshot");
+    let copy = recording.copy();
+    assert!(run(&["convert-keys", &copy.at("dir"), "--keep"]).contains("stay in their databases"));
+    assert_lasting(&recording, &copy.at("dir"), 1, before_conversion(&recording));
+}
+
+#[test]
+fn a_conversion_undoes_no_later_write() {
+    let recording = Recording::named("a327891/first-then-snapshot");
+    let (copy, mut keys) = (recording.copy(), recording.table("keys"));
+    let node = recording.start(&copy.at("dir"), 2);
+    let mut set = |database, key: &[u8]| {
+        assert_eq!(in_database(&node, database).call(&[b"SET", key, b"today"]), Reply::ok());
+        keys.insert((database, key.to_vec()), (b"today".to_vec(), 0));
+    };
+    // A migrated key, a key in doubt under each of its two names, and a new one.
+    set(0, b"\xff\x80a1");
+    set(3, b"a1");
+    set(0, b"\xff\x03a3");
+    set(9, b"new");
+    assert_eq!(node.connect().call(&[&b"DEL"[..], b"\xff"]), Reply::Integer(1));
+    drop(node);
+    keys.remove(&(0, b"\xff".to_vec()));
+    keys.remove(&(0, b"\xff\x03a1".to_vec()));
+    keys.insert((3, b"a3".to_vec()), (b"3 a03".to_vec(), 4_102_444_800_000));
+    let upgraded = recording.about["upgraded"].as_str().unwrap();
+    let future = node_command(&["convert-keys", &copy.at("dir"), "--yes", "--before", "2200-01-01 00:00:00"]).output();
+    assert!(String::from_utf8_lossy(&future.unwrap().stderr).contains("is in the future; nothing was changed"));
+    let done = run(&["convert-keys", &copy.at("dir"), "--yes", "--before", upgraded]);
+    assert!(done.contains("1 keys stay: their names are in use"), "{done}");
+    assert_keys(&[&recording.start(&copy.at("dir"), 1)], &keys);
+}
+
+#[test]
+fn a_backup_knows_what_was_migrated_and_a_restore_to_an_earlier_moment_migrates_again() {
+    let recording = Recording::named("a327891/first-then-backup");
+    let copy = recording.for_node();
+    let node = recording.start(&copy.at("dir"), 2);
+    assert_eq!(node.connect().call(&[&b"DEL"[..], b"\xff"]), Reply::Integer(1));
+    run(&["admin", "--node", &node.resp.to_string(), "backup", "later"]);
+    drop(node);
+    let (backup, upgraded) = (copy.at("dir/data/backups/later"), recording.about["upgraded"].as_str().unwrap());
+    run(&["restore", &backup, &copy.at("latest")]);
+    run(&["convert-keys", &copy.at("latest"), "--yes", "--before", upgraded]);
+    let mut keys = recording.table("keys");
+    keys.remove(&(0, b"\xff".to_vec()));
+    assert_keys(&[&recording.start(&copy.at("latest"), 1)], &keys);
+
+    run(&["restore", &backup, &copy.at("earlier"), "--until", upgraded]);
+    let node = recording.start(&copy.at("earlier"), 1);
+    for (key, value) in [(&b"\xff"[..], "alone"), (b"\xff\x80written again", "old")] {
+        assert_eq!(node.connect().call(&[b"GET", key]), Reply::bulk(value));
+    }
+}
+
+#[test]
+fn check_names_a_damaged_file_by_the_path_that_it_was_given() {
+    let copy = Recording::named("a327891/file-flushed").copy();
+    let log = "dir/data/000001-000000-00000-00032.log";
+    let mut bytes = fs::read(copy.at(log)).unwrap();
+    bytes[200] ^= 1;
+    fs::write(copy.at(log), bytes).unwrap();
+    let output = node_command(&["check", "dir"]).current_dir(&copy).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains(&format!(" {log} is damaged")), "{said}");
+}
+
+#[test]
+fn check_and_salvage_know_an_incomplete_copy() {
+    let copy = Recording::named("a327891/file-flushed").copy();
+    fs::write(copy.at("dir/data/incomplete"), "").unwrap();
+    assert!(run(&["salvage", &copy.at("dir"), &copy.at("new")]).contains("an incomplete copy"));
+    assert!(run(&["check", &copy.at("new")]).contains("an incomplete copy"));
+}

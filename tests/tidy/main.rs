@@ -1,0 +1,4 @@
+//! The rules for the code and the pages of the project. No node runs here.
+
+mod code;
+mod pages;
