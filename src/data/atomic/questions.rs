@@ -45,7 +45,6 @@ impl PartialEq for NodeQuestion {
 }
 
 #[derive(Debug)]
-#[cfg_attr(not(feature = "lua"), expect(dead_code))]
 pub(crate) struct NodeAnswer {
     pub(super) question: NodeQuestion,
     pub(super) reply: Vec<u8>,

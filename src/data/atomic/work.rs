@@ -82,7 +82,6 @@ pub(crate) enum WorkHalt {
     /// The primary has not compiled one of the scripts.
     NoSource,
     /// A script needs the answer to this.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     Asks(Box<NodeQuestion>),
     /// The error for the client.
     Error(String),
