@@ -87,8 +87,13 @@ impl<'a> SortPattern<'a> {
 #[doc(hidden)]
 impl Spec {
     /// Whether a pattern of this command may name a key outside the shard of its first key, which is an inner key.
-    #[inline]
+    #[inline(always)]
     pub fn may_leave_shard<A: AsRef<[u8]>>(&self, args: &[A], keyspace: Keyspace, together: &TogetherRules) -> bool {
+        self.has_patterns() && Spec::patterns_may_leave(args, keyspace, together)
+    }
+
+    #[cold]
+    fn patterns_may_leave<A: AsRef<[u8]>>(args: &[A], keyspace: Keyspace, together: &TogetherRules) -> bool {
         let shard = |key: &[u8]| keyspace.shard(keyspace.locate(key));
         let may_leave = |at: usize| {
             let SortPattern::Key { before, .. } = SortPattern::parse(args[at].as_ref()) else { return false };
@@ -97,7 +102,7 @@ impl Spec {
             let is_placed = KeyGroup::of(&start).is_some() || !together.has_rules() && hash_tag(before).is_some();
             !is_placed || shard(&start) != shard(args[1].as_ref())
         };
-        self.has_patterns() && sort_patterns(args).any(may_leave)
+        sort_patterns(args).any(may_leave)
     }
 }
 
