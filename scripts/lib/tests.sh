@@ -123,12 +123,12 @@ choose_tests() {
     for need in "${!counts[@]}"; do skip_part "${counts[$need]} of its tests, for want of ${lacks[$need]}"; done
 }
 
-# run_tests CARGO_FLAGS...: all tests of these targets that can run here. Most of them wait for nodes, so more run at a
-# time than there are CPUs.
+# run_tests CARGO_FLAGS...: all tests of these targets that can run here. With more at a time than there are CPUs, a
+# node may take a slow client of a test for one that has stalled.
 run_tests() {
     choose_tests "$@"
     "$CARGO" test --workspace --no-fail-fast "$@" -- --include-ignored --exact "${LEFT_OUT[@]}" \
-        --test-threads "${TEST_THREADS:-$((2 * $(nproc)))}"
+        --test-threads "${TEST_THREADS:-$(nproc)}"
 }
 
 # run_tests_that_need NEED CARGO_FLAGS...
