@@ -30,7 +30,7 @@ use super::{after_panic, audit, scripts};
 use crate::clients::{Caller, ScriptCall};
 use crate::clock::unix_ms;
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, NO_LOG, ShardOrder, level_of};
-use crate::cores::gather::on_core_promptly;
+use crate::cores::gather::on_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, Counted};
 use crate::data::CoreState;
@@ -328,7 +328,7 @@ async fn on_one_core(core: &CoreRc, home: usize, round: &WorkRound, most: usize)
         core.kick();
         (results, core.logged())
     };
-    let Some((results, logged)) = on_core_promptly(core, home, run).await else { return failed(most, CORE_LOST) };
+    let Some((results, logged)) = on_core(core, home, run).await else { return failed(most, CORE_LOST) };
     if results[0].0.is_err() || logged.await { results } else { failed(results.len(), CORE_LOST) }
 }
 
@@ -415,5 +415,5 @@ async fn at_primary(core: &CoreRc, hash: KeyHash, level: u32, work: Vec<u8>) -> 
     }
     let (shard, owner) = (core.topology.owners.keyspace().shard(hash), core.topology.owners.owner_of(hash));
     let order = move |core: &CoreRc| core.order_shard(shard, ShardOrder::Work(&work), level_of(level));
-    read_result(&on_core_promptly(core, owner.index(), order).await.ok_or_else(lost)?.await.map_err(WorkHalt::Error)?)
+    read_result(&on_core(core, owner.index(), order).await.ok_or_else(lost)?.await.map_err(WorkHalt::Error)?)
 }

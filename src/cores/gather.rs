@@ -17,8 +17,10 @@ pub(crate) async fn each_core<T: Send + 'static>(
 ) -> Vec<T> {
     let mut pending = Vec::with_capacity(core.topology.cores());
     for to in (0..core.topology.cores()).filter(|&to| to != core.id.index()) {
-        let f = f.clone();
-        pending.push(ask(core, to, move |core| f(core)).await);
+        let (answer, receiver) = oneshot::channel();
+        // Not through this core's inbox: the metrics are gathered here, and would count their own answers as its depth.
+        core.topology.inboxes[to].send(question(f.clone(), move |_, found| drop(answer.send(found)))).await;
+        pending.push(receiver);
     }
     let mut own = Some(f(core));
     let mut answers = Vec::with_capacity(core.topology.cores());
@@ -42,20 +44,10 @@ pub(crate) async fn all_logged(core: &CoreRc) -> bool {
 }
 
 /// Runs `f` on core `to`, which may be this core; `None` if that core is gone.
+///
+/// The answer returns through this core's inbox, and so with its next turn. An executor notices a wake-up from another
+/// thread only when it is idle, or after a long slice.
 pub(crate) async fn on_core<T: Send + 'static>(
-    core: &CoreRc,
-    to: usize,
-    f: impl FnOnce(&CoreRc) -> T + Send + 'static,
-) -> Option<T> {
-    if to == core.id.index() {
-        return Some(f(core));
-    }
-    ask(core, to, f).await.await.ok()
-}
-
-/// As [`on_core`], for a task that serves a client. The answer returns through the inbox, so this core must run its
-/// turns: an executor notices a wake-up from another thread only when it is idle, or after a long slice.
-pub(crate) async fn on_core_promptly<T: Send + 'static>(
     core: &CoreRc,
     to: usize,
     f: impl FnOnce(&CoreRc) -> T + Send + 'static,
@@ -65,30 +57,23 @@ pub(crate) async fn on_core_promptly<T: Send + 'static>(
         return Some(f(core));
     }
     let (answer, receiver) = oneshot::channel();
-    let run = move |core: &CoreRc| {
-        let Some(found) = guarded(core, f) else { return };
+    let reply = move |core: &CoreRc, found| {
         let give = CoreMessage::Run(Box::new(move |_| drop(answer.send(found))));
         if let Err(flume::TrySendError::Full(CoreMessage::Run(give))) = core.topology.inboxes[from].try_send(give) {
             give(core);
         }
     };
-    core.topology.inboxes[to].send(CoreMessage::Run(Box::new(run))).await;
+    core.topology.inboxes[to].send(question(f, reply)).await;
     receiver.await.ok()
 }
 
-/// A panic ends only this question, not the core. The asking task sees that no answer came.
-fn guarded<T>(core: &CoreRc, f: impl FnOnce(&CoreRc) -> T) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(|| f(core))).map_err(|_| core.state.borrow_mut().metrics.panics += 1).ok()
-}
-
-async fn ask<T: Send + 'static>(
-    core: &CoreRc,
-    to: usize,
+/// A panic in `f` ends only this question, not the core. The asking task sees that no answer came.
+fn question<T>(
     f: impl FnOnce(&CoreRc) -> T + Send + 'static,
-) -> oneshot::Receiver<T> {
-    let (answer, receiver) = oneshot::channel();
-    // Nobody waits any more if the asking task was dropped.
-    let run = move |core: &CoreRc| _ = guarded(core, f).map(|found| answer.send(found));
-    core.topology.inboxes[to].send(CoreMessage::Run(Box::new(run))).await;
-    receiver
+    reply: impl FnOnce(&CoreRc, T) + Send + 'static,
+) -> CoreMessage {
+    CoreMessage::Run(Box::new(move |core| match catch_unwind(AssertUnwindSafe(|| f(core))) {
+        Ok(found) => reply(core, found),
+        Err(_) => core.state.borrow_mut().metrics.panics += 1,
+    }))
 }
