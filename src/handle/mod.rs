@@ -50,6 +50,7 @@ use crate::cluster::{ClusterEvent, ClusterView, Level};
 use crate::commands::{self, readiness};
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
+use crate::cores::{CoreRc, spawn_guarded};
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
 use crate::data::{LOCAL, buffers};
@@ -216,8 +217,7 @@ impl GridKv {
 
     /// The core, from 0, that owns `key`.
     pub fn core_of(&self, key: impl AsRef<[u8]>) -> usize {
-        let topology = self.topology();
-        topology.owners.owner_of(topology.owners.keyspace().locate(&self.names().inner(key.as_ref()))).index()
+        self.locate(&self.names().inner(key.as_ref())).0.index()
     }
 
     /// Waits until this node can take client traffic. A node of a cluster is ready when it has all copies that it
@@ -281,15 +281,8 @@ impl GridKv {
     /// # Errors
     /// [`Error::Closed`] when the node has stopped; [`Error::KeyTooLong`]; [`Error::Reply`] when the request
     /// failed on its core. Nothing was changed in any case.
-    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        let key = key.as_ref();
-        if waiting::must_yield(1) {
-            futures_lite::future::yield_now().await;
-        }
-        match self.cached_value(key, Level::Quorum) {
-            CacheLookup::Hit(value) => Ok(value),
-            CacheLookup::Miss { keep } => Box::pin(self.fetch_value(key, 0, keep)).await,
-        }
+    pub fn get(&self, key: impl AsRef<[u8]>) -> impl Future<Output = Result<Option<Bytes>, Error>> {
+        self.get_with(key, Level::Quorum)
     }
 
     /// Writes a key without an expiry.
@@ -478,12 +471,12 @@ impl GridKv {
     /// cannot answer. In one that is leaderless or has one copy of each shard it covers only this node's copies, unless
     /// [`ScanScope`](crate::ScanScope) says otherwise.
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan {
-        Scan::new(self.clone(), prefix.as_ref())
+        Scan::new(self.clone(), prefix.as_ref(), true)
     }
 
     /// Streams the keys of all types that start with `prefix`; see [`GridKv::scan`].
     pub fn scan_keys(&self, prefix: impl AsRef<[u8]>) -> ScanKeys {
-        ScanKeys::new(self.clone(), prefix.as_ref())
+        ScanKeys(Scan::new(self.clone(), prefix.as_ref(), false))
     }
 
     /// Metrics of every core.
@@ -566,13 +559,7 @@ impl GridKv {
         if core >= self.cores() {
             return Err(Error::NoSuchCore { core, cores: self.cores() });
         }
-        let (done, result) = oneshot::channel();
-        let run: Box<dyn FnOnce(&crate::cores::CoreRc) + Send> = Box::new(move |core| {
-            let handle = CoreHandle::new(core.clone());
-            crate::cores::spawn_guarded(core, async move { work(handle).await }, done);
-        });
-        self.tell(core, CoreMessage::Run(run)).await?;
-        result.await.map_err(|_| Error::Closed)?
+        self.begin_on(core, work).await?.await.map_err(|_| Error::Closed)?
     }
 
     /// Runs `work` on every core at once. Returns the results in core order.
@@ -587,20 +574,27 @@ impl GridKv {
     {
         let mut pending = Vec::new();
         for core in 0..self.cores() {
-            let (done, result) = oneshot::channel();
-            let work = work.clone();
-            let run: Box<dyn FnOnce(&crate::cores::CoreRc) + Send> = Box::new(move |core| {
-                let handle = CoreHandle::new(core.clone());
-                crate::cores::spawn_guarded(core, async move { work(handle).await }, done);
-            });
-            self.tell(core, CoreMessage::Run(run)).await?;
-            pending.push(result);
+            pending.push(self.begin_on(core, work.clone()).await?);
         }
         let mut results = Vec::with_capacity(pending.len());
         for result in pending {
             results.push(result.await.map_err(|_| Error::Closed)??);
         }
         Ok(results)
+    }
+
+    /// Starts a task on a core. Returns where its result will arrive.
+    async fn begin_on<Fut: Future<Output: Send> + 'static>(
+        &self,
+        core: usize,
+        work: impl FnOnce(CoreHandle) -> Fut + Send + 'static,
+    ) -> Result<oneshot::Receiver<Result<Fut::Output, Error>>, Error> {
+        let (done, result) = oneshot::channel();
+        let run = move |core: &CoreRc| {
+            let handle = CoreHandle::new(core.clone());
+            spawn_guarded(core, async move { work(handle).await }, done);
+        };
+        self.tell(core, CoreMessage::Run(Box::new(run))).await.map(|()| result)
     }
 
     /// Runs a function on a core between two turns and returns its result.
@@ -655,17 +649,15 @@ impl GridKv {
         keys: impl Iterator<Item = &'k [u8]>,
         mut push: impl FnMut(FrameHead, &[u8], usize, &mut Batch),
     ) -> Result<Vec<Batch>, Error> {
-        let topology = self.topology();
         // Keys spread almost evenly over the cores.
-        let share = keys.size_hint().0 / topology.cores();
-        let mut batches: Vec<Batch> = (0..topology.cores()).map(|_| hop::batch_for(share)).collect();
+        let share = keys.size_hint().0 / self.cores();
+        let mut batches: Vec<Batch> = (0..self.cores()).map(|_| hop::batch_for(share)).collect();
         for (i, key) in keys.enumerate() {
             let key: &[u8] = &self.names().inner(key);
             check_key(key)?;
-            let hash = topology.owners.keyspace().locate(key);
-            let owner = topology.owners.owner_of(hash).index();
+            let (owner, hash, _) = self.locate(key);
             let head = FrameHead { conn: LOCAL, hash: hash.0, index: i as u32, ..FrameHead::default() };
-            push(head, key, i, &mut batches[owner]);
+            push(head, key, i, &mut batches[owner.index()]);
         }
         Ok(batches)
     }

@@ -71,8 +71,7 @@ impl CoreHandle {
     /// Whether this core owns `key`.
     #[inline]
     pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
-        let topology = &self.core.topology;
-        topology.owners.owner_of(topology.owners.keyspace().locate(&self.names().inner(key.as_ref()))) == self.core.id
+        self.locate(&self.names().inner(key.as_ref())).1 == self.core.id
     }
 
     #[inline(always)]

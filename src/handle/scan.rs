@@ -60,16 +60,9 @@ impl std::fmt::Debug for Scan {
 }
 
 impl Scan {
-    pub(crate) fn new(db: GridKv, prefix: &[u8]) -> Scan {
-        Scan {
-            db,
-            prefix: Bytes::copy_from_slice(prefix),
-            values: true,
-            is_of_cluster: false,
-            from: Some(KeyHash(0)),
-            page: VecDeque::new(),
-            fetch: None,
-        }
+    pub(crate) fn new(db: GridKv, prefix: &[u8], values: bool) -> Scan {
+        let (prefix, from) = (Bytes::copy_from_slice(prefix), Some(KeyHash::MIN));
+        Scan { db, prefix, values, is_of_cluster: false, from, page: VecDeque::new(), fetch: None }
     }
 
     fn fetch(&self, from: KeyHash) -> Fetch {
@@ -172,15 +165,7 @@ impl Stream for Scan {
 
 /// All keys under a prefix; made by [`GridKv::scan_keys`]. Values are not copied.
 #[derive(Debug)]
-pub struct ScanKeys(Scan);
-
-impl ScanKeys {
-    pub(crate) fn new(db: GridKv, prefix: &[u8]) -> ScanKeys {
-        let mut scan = Scan::new(db, prefix);
-        scan.values = false;
-        ScanKeys(scan)
-    }
-}
+pub struct ScanKeys(pub(super) Scan);
 
 impl Stream for ScanKeys {
     type Item = Result<Bytes, Error>;
