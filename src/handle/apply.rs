@@ -13,7 +13,6 @@ use gridkv_engine::store::MirroredChange;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::request::Request;
 
-use super::blocking::{Blocking, block_on};
 use super::{check_key, check_value, hop, spec_of};
 use crate::cluster::Level;
 use crate::commands::changes::batch::expiry_ms;
@@ -118,7 +117,7 @@ impl GridKv {
             let key: &[u8] = &owners.together.inner(Database::new(database.into()).ok_or_else(no_database)?, key);
             check_key(key)?;
             entry.iter().try_for_each(|(value, _)| check_value(value))?;
-            let hash = owners.keyspace().locate(key);
+            let (owner, hash, _) = self.locate(key);
             let head = FrameHead { conn: LOCAL, hash: hash.0, index, ..FrameHead::default() };
             let edits: Vec<Vec<u8>> = edits.iter().rev().map(|change| change.to_bytes()).collect();
             let words: Vec<&[u8]>;
@@ -130,7 +129,7 @@ impl GridKv {
                     Request::Command(spec_of(&words), &words, None)
                 }
             };
-            request.write(head, &mut batches[owners.owner_of(hash).index()]);
+            request.write(head, &mut batches[owner.index()]);
         }
         Ok(batches)
     }
@@ -138,16 +137,6 @@ impl GridKv {
     async fn write_all(&self, batches: Vec<Batch>, writes: usize) -> Result<(), Error> {
         let done = |reply: OwnedReply| if reply.status == ReplyStatus::Integer { Ok(()) } else { reply.done() };
         self.collect(batches, writes, done).await?.into_iter().collect()
-    }
-}
-
-impl Blocking {
-    /// See [`GridKv::apply`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn apply(&self, changes: &[Change]) -> Result<(), Error> {
-        block_on(self.db.apply(changes))
     }
 }
 

@@ -12,7 +12,7 @@ use parking::Parker;
 
 use crate::cores::inbox::CoreInbox;
 use crate::cores::{ON_CORE, on_core};
-use crate::{CoreHandle, Error, GridKv, Level, LoadOptions, SetOptions, SetOutcome, Stats, Values};
+use crate::{Change, CoreHandle, Error, GridKv, Level, LoadOptions, SetOptions, SetOutcome, Stats, Values};
 
 /// The operations of [`GridKv`] for threads that may block; see [`GridKv::blocking`].
 #[derive(Clone, Debug)]
@@ -20,9 +20,13 @@ pub struct Blocking {
     pub(super) db: GridKv,
 }
 
+/// Writes the methods that only wait for their namesakes in [`GridKv`].
 macro_rules! blocking {
-    ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
-        $($(#[$doc])*
+    ($($name:ident($($arg:ident: $type:ty),*) -> $out:ty;)*) => {
+        $(#[doc = concat!("See [`GridKv::", stringify!($name), "`].")]
+        #[doc = ""]
+        #[doc = "# Errors"]
+        #[doc = "The same."]
         pub fn $name(&self, $($arg: $type),*) -> $out {
             block_on(self.db.$name($($arg),*))
         })*
@@ -31,80 +35,22 @@ macro_rules! blocking {
 
 impl Blocking {
     blocking! {
-        /// See [`GridKv::get`].
-        ///
-        /// # Errors
-        /// The same.
         get(key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error>;
-        /// See [`GridKv::get_with`].
-        ///
-        /// # Errors
-        /// The same.
         get_with(key: impl AsRef<[u8]>, level: Level) -> Result<Option<Bytes>, Error>;
-        /// See [`GridKv::set`].
-        ///
-        /// # Errors
-        /// The same.
         set(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error>;
-        /// See [`GridKv::set_with`].
-        ///
-        /// # Errors
-        /// The same.
         set_with(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, options: SetOptions) -> Result<SetOutcome, Error>;
-        /// See [`GridKv::delete`].
-        ///
-        /// # Errors
-        /// The same.
         delete(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::exists`].
-        ///
-        /// # Errors
-        /// The same.
         exists(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::expire`].
-        ///
-        /// # Errors
-        /// The same.
         expire(key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error>;
-        /// See [`GridKv::touch`].
-        ///
-        /// # Errors
-        /// The same.
         touch(key: impl AsRef<[u8]>) -> Result<bool, Error>;
-        /// See [`GridKv::incr_with_ttl`].
-        ///
-        /// # Errors
-        /// The same.
         incr_with_ttl(key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error>;
-        /// See [`GridKv::ready`].
-        ///
-        /// # Errors
-        /// The same.
         ready() -> Result<(), Error>;
-        /// See [`GridKv::incr`].
-        ///
-        /// # Errors
-        /// The same.
         incr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
-        /// See [`GridKv::decr`].
-        ///
-        /// # Errors
-        /// The same.
         decr(key: impl AsRef<[u8]>, by: i64) -> Result<i64, Error>;
-        /// See [`GridKv::stats`].
-        ///
-        /// # Errors
-        /// The same.
         stats() -> Result<Stats, Error>;
-        /// See [`GridKv::clear`].
-        ///
-        /// # Errors
-        /// The same.
+        delete_prefix(prefix: impl AsRef<[u8]>) -> Result<u64, Error>;
+        apply(changes: &[Change]) -> Result<(), Error>;
         clear() -> Result<(), Error>;
-        /// See [`GridKv::close`].
-        ///
-        /// # Errors
-        /// The same.
         close() -> Result<(), Error>;
     }
 
@@ -143,14 +89,6 @@ impl Blocking {
     /// The same.
     pub fn delete_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
         block_on(self.db.delete_many(keys))
-    }
-
-    /// See [`GridKv::delete_prefix`].
-    ///
-    /// # Errors
-    /// The same.
-    pub fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
-        block_on(self.db.delete_prefix(prefix))
     }
 
     /// All pairs whose key starts with `prefix`, page by page; see [`GridKv::scan`].
@@ -239,6 +177,6 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     output.ok().flatten().unwrap_or_else(|| run(&parker()))
 }
 
-fn items<S: Stream + Unpin>(mut stream: S) -> impl Iterator<Item = S::Item> {
+pub(super) fn items<S: Stream + Unpin>(mut stream: S) -> impl Iterator<Item = S::Item> {
     std::iter::from_fn(move || block_on(stream.next()))
 }

@@ -7,9 +7,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::future::Boxed;
-use futures_lite::{FutureExt, Stream, StreamExt};
+use futures_lite::{FutureExt, Stream};
 
-use super::blocking::{Blocking, block_on};
+use super::blocking::{Blocking, items};
 use crate::commands::changes::{self, BATCH_BYTES, FeedRead};
 use crate::{ChangeBatch, ChangeCursor, Error, FeedState, GridKv, clock, executor};
 
@@ -59,17 +59,13 @@ impl GridKv {
 impl Blocking {
     /// See [`GridKv::changes`].
     pub fn changes(&self, cursor: ChangeCursor) -> impl Iterator<Item = Result<ChangeBatch, Error>> + use<> {
-        batches(self.db.changes(cursor))
+        items(self.db.changes(cursor))
     }
 
     /// See [`GridKv::snapshot`].
     pub fn snapshot(&self) -> impl Iterator<Item = Result<ChangeBatch, Error>> + use<> {
-        batches(self.db.snapshot())
+        items(self.db.snapshot())
     }
-}
-
-fn batches(mut feed: ChangeFeed) -> impl Iterator<Item = Result<ChangeBatch, Error>> {
-    std::iter::from_fn(move || block_on(feed.next()))
 }
 
 /// Batches of changes; made by [`GridKv::changes`] and [`GridKv::snapshot`].
