@@ -38,12 +38,6 @@ pub(super) fn with_mail<T>(core: &CoreRc, look: impl FnOnce(&mut BackupMail) -> 
     core.control.borrow_mut().as_mut().map(|control| look(&mut control.backups))
 }
 
-/// Sends a call from core 0.
-pub(super) fn send(core: &CoreRc, to: NodeNo, call: &BackupCall) {
-    core.control.borrow_mut().iter_mut().for_each(|control| control.call(to, call));
-    core.kick();
-}
-
 /// Does the steps of the backup `id`, until it has ended.
 pub(crate) async fn take_part(core: CoreRc, conductor: NodeNo, id: u64) {
     let _working = Counted::new(&core);
@@ -58,7 +52,7 @@ pub(crate) async fn take_part(core: CoreRc, conductor: NodeNo, id: u64) {
             Some(done) => done,
             None => (rank, part.on_step(&core, step).await),
         };
-        send(&core, conductor, &BackupCall::Answer { id, rank, answer: answer.clone() });
+        core.call_member(conductor, &BackupCall::Answer { id, rank, answer: answer.clone() });
         if is_last {
             with_mail(&core, BackupMail::end_part);
             return;
@@ -224,7 +218,7 @@ fn release_core(core: &CoreRc) -> bool {
 }
 
 fn epoch_of(core: &CoreRc) -> Option<u64> {
-    Some(core.cluster_part.borrow().as_ref()?.log()?.view().map.epoch)
+    Some(core.replicated_log()?.view().map.epoch)
 }
 
 async fn on_disk(

@@ -43,7 +43,7 @@ use crate::cluster::view::serves_nothing;
 use crate::commands::{Answered, Refused, admin, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
-use crate::cores::gather::on_core;
+use crate::cores::gather::{STOPPING, on_core};
 
 /// Keys examined between two turns of a core while the keys of a slot are counted.
 const STEP: usize = 500;
@@ -156,7 +156,7 @@ async fn in_slot(core: &CoreRc, database: Database, slot: u16, wanted: usize) ->
                 });
                 (next, count, found)
             };
-            let (next, more, found) = on_core(core, to, look).await.ok_or("ERR this node is stopping")?;
+            let (next, more, found) = on_core(core, to, look).await.ok_or(STOPPING)?;
             count += more;
             keys.extend(found);
             if wanted > 0 && keys.len() == wanted {

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
@@ -24,10 +23,10 @@ use serde::Serialize;
 
 use crate::clock::unix_ms;
 use crate::cluster::backup_calls::{BackupCall, BackupMail, BackupStep, StepDone, StepFailure};
-use crate::commands::backup_part::{FOR_THE_DISK, HOLD, LOOK, send, with_mail};
+use crate::commands::backup_part::{FOR_THE_DISK, HOLD, LOOK, with_mail};
 use crate::commands::view::seen;
 use crate::cores::gather::on_core;
-use crate::cores::{CoreRc, Counted};
+use crate::cores::{CoreRc, spawn_counted};
 use crate::executor;
 
 /// For how long further attempts begin, and the pause before the second one. It doubles, since each may hold clients.
@@ -62,17 +61,9 @@ pub(super) fn is_shared(map: &Map) -> bool {
 
 /// Makes a backup of the cluster. With `kept` it is a scheduled one: it has no history, and removes older ones.
 pub(super) async fn make(core: &CoreRc, name: String, kept: Option<usize>) -> Result<Vec<MadePart>, String> {
-    let (end, ended) = oneshot::channel();
     // A task of its own ends its work if the client leaves, and does not wait in the queue of background work.
-    let start = move |core: &CoreRc| {
-        let core = core.clone();
-        executor::spawn_later(async move {
-            let _working = Counted::new(&core);
-            let _ = end.send(conduct(&core, &name, kept).await);
-        });
-    };
-    on_core(core, 0, start).await;
-    ended.await.map_err(|_| STOPS)?
+    let start = move |core: &CoreRc| spawn_counted(core, async move |core| conduct(core, &name, kept).await);
+    on_core(core, 0, start).await.ok_or(STOPS)?.await.map_err(|_| STOPS)?
 }
 
 async fn conduct(core: &CoreRc, name: &str, kept: Option<usize>) -> Result<Vec<MadePart>, String> {
@@ -177,7 +168,7 @@ impl BackupAttempt<'_> {
             if Instant::now() >= send_at {
                 send_at = Instant::now() + REPEAT;
                 for (part, no) in self.nodes.keys().enumerate() {
-                    send(core, *no, &BackupCall::Step { id, step: step(part) });
+                    core.call_member(*no, &BackupCall::Step { id, step: step(part) });
                 }
                 let alive = seen(core).map(|view| view.alive).unwrap_or_default();
                 gone = self.nodes.keys().copied().filter(|no| !alive.contains(no)).collect();

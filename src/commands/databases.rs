@@ -20,7 +20,7 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{Store, StoreError};
 
-use crate::cluster::{ClusterPart, Level};
+use crate::cluster::Level;
 use crate::commands::{Answered, Refused, SYNTAX, emptying};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core};
@@ -74,9 +74,7 @@ async fn permission(core: &CoreRc) -> Result<Option<FlushPart<'_>>, Refused> {
     loop {
         let (part, is_shared) = (core.topology.flushes.begin_in_slices(), core.topology.flushes.is_shared());
         match part {
-            _ if is_shared && core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged) => {
-                return Ok(None);
-            }
+            _ if is_shared && core.replicated_log().is_some() => return Ok(None),
             Some(part) => return Ok(Some(part)),
             None if core.state.borrow().settings.copies > 1 => return Err(NO_FLUSH.into()),
             None if started.elapsed() > PATIENCE => return Err(MOVING.into()),

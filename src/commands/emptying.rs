@@ -10,27 +10,24 @@
 
 use std::collections::VecDeque;
 
-use futures_channel::oneshot;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::MAX_KEY_LEN;
 
+use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
-use crate::cluster::{ClusterPart, Level};
 use crate::commands::changes::slots_of;
 use crate::commands::scans::ShardScan;
 use crate::commands::{Answered, Refused};
-use crate::cores::gather::{all_logged, each_core};
-use crate::cores::{CoreRc, Counted};
+use crate::cores::gather::{STOPPING, all_logged, each_core};
+use crate::cores::{CoreRc, spawn_counted};
 use crate::data::CoreState;
 use crate::data::choice::KeyChoice;
 use crate::data::flush::{SLICE_OF_SHARD, SliceEnd, run_order, slice_order};
-use crate::executor;
 
 /// Orders that a core has under way. Their primaries may run all in one turn.
 const AT_ONCE: usize = 8;
 
-const STOPPING: &str = "ERR this node is stopping";
 const UNREADABLE: &str = "ERR the reply of another node cannot be read";
 const NO_PREFIX: &str = "ERR the prefix is empty, and nothing was deleted: FLUSHDB deletes all keys";
 
@@ -67,13 +64,8 @@ pub(super) async fn delete_prefix(
 /// `UNKNOWN`: some shard has not confirmed it. The others may have done it.
 pub(crate) async fn delete(core: &CoreRc, choice: Option<KeyChoice>, level: Level) -> Result<u64, Refused> {
     let begin = move |core: &CoreRc| {
-        let (core, counted, (done, end)) = (core.clone(), Counted::new(core), oneshot::channel());
         let choice = choice.clone();
-        executor::spawn_later(async move {
-            let _counted = counted;
-            let _ = done.send(delete_in_shards(&core, choice.as_ref(), level).await);
-        });
-        end
+        spawn_counted(core, async move |core| delete_in_shards(core, choice.as_ref(), level).await)
     };
     let ends = each_core(core, begin).await;
     let mut result = if ends.len() < core.topology.cores() { Err(STOPPING.to_owned()) } else { Ok(0) };
@@ -94,8 +86,7 @@ async fn delete_in_shards(core: &CoreRc, choice: Option<&KeyChoice>, level: Leve
     let shards = shards.filter(|shard| choice.is_none_or(|choice| choice.meets(slots_of(keyspace, *shard))));
     let (mut left, mut deleted): (VecDeque<_>, u64) = (shards.map(|shard| (shard, KeyHash::MIN)).collect(), 0);
     while !left.is_empty() {
-        let is_leaderless =
-            !core.state.borrow().solo && !core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged);
+        let is_leaderless = !core.state.borrow().solo && core.replicated_log().is_none();
         let ends = match choice {
             Some(choice) if is_leaderless => {
                 let (shard, from) = left.pop_front().expect("some are left");

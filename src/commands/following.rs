@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::ids::NodeId;
 use gridkv_cluster::map::{ClusterFollowing, MapProposal, Member};
 
-use crate::cluster::{ClusterPart, Level, NodeView};
+use crate::cluster::{Level, NodeView};
 use crate::commands::replication::{self, STOPPING};
 use crate::commands::{Answered, Refused, emptying, view, waiting};
 use crate::cores::gather::{each_core, on_core};
@@ -39,7 +39,7 @@ const NOT_UP: &str =
 /// Whether an order about following concerns the whole cluster.
 pub(super) fn is_for_cluster(core: &CoreRc) -> bool {
     let following = &core.state.borrow().following;
-    let is_logged = core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged);
+    let is_logged = core.replicated_log().is_some();
     let is_begun = following.cluster.is_some() || following.for_cluster.is_some();
     is_begun || is_logged && core.topology.flushes.is_shared() && following.primary.is_none()
 }

@@ -138,7 +138,7 @@ struct CoreReaders {
 
 impl CoreReaders {
     fn of(core: &CoreRc) -> CoreReaders {
-        let log = core.cluster_part.borrow().as_ref().and_then(|part| Some(part.log()?.stats())).unwrap_or_default();
+        let log = core.replicated_log().map(|log| log.stats()).unwrap_or_default();
         let feed = &core.state.borrow().feed;
         CoreReaders {
             of_feed: feed.under_way,

@@ -19,13 +19,10 @@ use crate::clients::Caller;
 use crate::clock;
 use crate::commands::{Answered, Refused};
 use crate::cores::CoreRc;
-use crate::cores::gather::{each_core, on_core};
+use crate::cores::gather::{STOPPING, each_core, on_core};
 use crate::cores::topology::Topology;
 use crate::data::owners::shards_of;
 use crate::data::{CoreState, scan_cursor};
-
-/// Error text if a core no longer answers.
-const STOPPING: &str = "ERR this node is stopping";
 
 /// A step reserves memory for its keys whenever they have grown by this much.
 const RESERVED_AT_ONCE: usize = 16 << 10;

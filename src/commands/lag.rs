@@ -46,8 +46,7 @@ pub(crate) fn of_core(core: &CoreRc) -> CoreLogReport {
 
 /// Logs what the copies of this core have found wrong. `before` has the counts that are already logged.
 pub(crate) fn report_faults(core: &CoreRc, before: &mut [u64; 3]) {
-    let part = core.cluster_part.borrow();
-    let Some(stats) = part.as_ref().and_then(|part| Some(part.log()?.stats())) else { return };
+    let Some(stats) = core.replicated_log().map(|log| log.stats()) else { return };
     let all = [stats.mismatches, stats.lost_commits, stats.damaged_values];
     let [shards, times, values] = std::array::from_fn(|at| all[at].saturating_sub(before[at]));
     *before = all;

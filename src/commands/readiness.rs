@@ -74,7 +74,7 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
     let seen = |core: &CoreRc| Some((view::seen(core)?, core.control.borrow().as_ref()?.member_for()?));
     let seen = on_core(core, 0, seen).await.flatten();
     let seen = seen.filter(|(view, _)| !serves_nothing(view));
-    let returning = |core: &CoreRc| Some(core.cluster_part.borrow().as_ref()?.log()?.stats().returning as usize);
+    let returning = |core: &CoreRc| Some(core.replicated_log()?.stats().returning as usize);
     let returning: usize = each_core(core, returning).await.into_iter().flatten().sum();
     let ready = seen.and_then(|(view, member_for)| {
         // A copy that is back from disk cannot stand in for another one until it has caught up.

@@ -13,6 +13,7 @@ use gridkv_engine::Millis;
 use crate::cluster::NodeView;
 use crate::cluster::view::shard_counts;
 use crate::commands::advice::{is_awaited, other_secret};
+use crate::commands::lag::{self, CoreLogReport};
 use crate::cores::CoreRc;
 
 /// From this lag on, a replica cannot stand in for another one at once.
@@ -30,14 +31,10 @@ pub(crate) struct ReplicaBacklog {
 
 /// That of this core; nothing in a leaderless cluster.
 pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
-    let part = core.cluster_part.borrow();
-    let Some((log, now)) = part.as_ref().and_then(|part| Some((part.log()?, part.now()))) else {
-        return ReplicaBacklog::default();
-    };
-    let lags = log.lags(now);
+    let CoreLogReport { stats, lags, .. } = lag::of_core(core);
     ReplicaBacklog {
-        syncing: log.stats().syncing + lags.values().map(|lag| lag.syncing).sum::<u64>(),
-        returning: log.stats().returning,
+        syncing: stats.syncing + lags.values().map(|lag| lag.syncing).sum::<u64>(),
+        returning: stats.returning,
         longest_lag_ms: lags.values().map(|lag| lag.ms).max().unwrap_or(0),
     }
 }

@@ -8,19 +8,18 @@
 
 use std::time::{Duration, Instant};
 
-use futures_channel::oneshot;
 use futures_lite::future;
 use gridkv_cluster::map::Placement;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
+use crate::cluster::Level;
 use crate::cluster::requests::{ShardOrder, level_of};
-use crate::cluster::{ClusterPart, Level};
 use crate::commands::{Answered, LONGEST_WAIT, Refused, integer};
 use crate::config::{Fsync, SCRATCH_BACKEND};
 use crate::cores::gather::each_core;
-use crate::cores::{CoreRc, Counted};
+use crate::cores::{CoreRc, spawn_counted};
 use crate::data::keep::CoreLog;
 use crate::executor;
 
@@ -36,7 +35,7 @@ const NO_SYNC: &str = "ERR WAITAOF cannot sync the disks of other nodes in a lea
 pub(super) async fn wait(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let (wanted, until) = (with_primary(integer(args[1])?), deadline(args[2])?);
     let mut held = core.cluster_part.borrow().as_ref().map_or(1, |part| part.written_to(level_of(caller.level)));
-    if held < wanted && is_logged(core) {
+    if held < wanted && core.replicated_log().is_some() {
         held = reach(core, false, held, wanted, until).await;
     } else if held < wanted {
         sleep_until(until).await;
@@ -63,10 +62,10 @@ pub(super) async fn wait_for_disks(core: &CoreRc, args: &[&[u8]], out: &mut dyn 
     if follows {
         return Err(ON_REPLICA.into());
     }
-    let is_shared = core.topology.flushes.is_shared();
-    let can_sync = fsync.is_some() && (!is_shared || is_logged(core));
+    let (is_shared, is_logged) = (core.topology.flushes.is_shared(), core.replicated_log().is_some());
+    let can_sync = fsync.is_some() && (!is_shared || is_logged);
     // Under the log this node's setting says nothing about the others.
-    let mut synced = usize::from(fsync == Some(Fsync::Always) && !(is_shared && is_logged(core)));
+    let mut synced = usize::from(fsync == Some(Fsync::Always) && !(is_shared && is_logged));
     if synced < wanted && can_sync {
         synced = reach(core, true, synced, wanted, until).await;
     } else if synced < local {
@@ -96,16 +95,10 @@ async fn sleep_until(until: Instant) {
     executor::sleep(until.saturating_duration_since(Instant::now())).await;
 }
 
-fn is_logged(core: &CoreRc) -> bool {
-    core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged)
-}
-
 /// The complete copies of the shard that has the fewest.
 fn fewest_copies(core: &CoreRc) -> usize {
     let complete = |placement: &Placement| placement.replicas.iter().filter(|replica| !replica.filling).count();
-    let part = core.cluster_part.borrow();
-    let log = part.as_ref().and_then(ClusterPart::log);
-    log.and_then(|log| log.view().map.placements.iter().map(complete).min()).unwrap_or(1)
+    core.replicated_log().and_then(|log| log.view().map.placements.iter().map(complete).min()).unwrap_or(1)
 }
 
 /// Raises the number of copies that hold this node's writes so far, or with `syncs` have them on disk. Returns it when
@@ -129,15 +122,8 @@ pub(super) async fn reach(core: &CoreRc, syncs: bool, mut known: usize, wanted: 
 
 /// Whether so many copies have confirmed the writes of all cores.
 async fn pass_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
-    let begin = move |core: &CoreRc| {
-        let (core, counted, (done, end)) = (core.clone(), Counted::new(core), oneshot::channel());
-        executor::spawn_later(async move {
-            let _counted = counted;
-            // The client's time may be over.
-            let _ = done.send(pass_own_barriers(&core, syncs, copies).await);
-        });
-        end
-    };
+    let begin =
+        move |core: &CoreRc| spawn_counted(core, async move |core| pass_own_barriers(core, syncs, copies).await);
     let mut passed = 0;
     for end in each_core(core, begin).await {
         passed += usize::from(end.await == Ok(true));
@@ -153,7 +139,7 @@ async fn pass_own_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
         return copies == 1 && core.logged().await;
     }
     let shards = core.state.borrow().store.owned().map(ShardId);
-    let written: Vec<ShardId> = match core.cluster_part.borrow().as_ref().and_then(ClusterPart::log) {
+    let written: Vec<ShardId> = match core.replicated_log() {
         Some(log) => shards.filter(|shard| log.needs_barrier(*shard, syncs, copies)).collect(),
         None => return false,
     };

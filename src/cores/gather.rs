@@ -10,6 +10,9 @@ use futures_channel::oneshot;
 use crate::cores::CoreRc;
 use crate::cores::inbox::CoreMessage;
 
+/// The error for a client if a core no longer answers.
+pub(crate) const STOPPING: &str = "ERR this node is stopping";
+
 /// Runs `f` on every core and collects the answers in core order. Omits cores that are gone because the node stops.
 pub(crate) async fn each_core<T: Send + 'static>(
     core: &CoreRc,

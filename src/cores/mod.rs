@@ -11,7 +11,7 @@ pub(crate) mod permits;
 mod threads;
 pub(crate) mod topology;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use futures_lite::FutureExt;
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::LogShards;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::signal::Signal;
@@ -85,6 +87,11 @@ impl Core {
         self.stopping.get()
     }
 
+    /// The replicated logs of this core's shards, if its cluster has that mode.
+    pub(crate) fn replicated_log(&self) -> Option<Ref<'_, LogShards>> {
+        Ref::filter_map(self.cluster_part.borrow(), |part| part.as_ref()?.log()).ok()
+    }
+
     /// Makes the next turn read the clock.
     pub(crate) fn ticked(&self) {
         self.ticked.set(true);
@@ -128,6 +135,12 @@ impl Core {
         }
         self.kick();
         async move { told.await.unwrap_or_else(|_| Err(NO_LOG.to_owned())) }
+    }
+
+    /// Sends a call about a backup or a shutdown to a member of the cluster. Only core 0 can.
+    pub(crate) fn call_member(&self, to: NodeNo, call: &impl serde::Serialize) {
+        self.control.borrow_mut().iter_mut().for_each(|control| control.call(to, call));
+        self.kick();
     }
 
     /// Does this core's part for the graphs of the web page, if the node has one.
@@ -192,6 +205,19 @@ impl Drop for Counted {
     fn drop(&mut self) {
         self.0.tasks.set(self.0.tasks.get() - 1);
     }
+}
+
+/// Runs `work` as a task of its own, which ends its work even if nobody waits for the result any more.
+pub(crate) fn spawn_counted<T: 'static>(
+    core: &CoreRc,
+    work: impl AsyncFnOnce(&CoreRc) -> T + 'static,
+) -> oneshot::Receiver<T> {
+    let (counted, (done, result)) = (Counted::new(core), oneshot::channel());
+    executor::spawn_later(async move {
+        let _ = done.send(work(&counted.0).await);
+        drop(counted);
+    });
+    result
 }
 
 /// Spawns a task of application code on this core. If it panics, only this task fails, with [`Error::Panicked`].

@@ -28,10 +28,10 @@ use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
 
 pub(crate) use plan::slots_of;
 
+use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
-use crate::cluster::{ClusterPart, Level};
 use crate::cores::CoreRc;
-use crate::cores::gather::{all_logged, on_core};
+use crate::cores::gather::{STOPPING, all_logged, on_core};
 use crate::data::feed::cursor::ChangeCursor;
 use crate::data::feed::wire::{FeedAsk, FeedQuestion};
 use crate::data::{CoreState, feed};
@@ -52,7 +52,6 @@ const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// The pause between two looks doubles from the first to the second, which holds for each 1024 shards.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(16));
 
-const STOPPING: &str = "ERR this node is stopping";
 const TOO_MANY: &str = "TRYAGAIN too many readers of the change feed wait on this core: use fewer, or another node";
 const NO_LOG: &str = "ERR the change feed needs the replicated log, and this node is leaderless or not a member yet; \
                       `gridkv-node admin replication log` switches a leaderless cluster";
@@ -127,7 +126,7 @@ pub(crate) async fn read(
 
 /// A number for this cluster, which its cursors carry.
 fn source_of(core: &CoreRc) -> Result<u64, String> {
-    let cluster = core.cluster_part.borrow().as_ref().and_then(ClusterPart::log).map(|log| log.view().map.cluster);
+    let cluster = core.replicated_log().map(|log| log.view().map.cluster);
     let cluster = cluster.or(core.state.borrow().solo.then_some(0)).ok_or(NO_LOG)?;
     // Solo cores need no name: their terms are random. But a reset must cover the slots that the reader was told of.
     Ok(cluster ^ u64::from(core.topology.owners.keyspace_by_names().by_slots))
@@ -206,8 +205,7 @@ fn ask_here(core: &CoreRc, shard: ShardId, question: &[u8]) -> Boxed<OrderReply>
 /// Whether this core has a copy of a shard that ends at the reader's mark.
 fn is_quiet(core: &CoreRc, shard: ShardId, question: &FeedQuestion) -> bool {
     let FeedAsk::Changes(Some(mark)) = question.ask else { return false };
-    let part = core.cluster_part.borrow();
-    let log = part.as_ref().and_then(ClusterPart::log).filter(|_| !core.state.borrow().solo);
-    let copy = log.filter(|log| log.view().map.placement(shard).is_readable(log.view().me)).map(|log| log.copy(shard));
+    let Some(log) = core.replicated_log().filter(|_| !core.state.borrow().solo) else { return false };
+    let copy = log.view().map.placement(shard).is_readable(log.view().me).then(|| log.copy(shard));
     copy.is_some_and(|copy| copy.is_whole && copy.last == mark.at && mark.offset == 0 && mark.copy.is_none())
 }

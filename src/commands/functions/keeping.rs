@@ -13,9 +13,8 @@ use gridkv_engine::disk::{DiskError, FUNCTIONS_FILE, FileRole, read_functions, r
 use crate::commands::{Answered, messages};
 use crate::config::SCRATCH_BACKEND;
 use crate::cores::gather::on_core;
-use crate::cores::{CoreRc, Counted};
+use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
-use crate::executor;
 
 fn dir_of(core: &CoreRc) -> Option<PathBuf> {
     let state = core.state.borrow();
@@ -92,13 +91,11 @@ fn adopt(core: &CoreRc, other: LibraryRecords) -> bool {
 pub(crate) fn on_heard(core: &CoreRc, bytes: &[u8]) {
     if LibraryRecords::read(bytes).is_some_and(|other| adopt(core, other)) {
         core.topology.unsaved_functions.fetch_add(1, Ordering::AcqRel);
-        let (core, counted) = (core.clone(), Counted::new(core));
-        executor::spawn_later(async move {
-            let _working = counted;
-            if let Err(error) = save_heard(&core).await {
+        drop(spawn_counted(core, async |core| {
+            if let Err(error) = save_heard(core).await {
                 tracing::error!(%error, "the libraries of functions cannot be saved; a start gets them from other nodes");
             }
-        });
+        }));
     }
 }
 

@@ -28,7 +28,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cores::CoreRc;
-use crate::cores::gather::on_core;
+use crate::cores::gather::{STOPPING, on_core};
 use crate::data::CoreState;
 use crate::data::choice::KeyChoice;
 use crate::data::scan::{self, KeyPage, PageLimits, UNREADABLE};
@@ -41,7 +41,6 @@ const COUNTED_AT_ONCE: usize = 256;
 const AGAIN: Duration = Duration::from_millis(20);
 
 const CROWDED: &str = "TRYAGAIN too many scans wait for their shards on this core: repeat the command later";
-const STOPPING: &str = "ERR this node is stopping";
 
 /// Whether the scans of the application and of the common port ask other nodes.
 pub(crate) fn covers_cluster(core: &CoreRc) -> bool {

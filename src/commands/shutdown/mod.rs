@@ -11,7 +11,6 @@ mod plan;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::LOG_VERSION;
 use gridkv_engine::hash::ShardId;
@@ -23,8 +22,8 @@ use crate::cluster::NodeView;
 use crate::cluster::shutdown_calls::{ShutdownAnswers, ShutdownCall, ShutdownMail, ShutdownReport};
 use crate::commands::view::seen;
 use crate::commands::{Refused, word};
-use crate::cores::gather::{each_core, on_core};
-use crate::cores::{CoreRc, Counted};
+use crate::cores::gather::{STOPPING, each_core, on_core};
+use crate::cores::{CoreRc, Counted, spawn_counted};
 use crate::executor;
 use plan::{ShutdownConsent, ShutdownPlan};
 
@@ -33,7 +32,6 @@ const ANSWER: Duration = Duration::from_secs(3);
 /// Time between two copies of a call.
 const REPEAT: Duration = Duration::from_millis(50);
 
-const STOPS: &str = "ERR this node is stopping";
 const NO_MEMBER: &str = "ERR this node is not a member of its cluster: ask another one";
 
 /// Says what a shutdown would do.
@@ -52,21 +50,16 @@ pub(super) async fn order(core: &CoreRc, words: &[&[u8]]) -> Result<Value, Refus
 
 /// Conducts in a task of its own, which ends its work if the client leaves.
 async fn on_first_core(core: &CoreRc, consent: Option<ShutdownConsent>) -> Result<Value, Refused> {
-    let (end, ended) = oneshot::channel();
-    let start = move |core: &CoreRc| {
-        let core = core.clone();
-        executor::spawn_later(async move {
-            let (_working, id) = (Counted::new(&core), random_seed());
-            if with_mail(&core, |mail| mail.begin(id)) {
-                let _ = end.send(conduct(&core, id, consent).await);
-                with_mail(&core, ShutdownMail::finish);
-            } else {
-                let _ = end.send(Err("ERR this node is busy with another shutdown: try again in a moment".into()));
-            }
-        });
+    let work = async move |core: &CoreRc| -> Result<Value, Refused> {
+        let id = random_seed();
+        if !with_mail(core, |mail| mail.begin(id)) {
+            return Err("ERR this node is busy with another shutdown: try again in a moment".into());
+        }
+        let reply = conduct(core, id, consent).await;
+        with_mail(core, ShutdownMail::finish);
+        reply
     };
-    on_core(core, 0, start).await;
-    ended.await.map_err(|_| STOPS)?
+    on_core(core, 0, move |core| spawn_counted(core, work)).await.ok_or(STOPPING)?.await.map_err(|_| STOPPING)?
 }
 
 /// Without a consent it only asks.
@@ -80,7 +73,7 @@ async fn conduct(core: &CoreRc, id: u64, consent: Option<ShutdownConsent>) -> Re
     let (began, mut stopping) = (Instant::now(), BTreeSet::new());
     while plan.answered().any(|no| !stopping.contains(&no)) && began.elapsed() < ANSWER {
         let unconfirmed = plan.answered().filter(|no| !stopping.contains(no));
-        unconfirmed.for_each(|no| send(core, no, ShutdownCall::Stop { id, to: no.0 }));
+        unconfirmed.for_each(|no| core.call_member(no, &ShutdownCall::Stop { id, to: no.0 }));
         stopping = next_answers(core).await.stopping;
     }
     Ok(plan.describe(Some(&stopping)))
@@ -95,10 +88,10 @@ async fn survey(core: &CoreRc, id: u64) -> Result<ShutdownPlan, Refused> {
         if began.elapsed() >= ANSWER || !plan.silent().any(|no| no == view.me || view.alive.contains(&no)) {
             return Ok(plan);
         }
-        plan.silent().for_each(|no| send(core, no, ShutdownCall::Ask { id }));
+        plan.silent().for_each(|no| core.call_member(no, &ShutdownCall::Ask { id }));
         answers = next_answers(core).await;
     }
-    Err(STOPS.into())
+    Err(STOPPING.into())
 }
 
 async fn next_answers(core: &CoreRc) -> ShutdownAnswers {
@@ -131,15 +124,10 @@ pub(crate) async fn report(core: CoreRc) {
         is_embedded: !core.state.borrow().settings.config.is_whole_process,
     };
     for (conductor, id) in with_mail(&core, ShutdownMail::take_askers) {
-        send(&core, conductor, ShutdownCall::Report { id, report });
+        core.call_member(conductor, &ShutdownCall::Report { id, report });
     }
 }
 
 fn with_mail<T: Default>(core: &CoreRc, look: impl FnOnce(&mut ShutdownMail) -> T) -> T {
     core.control.borrow_mut().as_mut().map(|control| look(&mut control.shutdown)).unwrap_or_default()
-}
-
-fn send(core: &CoreRc, to: NodeNo, call: ShutdownCall) {
-    core.control.borrow_mut().iter_mut().for_each(|control| control.call(to, &call));
-    core.kick();
 }
