@@ -12,7 +12,7 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use gridkv_engine::disk::DiskError;
@@ -144,6 +144,11 @@ impl Error {
     /// An operating system call failed while the node started.
     pub(crate) fn os(doing: &'static str, source: io::Error) -> Error {
         StartError::Os { doing, cause: source.to_string() }.into()
+    }
+
+    /// The node cannot use this directory, or file in it.
+    pub(crate) fn directory(path: &Path, problem: &str, hint: &str) -> Error {
+        StartError::Directory { path: path.to_owned(), problem: problem.into(), hint: hint.into() }.into()
     }
 
     /// The executor of a core did not start.

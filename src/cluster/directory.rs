@@ -154,7 +154,7 @@ impl Directory {
         let path = self.path.join(IDENTITY);
         match read_bounded(&path, MAX_IDENTITY) {
             Ok(bytes) => match str::from_utf8(&bytes).ok().and_then(parse_identity) {
-                Some(StoredIdentity { version, .. }) if version > HIGHEST_VERSION => Err(refusal(
+                Some(StoredIdentity { version, .. }) if version > HIGHEST_VERSION => Err(Error::directory(
                     &path,
                     &format!("is of cluster version {version}, and this program speaks only up to {HIGHEST_VERSION}"),
                     "start the node with the newer program",
@@ -168,7 +168,7 @@ impl Directory {
     }
 
     fn damaged_identity(&self) -> Error {
-        refusal(
+        Error::directory(
             &self.path.join(IDENTITY),
             "is damaged: it does not say `id = <32 hex digits>` and `boot = <number>`",
             "restore the file from a backup, with a `boot` at least as large as the last one; or remove the directory: the node then starts as a new one, without its old vote",
@@ -209,7 +209,7 @@ impl Directory {
             *bytes = match read_bounded(&path, slots::MAX_SLOT) {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    return Err(refusal(&path, "is missing: votes of this node may be lost", GIVE_UP));
+                    return Err(Error::directory(&path, "is missing: votes of this node may be lost", GIVE_UP));
                 }
                 Err(error) => return Err(failed(&path, "cannot be read", &error)),
             };
@@ -217,7 +217,7 @@ impl Directory {
         let [a, b] = &found;
         if !has_identity {
             if found.iter().flatten().any(|&byte| byte != 0) {
-                return Err(refusal(
+                return Err(Error::directory(
                     &self.path.join(IDENTITY),
                     "is missing, but the files of a voter are there: they belong to another node",
                     GIVE_UP,
@@ -226,8 +226,9 @@ impl Directory {
             sync_directory(&self.path).map_err(|error| failed(&self.path, "cannot be synced", &error))?;
             return Ok(AcceptorState::default());
         }
-        let recovered = slots::recover(a, b)
-            .map_err(|error| refusal(&self.path.join(slot_name(Slot::A)), &format!("and voter.b: {error}"), GIVE_UP))?;
+        let recovered = slots::recover(a, b).map_err(|error| {
+            Error::directory(&self.path.join(slot_name(Slot::A)), &format!("and voter.b: {error}"), GIVE_UP)
+        })?;
         let Some(recovered) = recovered else { return Ok(AcceptorState::default()) };
         // The state may never have reached the disk, if its writer was killed or failed to sync it. The next write
         // goes to the other slot, so make this one safe first.
@@ -490,12 +491,8 @@ fn read_bounded(path: &Path, most: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn refusal(path: &Path, problem: &str, hint: &str) -> Error {
-    StartError::Directory { path: path.to_owned(), problem: problem.into(), hint: hint.into() }.into()
-}
-
 fn failed(path: &Path, what: &str, error: &io::Error) -> Error {
-    refusal(path, &format!("{what}: {error}"), advice(error))
+    Error::directory(path, &format!("{what}: {error}"), advice(error))
 }
 
 fn advice(error: &io::Error) -> &'static str {

@@ -39,6 +39,26 @@ pub(crate) struct NodeView {
     pub(crate) cores: Vec<ShardStats>,
 }
 
+impl NodeView {
+    /// The view of member `me` when all members of the map are in reach, and nothing is wrong.
+    pub(crate) fn healthy(me: NodeNo, map: Map) -> NodeView {
+        NodeView {
+            me,
+            alive: map.present().map(|member| member.no).collect(),
+            map: Arc::new(map),
+            leader: None,
+            isolated: false,
+            refused_by: None,
+            quarantined: false,
+            clock_offset_ms: 0,
+            disk_failed: false,
+            memory_full: false,
+            secret: None,
+            cores: Vec::new(),
+        }
+    }
+}
+
 /// How far a change of the cluster's secret is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretView {

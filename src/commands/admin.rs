@@ -40,7 +40,7 @@ use serde_json::{Value, json};
 use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
 use crate::commands::advice::{
-    advice, disk_full, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
+    advice, besides, disk_full, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
 };
 use crate::commands::cluster::node_id;
 use crate::commands::{Answered, Refused, cost, lag, shutdown, switch, view, word};
@@ -185,8 +185,7 @@ fn add_own_steps(core: &CoreRc, view: &NodeView, status: &mut Value) {
         let step = "this node is a read-only copy of another server: `REPLICAOF NO ONE` ends that";
         status["to_do"] = format!("{step}{other}").into();
     } else if let Some(step) = of_following(view, has_link) {
-        status["to_do"] =
-            status["to_do"].as_str().map_or(step.clone(), |first| format!("{first}; besides, {step}")).into();
+        status["to_do"] = besides(status["to_do"].as_str(), step).into();
     }
 }
 
@@ -523,15 +522,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::commands::cluster::tests::three;
-
-    fn after(view: &NodeView, change: MapChange) -> NodeView {
-        NodeView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
-    }
-
-    fn alive(view: &NodeView, alive: &[u16]) -> NodeView {
-        NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..view.clone() }
-    }
+    use crate::commands::cluster::tests::{after, alive, three};
 
     fn refusal<T: std::fmt::Debug>(result: Result<T, Refused>) -> String {
         result.expect_err("refused").to_string()

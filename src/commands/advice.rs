@@ -122,8 +122,12 @@ pub(super) fn with_damaged_files(first: Option<&str>, view: &NodeView, folder: &
         true => "they are removed when the other nodes have filled this one",
         false => "remove them, unless data was lost: then `gridkv-node salvage` may find it there",
     };
-    let step = format!("check this node's disk, whose damaged files are in {folder}; {then}");
-    first.map_or(step.clone(), |first| format!("{first}; besides, {step}"))
+    besides(first, format!("check this node's disk, whose damaged files are in {folder}; {then}"))
+}
+
+/// Adds a step behind the first one, if there is one.
+pub(super) fn besides(first: Option<&str>, step: String) -> String {
+    first.map(|first| format!("{first}; besides, {step}")).unwrap_or(step)
 }
 
 /// What the map's count of losses means. It never falls, so it is no step to take.
@@ -161,11 +165,7 @@ pub(super) fn with_full_members(first: Option<&str>, view: &NodeView, full: &[No
     let is_named = |no: NodeNo| no != view.me && view.alive.contains(&no) && full.contains(&no);
     let at = list(view.map.present().filter(|member| is_named(member.no)).map(|member| member.about.peer));
     let room = format!("no shard can move to {at}, for lack of room: raise maxmemory there, or free its disk");
-    match (first, at.is_empty()) {
-        (first, true) => first.map(str::to_owned),
-        (None, false) => Some(room),
-        (Some(first), false) => Some(format!("{first}; besides, {room}")),
-    }
+    if at.is_empty() { first.map(str::to_owned) } else { Some(besides(first, room)) }
 }
 
 /// How to order a takeover at the member that may take over, unless that is this node. All nodes that reach each other
@@ -209,13 +209,13 @@ mod tests {
     use gridkv_cluster::map::MapChange;
 
     use super::*;
-    use crate::commands::cluster::tests::three;
+    use crate::commands::cluster::tests::{alive, three};
 
     #[test]
     fn each_state_names_the_way_out() {
         let whole = three();
         assert_eq!(advice(&whole), None);
-        let seen = |alive: &[u16]| NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..whole.clone() };
+        let seen = |reached: &[u16]| alive(&whole, reached);
         assert_eq!(advice(&seen(&[1, 2])).unwrap(), "start 10.0.0.3:7380 again, or another node in its place");
         assert_eq!(
             advice(&seen(&[1])).unwrap(),

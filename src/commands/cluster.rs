@@ -25,11 +25,10 @@
 //!
 //! Everything but the counting of keys is a function of a [`NodeView`]. Not here: `CLUSTER GRIDKV` (`admin`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
-use std::sync::Arc;
 
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Candidate, Map, Member, NORMAL_WEIGHT, Standing};
@@ -114,20 +113,7 @@ fn alone(config: &Config, keyspace: Keyspace, cores: u16, listen: Option<SocketA
         storage: Default::default(),
     };
     let quorums = Quorums { n: 1, w: 1, r: 1 };
-    NodeView {
-        me: NodeNo(1),
-        map: Arc::new(Map::create(keyspace.seed, keyspace.seed, keyspace.shards.get(), quorums, about)),
-        alive: BTreeSet::from([NodeNo(1)]),
-        leader: None,
-        isolated: false,
-        refused_by: None,
-        quarantined: false,
-        clock_offset_ms: 0,
-        disk_failed: false,
-        memory_full: false,
-        secret: None,
-        cores: Vec::new(),
-    }
+    NodeView::healthy(NodeNo(1), Map::create(keyspace.seed, keyspace.seed, keyspace.shards.get(), quorums, about))
 }
 
 fn parse_slot(arg: &[u8]) -> Result<u16, Refused> {
@@ -416,24 +402,16 @@ pub(crate) mod tests {
             let begin = Transition::Begin { joining: Some(NodeNo(n)), leaving: None };
             map = [begin, Transition::ReadNew, Transition::Finish].into_iter().fold(map, |map, t| step_all(&map, t));
         }
-        NodeView {
-            me: NodeNo(2),
-            map: Arc::new(map),
-            alive: (1..=3).map(NodeNo).collect(),
-            leader: Some(NodeNo(1)),
-            isolated: false,
-            refused_by: None,
-            quarantined: false,
-            clock_offset_ms: 0,
-            disk_failed: false,
-            memory_full: false,
-            secret: None,
-            cores: Vec::new(),
-        }
+        NodeView { leader: Some(NodeNo(1)), ..NodeView::healthy(NodeNo(2), map) }
     }
 
-    fn after(view: &NodeView, change: MapChange) -> NodeView {
+    pub(crate) fn after(view: &NodeView, change: MapChange) -> NodeView {
         NodeView { map: Arc::new(view.map.apply(&change).unwrap()), ..view.clone() }
+    }
+
+    /// The view when only these members are in reach.
+    pub(crate) fn alive(view: &NodeView, alive: &[u16]) -> NodeView {
+        NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..view.clone() }
     }
 
     /// As [`three`], but each node orders a third of the shards.

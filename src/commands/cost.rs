@@ -125,20 +125,16 @@ mod tests {
     use gridkv_cluster::map::MapChange;
 
     use super::*;
-    use crate::commands::cluster::tests::{candidate, three};
-
-    fn after(view: &NodeView, change: MapChange, alive: &[u16]) -> NodeView {
-        let alive = alive.iter().copied().map(NodeNo).collect();
-        NodeView { map: Arc::new(view.map.apply(&change).unwrap()), alive, ..view.clone() }
-    }
+    use crate::commands::cluster::tests::{after, alive, candidate, three};
 
     #[test]
     fn a_drain_says_how_many_copies_are_left_unless_all_are() {
         let first = of_drain(&three(), NodeNo(3)).unwrap();
         assert!(first.contains("2 of 3 copies: reads or writes stop") && first.ends_with("undrain 3`"), "{first}");
-        let second = of_drain(&after(&three(), MapChange::Drain(NodeNo(3), true), &[1, 2, 3]), NodeNo(2)).unwrap();
+        let second =
+            of_drain(&alive(&after(&three(), MapChange::Drain(NodeNo(3), true)), &[1, 2, 3]), NodeNo(2)).unwrap();
         assert!(second.contains("1 of 3 copies: if that node fails, all data is lost"), "{second}");
-        let four = |alive| after(&three(), MapChange::Admit(candidate(4)), alive);
+        let four = |reached| alive(&after(&three(), MapChange::Admit(candidate(4))), reached);
         assert_eq!(of_drain(&four(&[1, 2, 3, 4]), NodeNo(3)), None);
         assert!(of_drain(&four(&[1, 2, 3]), NodeNo(3)).unwrap().contains("3 of 3 copies, 2 of them in reach"));
         assert_eq!(of_removal(&four(&[1, 2, 3]), &[NodeNo(4)]), None, "it holds nothing");
@@ -148,7 +144,7 @@ mod tests {
     fn a_removal_says_which_data_goes_with_the_member() {
         let one = of_removal(&three(), &[NodeNo(3)]).unwrap();
         assert!(one.starts_with("each shard is left with 2 of 3 copies"), "{one}");
-        let two = of_removal(&after(&three(), MapChange::Lose(NodeNo(3)), &[2]), &[NodeNo(1)]).unwrap();
+        let two = of_removal(&alive(&after(&three(), MapChange::Lose(NodeNo(3))), &[2]), &[NodeNo(1)]).unwrap();
         assert!(two.starts_with("32 of 32 shards may lack acknowledged writes"), "{two}");
         let mut sole = three();
         Arc::make_mut(&mut sole.map).placements[4].replicas.truncate(1);

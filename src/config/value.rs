@@ -107,6 +107,10 @@ impl SettingValue<'_> {
         let text = bare(written);
         let word = text.to_ascii_lowercase();
         let path = || parse_path(name, written);
+        let none_of = |choices: &str| {
+            Err(ConfigError::new(name, format!("{text:?} is none of the choices"))
+                .with_hint(format!("write {choices}")))
+        };
         let may_be_empty =
             matches!(self, Events(_) | Names(_) | Nodes(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_));
         if text.is_empty() && !may_be_empty {
@@ -151,10 +155,7 @@ impl SettingValue<'_> {
                 *place = match word.as_str() {
                     "secure" => LinkProtection::Secure,
                     "either" => LinkProtection::Either,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `secure` or `either`"));
-                    }
+                    _ => return none_of("`secure` or `either`"),
                 };
             }
             Policy(place) => {
@@ -175,10 +176,7 @@ impl SettingValue<'_> {
                     "auto" => None,
                     "log" => Some(ReplicationMode::Log),
                     "leaderless" => Some(ReplicationMode::Leaderless),
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `log`, `leaderless` or `auto`"));
-                    }
+                    _ => return none_of("`log`, `leaderless` or `auto`"),
                 };
             }
             Scope(place) => {
@@ -186,10 +184,7 @@ impl SettingValue<'_> {
                     "auto" => ScanScope::Auto,
                     "cluster" => ScanScope::Cluster,
                     "node" => ScanScope::Node,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `cluster`, `node` or `auto`"));
-                    }
+                    _ => return none_of("`cluster`, `node` or `auto`"),
                 };
             }
             Seed(place) => {
@@ -220,10 +215,7 @@ impl SettingValue<'_> {
                     "off" | "no" | "false" => TlsMode::Off,
                     "optional" => TlsMode::Optional,
                     "required" => TlsMode::Required,
-                    _ => {
-                        let error = ConfigError::new(name, format!("{text:?} is none of the choices"));
-                        return Err(error.with_hint("write `off`, `optional` or `required`"));
-                    }
+                    _ => return none_of("`off`, `optional` or `required`"),
                 });
             }
             YesNo(place) => {
@@ -260,8 +252,7 @@ impl SettingValue<'_> {
             OtherAddress(place) => place.map(|address| address.to_string()),
             Password(_) => None,
             Path(place) | SocketPath(place) => place.as_ref().map(|path| path.display().to_string()),
-            Peers(LinkProtection::Secure) => Some("secure".to_owned()),
-            Peers(LinkProtection::Either) => Some("either".to_owned()),
+            Peers(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             Permissions(place) => Some(format!("{place:o}")),
             Policy(place) => Some(place.to_string()),
             Port(place) => Some(place.to_string()),
@@ -273,14 +264,7 @@ impl SettingValue<'_> {
             Text(place) => (!place.is_empty()).then(|| place.clone()),
             Threshold(place) => Some(place.map_or("off".to_owned(), time)),
             Millis(place) | Seconds(place) | Time(place) => Some(time(*place)),
-            TlsUse(place) => place.map(|mode| {
-                match mode {
-                    TlsMode::Off => "off",
-                    TlsMode::Optional => "optional",
-                    TlsMode::Required => "required",
-                }
-                .to_owned()
-            }),
+            TlsUse(place) => place.map(|mode| format!("{mode:?}").to_ascii_lowercase()),
             YesNo(place) => Some(if *place { "yes" } else { "no" }.to_owned()),
         }
     }

@@ -753,31 +753,20 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     page.both("log_longest_append_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.disk.log.longest_append.as_secs_f64());
     });
-    page.both("commands_total", "counter", "Calls by command.", cores, &total, |page, name, labels, metrics| {
-        for (spec, called) in metrics.commands() {
-            page.sample(name, &[labels, &[("command", spec.name)]].concat(), called.calls);
-        }
-    });
-    let help = "Calls that failed, by command.";
-    page.both("commands_failed_total", "counter", help, cores, &total, |page, name, labels, metrics| {
-        for (spec, called) in metrics.commands().filter(|(_, called)| called.failed > 0) {
-            page.sample(name, &[labels, &[("command", spec.name)]].concat(), called.failed);
-        }
-    });
-    let help = "Requests refused before they ran, by command; not counted as calls.";
-    page.both("commands_rejected_total", "counter", help, cores, &total, |page, name, labels, metrics| {
-        for (spec, called) in metrics.commands().filter(|(_, called)| called.rejected > 0) {
-            page.sample(name, &[labels, &[("command", spec.name)]].concat(), called.rejected);
-        }
-    });
-    let help = "Time that calls took, by command; for short commands, estimated from a sample.";
-    page.both("commands_duration_seconds_total", "counter", help, cores, &total, |page, name, labels, metrics| {
-        for (spec, called) in metrics.commands() {
-            if let Some(times) = called.times {
-                page.sample(name, &[labels, &[("command", spec.name)]].concat(), times.total().as_secs_f64());
+    let mut by_command = |name: &str, help: &str, value: fn(Called<'_>) -> Option<f64>| {
+        page.both(name, "counter", help, cores, &total, |page, name, labels, metrics| {
+            for (command, value) in metrics.commands().filter_map(|(spec, called)| Some((spec.name, value(called)?))) {
+                page.sample(name, &[labels, &[("command", command)]].concat(), value);
             }
-        }
-    });
+        });
+    };
+    by_command("commands_total", "Calls by command.", |called| Some(called.calls as f64));
+    let help = "Calls that failed, by command.";
+    by_command("commands_failed_total", help, |called| (called.failed > 0).then_some(called.failed as f64));
+    let help = "Requests refused before they ran, by command; not counted as calls.";
+    by_command("commands_rejected_total", help, |called| (called.rejected > 0).then_some(called.rejected as f64));
+    let help = "Time that calls took, by command; for short commands, estimated from a sample.";
+    by_command("commands_duration_seconds_total", help, |called| Some(called.times?.total().as_secs_f64()));
     page.both("errors_total", "counter", "Error replies by prefix.", cores, &total, |page, name, labels, metrics| {
         for (kind, count) in metrics.errors() {
             page.sample(name, &[labels, &[("kind", kind)]].concat(), count);

@@ -14,7 +14,7 @@ use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
 use crate::node::old_keys;
 use crate::node::platform::Patience;
-use crate::{Config, Error, StartError};
+use crate::{Config, Error};
 
 /// What a node finds at its start.
 pub(super) struct NodeFiles {
@@ -52,14 +52,14 @@ impl NodeFiles {
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
         let place = patience.wait_for(|| open(&data.dir, config.shards, config.seed, seed).map_err(Error::from))?;
         if own.is_some() && !place.keyspace().by_slots {
-            return Err(refusal(
+            return Err(Error::directory(
                 &data.dir,
                 "was made by an earlier version, with other shards than a cluster has",
                 "start with an empty --dir; `gridkv-node import OLD_DIR` sends the data there",
             ));
         }
         if own.as_ref().is_some_and(can_be_refilled) && !place.has_notes() && place.has_changes()? {
-            return Err(refusal(
+            return Err(Error::directory(
                 &data.dir,
                 "has data that no member of this cluster has written, and the other copies would replace it",
                 "move it away: the other nodes then send this one its copies; `gridkv-node import` sends it to them",
@@ -75,7 +75,7 @@ impl NodeFiles {
         let known = own.as_ref().and_then(|own| own.remembered.known());
         let mode = config.cluster.as_ref().and_then(|cluster| cluster.replication);
         if known.is_none() && mode == Some(ReplicationMode::Leaderless) && place.has_had_collections() {
-            return Err(refusal(
+            return Err(Error::directory(
                 &data.dir,
                 "has been used for collections, and a leaderless cluster stores strings only",
                 "start with --replication log, or with an empty --dir",
@@ -129,10 +129,10 @@ fn check_level(data: &Path) -> Result<(), Error> {
     let (above, below) = (data.parent().filter(|_| data.ends_with("data")), data.join("data"));
     if let Some(backup) = above.into_iter().chain([data]).find(|near| DataDirectory::is_backup(near)) {
         let hint = "`gridkv-node restore BACKUP NEW` makes a directory for a node of it; then start with `--dir NEW`";
-        return Err(refusal(backup, "is a backup", hint));
+        return Err(Error::directory(backup, "is a backup", hint));
     }
     match above.into_iter().chain([&*below]).find(|near| DataDirectory::exists(near)) {
-        Some(near) if !DataDirectory::exists(data) => Err(refusal(
+        Some(near) if !DataDirectory::exists(data) => Err(Error::directory(
             data,
             &format!("has no data, but {} has", near.display()),
             "`--dir DIR` reads DIR/data, and `Builder::data` the directory that it gets: change the path, or move the \
@@ -186,9 +186,5 @@ fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), E
         ),
         _ => return Ok(()),
     };
-    Err(refusal(data, &problem, hint))
-}
-
-fn refusal(path: &Path, problem: &str, hint: &str) -> Error {
-    StartError::Directory { path: path.to_owned(), problem: problem.into(), hint: hint.into() }.into()
+    Err(Error::directory(data, &problem, hint))
 }
