@@ -110,6 +110,10 @@ mod fault;
 #[cfg(test)]
 #[path = "../cluster/tests/golden/recorded.rs"]
 mod recorded;
+#[cfg(test)]
+#[allow(dead_code, unreachable_pub, reason = "the test programs use more of it")]
+#[path = "../tests/support/scratch.rs"]
+mod scratch;
 
 pub use bytes::Bytes;
 pub use cluster::Level;

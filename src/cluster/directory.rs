@@ -519,40 +519,36 @@ fn advice(error: &io::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::sync::atomic::AtomicU32;
 
-    use gridkv_cluster::map::Candidate;
     use gridkv_cluster::quorum::Quorums;
     use gridkv_cluster::register::Ballot;
 
     use super::*;
+    use crate::commands::cluster::tests::candidate;
+    use crate::scratch::Scratch;
 
-    /// A path for a directory that is removed at the end of the test.
-    struct Place(PathBuf);
+    /// A path for a directory that does not exist yet.
+    struct Place {
+        dir: PathBuf,
+        _parent: Scratch,
+    }
 
     impl Place {
         fn new() -> Place {
-            static NEXT: AtomicU32 = AtomicU32::new(0);
-            let name = format!("gridkv-directory-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-            Place(std::env::temp_dir().join(name))
+            let parent = Scratch::new("directory");
+            Place { dir: parent.join("node"), _parent: parent }
         }
 
         fn open(&self, wall_ms: Millis, random: u128) -> Result<Opened, Error> {
-            open_plain(Some(&self.0), wall_ms, random)
+            open_plain(Some(&self.dir), wall_ms, random)
         }
 
         fn file(&self, name: &str) -> PathBuf {
-            self.0.join(name)
+            self.dir.join(name)
         }
 
         fn recover(&self) -> AcceptorState {
-            recover_in(&self.0)
-        }
-    }
-
-    impl Drop for Place {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
+            recover_in(&self.dir)
         }
     }
 
@@ -575,18 +571,7 @@ mod tests {
     }
 
     fn map(cluster: u64) -> Map {
-        let about = Candidate {
-            id: NodeId(1),
-            boot: 1,
-            peer: "127.0.0.1:7380".parse().unwrap(),
-            client: "127.0.0.1:7379".parse().unwrap(),
-            core_ports: 0,
-            cores: 1,
-            zone: String::new(),
-            weight: 100,
-            storage: Default::default(),
-        };
-        Map::create(cluster, 7, 32, Quorums { n: 3, w: 2, r: 2 }, about)
+        Map::create(cluster, 7, 32, Quorums { n: 3, w: 2, r: 2 }, candidate(1))
     }
 
     fn why(result: Result<Opened, Error>) -> (String, String) {
@@ -723,7 +708,7 @@ mod tests {
         let mut opened = place.open(1, 1).unwrap();
         let (told, heard) = flume::unbounded();
         for counter in 1..=40 {
-            let (told, dir) = (told.clone(), place.0.clone());
+            let (told, dir) = (told.clone(), place.dir.clone());
             // Every third answer promises nothing new.
             let new = (counter % 3 != 0).then(|| slots::encode_state(&state(counter)));
             let promised = if new.is_some() { counter } else { counter - 1 };
@@ -759,7 +744,7 @@ mod tests {
         // A repeated question is answered from memory; the voter sees nothing new in it.
         let (told, heard) = flume::bounded(1);
         while opened.disk.owed.is_some() {
-            let (told, dir) = (told.clone(), place.0.clone());
+            let (told, dir) = (told.clone(), place.dir.clone());
             opened.disk.voter(None, move || told.send(recover_in(&dir)).unwrap());
             thread::yield_now();
         }
@@ -855,10 +840,10 @@ mod tests {
     #[test]
     fn what_is_in_the_way_is_named() {
         let place = Place::new();
-        fs::write(&place.0, "").unwrap();
+        fs::write(&place.dir, "").unwrap();
         let (error, hint) = why(place.open(1, 1));
-        fs::remove_file(&place.0).unwrap();
-        assert!(error.contains(place.0.to_str().unwrap()) && hint.contains("name a directory"), "{error} {hint}");
+        fs::remove_file(&place.dir).unwrap();
+        assert!(error.contains(place.dir.to_str().unwrap()) && hint.contains("name a directory"), "{error} {hint}");
         fs::create_dir_all(place.file(IDENTITY)).unwrap();
         let (error, hint) = why(place.open(1, 1));
         assert!(error.contains(place.file(IDENTITY).to_str().unwrap()) && hint.contains("remove it"), "{error} {hint}");

@@ -70,11 +70,11 @@ mod tests {
     use gridkv_engine::store::{Store, StoreConfig};
 
     use super::*;
+    use crate::scratch::Scratch;
 
     #[test]
     fn a_shard_is_reported_when_its_entries_are_synced() {
-        let (dir, config) =
-            (std::env::temp_dir().join(format!("gridkv-unlogged-{}", std::process::id())), StoreConfig::default());
+        let (dir, config) = (Scratch::new("unlogged"), StoreConfig::default());
         let place = Arc::new(DataDirectory::open(&dir, config.keyspace.shards, None, 1).unwrap());
         let mut store = Store::new(config.clone(), Registry::default().make(FILE_BACKEND, &config.backend()).unwrap());
         let (wake, woken) = flume::unbounded();
@@ -87,6 +87,5 @@ mod tests {
             woken.recv_timeout(Duration::from_secs(30)).expect("a sync was asked for");
         }
         assert_eq!(unlogged.synced(&mut log, Vec::new()), [(ShardId(3), 9)]);
-        std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -155,13 +155,12 @@ mod tests {
     /// A directory in the place of the temporary file stands for a full disk.
     #[test]
     fn a_mark_whose_text_cannot_be_written_is_found_after_a_restart() {
-        let dir = std::env::temp_dir().join(format!("gridkv-mark-{}", std::process::id()));
+        let dir = crate::scratch::Scratch::new("mark");
         fs::create_dir_all(dir.join("incomplete.new/in the way")).unwrap();
         let (before, after) = (CopyMark::default(), CopyMark::default());
         before.open(&dir);
         before.write("host", 6379).unwrap();
         after.open(&dir);
         assert_eq!(after.found(), Some(&("?".to_owned(), 0)));
-        fs::remove_dir_all(dir).unwrap();
     }
 }

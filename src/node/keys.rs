@@ -317,29 +317,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-
-    struct Folder(std::path::PathBuf);
-
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
-
-    impl Folder {
-        fn new(name: &str) -> Folder {
-            let path = std::env::temp_dir().join(format!("gridkv-keys-{}-{name}", std::process::id()));
-            fs::create_dir_all(&path).expect("a folder in the temporary one");
-            Folder(path)
-        }
-
-        fn write(&self, name: &str, text: &str, mode: u32) -> std::path::PathBuf {
-            let path = self.0.join(name);
-            fs::write(&path, text).expect("a file");
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
-            path
-        }
-    }
+    use crate::scratch::Scratch;
 
     fn open(config: Config) -> Result<NodeKeys, Error> {
         NodeKeys::open(&Arc::new(config), Some(SocketAddr::from(([10, 0, 0, 1], 7379))))
@@ -347,10 +325,12 @@ mod tests {
 
     #[test]
     fn a_secret_gives_all_keys_and_a_file_that_others_can_change_none() {
-        let folder = Folder::new("secret");
+        let folder = Scratch::new("secret");
         let text = ClusterSecret::random().unwrap().to_file();
         let secret = |name: &str, text: &str, mode| {
-            open(Config { secret_file: Some(folder.write(name, text, mode)), ..Config::default() })
+            let path = folder.file(name, &[text.as_bytes()]);
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("its mode");
+            open(Config { secret_file: Some(path), ..Config::default() })
         };
         let keys = secret("good", &text, 0o600).unwrap();
         assert!(keys.shared.links.is_some() && keys.shared.clients.is_some() && keys.seal().unwrap().is_some());
@@ -362,7 +342,7 @@ mod tests {
             assert!(error.to_string().contains(name) && error.hint().is_some(), "{error:?}");
             assert!(!format!("{error:?}").contains("sesame"));
         }
-        let missing = Config { secret_file: Some(folder.0.join("nothing")), ..Config::default() };
+        let missing = Config { secret_file: Some(folder.join("nothing")), ..Config::default() };
         assert!(open(missing).is_err());
         let keys = open(Config::default()).unwrap();
         assert!(!keys.has_files() && keys.seal().unwrap().is_none());

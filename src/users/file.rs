@@ -261,8 +261,7 @@ mod tests {
     #[test]
     fn the_file_is_replaced_at_once_and_keeps_its_permissions() {
         use std::os::unix::fs::PermissionsExt;
-        let directory = std::env::temp_dir().join(format!("gridkv-users-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+        let directory = crate::scratch::Scratch::new("users");
         let path = directory.join("users.acl");
         write(&path, b"user ann\n").unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -272,6 +271,5 @@ mod tests {
         assert_eq!(read(&path).unwrap(), b"user bob\n");
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1, "no other file is left");
         assert!(write(&directory.join("none/users.acl"), b"").is_err() && read(&directory.join("none")).is_err());
-        fs::remove_dir_all(&directory).unwrap();
     }
 }

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// In `target/tmp`. The name only helps to find it.
+    /// In `target/tmp`; cargo does not tell unit tests where that is, so theirs is public. The name helps to find it.
     pub fn new(name: &str) -> Scratch {
-        Scratch::below(Path::new(env!("CARGO_TARGET_TMPDIR")), name)
+        option_env!("CARGO_TARGET_TMPDIR")
+            .map_or_else(|| Scratch::public(name), |tmp| Scratch::below(Path::new(tmp), name))
     }
 
     /// Where every user can reach it, and with a short path.
