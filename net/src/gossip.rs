@@ -15,7 +15,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
 use crate::peer::LinkProtection;
-use crate::ring::{Ring, RingError, RingEvent, WatchId};
+use crate::ring::{Ring, RingError, RingEvent, WatchId, listen_error};
 use crate::seal::{SEAL_LEN, Seal, SealFault};
 use crate::trust::ClusterSecret;
 
@@ -70,10 +70,7 @@ impl Gossip {
             let watched = socket.try_clone()?;
             Ok((socket, watched))
         };
-        let (socket, watched) = bound().map_err(|source: io::Error| match source.kind() {
-            io::ErrorKind::AddrInUse => RingError::AddressInUse { addr },
-            _ => RingError::Listen { addr, source },
-        })?;
+        let (socket, watched) = bound().map_err(|source| listen_error(addr, source))?;
         let watch = ring.watch(watched.into());
         let (buf, sealed) = (Box::new([0; MAX_DATAGRAM + 1]), Vec::new());
         Ok(Gossip { socket, watch, buf, seal, protection, sealed, counters: GossipCounters::default() })
@@ -165,11 +162,6 @@ impl Gossip {
     pub fn counters(&self) -> GossipCounters {
         self.counters
     }
-
-    /// Stops watching. Dropping `self` closes the socket.
-    pub fn close(self, ring: &mut Ring) {
-        ring.unwatch(self.watch);
-    }
 }
 
 #[cfg(test)]
@@ -178,11 +170,13 @@ mod tests {
     use crate::ring::RingConfig;
     use std::time::{Duration, Instant};
 
+    fn ring() -> Ring {
+        Ring::with_io(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }, crate::ring::Io::Auto).unwrap()
+    }
+
     #[test]
     fn datagrams_arrive_through_the_ring_and_oversized_ones_do_not() {
-        let mut ring =
-            Ring::with_io(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }, crate::ring::Io::Auto)
-                .unwrap();
+        let mut ring = ring();
         let any = "127.0.0.1:0".parse().unwrap();
         let mut here = Gossip::open(&mut ring, any, None, LinkProtection::Secure).unwrap();
         let mut there = Gossip::open(&mut ring, any, None, LinkProtection::Secure).unwrap();
@@ -213,17 +207,13 @@ mod tests {
         assert!(got.iter().all(|(sender, _)| *sender == from));
         assert!((0..most).all(|n| got[n].1 == [n as u8; 100]) && got[most].1.len() == MAX_DATAGRAM);
         assert_eq!((here.counters().received, here.counters().too_long), (most as u64 + 1, 1));
-        here.close(&mut ring);
-        there.close(&mut ring);
     }
 
     /// An open cluster gets a secret node by node.
     #[test]
     fn nodes_with_and_without_a_secret_hear_each_other_while_they_may() {
         use LinkProtection::{Either, Secure};
-        let mut ring =
-            Ring::with_io(RingConfig { entries: 64, buffers: 16, ..RingConfig::default() }, crate::ring::Io::Auto)
-                .unwrap();
+        let mut ring = ring();
         let any = "127.0.0.1:0".parse().unwrap();
         let secret = ClusterSecret::random().unwrap();
         let mut open = |seal: bool, protection| {

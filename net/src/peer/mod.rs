@@ -85,30 +85,29 @@ const SHORT: usize = 256;
 /// Larger send buffers are freed at once, smaller ones when their link is idle.
 const KEEP_BUFFER: usize = 2 << 20;
 
+/// Most bytes in a message, sent or received.
+const MAX_FRAME: usize = (64 << 20) + (512 << 10);
+/// The reserve for [`Priority::Control`] above the limits of a queue: this many bytes, and an eighth of the messages.
+const CONTROL_BYTES: usize = 1 << 20;
+/// Most milliseconds from the start of a connection to its Welcome.
+const GREET_WITHIN: u64 = 3000;
+/// Milliseconds without sending before a ping is sent.
+const PING_AFTER: u64 = 1000;
+/// Milliseconds without receiving before a link is considered dead.
+const SILENT_AFTER: u64 = 3000;
+/// Milliseconds before a link is dialled again: the first pause. It doubles up to [`LinkConfig::redial_most`].
+const REDIAL_FIRST: u64 = 50;
+
 /// Limits and times for all links of a core.
 #[derive(Clone, Debug)]
 pub struct LinkConfig {
-    /// Most bytes in a message, sent or received.
-    pub max_frame: usize,
     /// Most bytes queued on a link before it is full. A single long message may exceed it, and short ones.
     pub max_queued_bytes: usize,
     /// Most messages queued on a link before it is full.
     pub max_queued_frames: usize,
-    /// The reserve for [`Priority::Control`] above both limits: this many bytes, and an eighth of the messages.
-    pub control_bytes: usize,
     /// Most accepted connections without a Hello.
     pub max_waiting: usize,
-    /// Most links of a core, dialled and accepted.
-    pub max_links: usize,
-    /// Most milliseconds from the start of a connection to its Welcome.
-    pub greet_within: u64,
-    /// Milliseconds without sending before a ping is sent.
-    pub ping_after: u64,
-    /// Milliseconds without receiving before a link is considered dead.
-    pub silent_after: u64,
-    /// Milliseconds before a link is dialled again: the first pause. It doubles up to `redial_most`.
-    pub redial_first: u64,
-    /// The longest pause; see [`LinkConfig::redial_first`].
+    /// The longest pause before a link is dialled again, in milliseconds.
     pub redial_most: u64,
     /// Varies the pauses between cores.
     pub seed: u64,
@@ -119,16 +118,9 @@ pub struct LinkConfig {
 impl Default for LinkConfig {
     fn default() -> LinkConfig {
         LinkConfig {
-            max_frame: (64 << 20) + (512 << 10),
             max_queued_bytes: 4 << 20,
             max_queued_frames: 8192,
-            control_bytes: 1 << 20,
             max_waiting: 256,
-            max_links: MAX_PEERS as usize,
-            greet_within: 3000,
-            ping_after: 1000,
-            silent_after: 3000,
-            redial_first: 50,
             redial_most: 2000,
             seed: 0,
             tcp_min_rto: Some(Tcp::MIN_RTO),
@@ -288,7 +280,7 @@ pub enum SendError {
     /// The link is down or no longer exists.
     #[error("the link is down")]
     Down,
-    /// The message is longer than [`LinkConfig::max_frame`].
+    /// The message is longer than a frame may be.
     #[error("the message is longer than a frame may be")]
     TooLong,
 }
@@ -300,8 +292,6 @@ pub struct LinkCounters {
     pub dialled: u64,
     /// Connections accepted.
     pub accepted: u64,
-    /// Connections handed to other cores.
-    pub handed_over: u64,
     /// Links that went up.
     pub ups: u64,
     /// Links that were up and went down.
@@ -512,11 +502,6 @@ impl Links {
         (self.keys, self.protection) = (Some(keys), protection);
     }
 
-    /// The identity that this node reports.
-    pub fn identity(&self) -> PeerIdentity {
-        self.me
-    }
-
     /// Changes the identity for later greetings. Existing links stay.
     pub fn set_identity(&mut self, me: PeerIdentity) {
         self.me = me;
@@ -533,7 +518,7 @@ impl Links {
         if let Some(&link) = self.targets.get(&(to, core)) {
             return link;
         }
-        let id = self.insert(PeerLink::new(self.config.redial_first, to, Some((to, core)), LinkStage::Resting));
+        let id = self.insert(PeerLink::new(to, Some((to, core)), LinkStage::Resting));
         self.targets.insert((to, core), id);
         self.mark(id);
         id
@@ -638,13 +623,13 @@ impl Links {
     pub fn adopt(&mut self, now: u64, port: &mut RingPort<'_>, handed: HandOver, peers: &mut impl Peers) {
         self.now = now;
         let HandOver { hello, from, socket } = handed;
-        let adopted = if self.live() < self.config.max_links { self.tcp.adopt(port, socket).ok() } else { None };
+        let adopted = if self.live() < MAX_PEERS as usize { self.tcp.adopt(port, socket).ok() } else { None };
         let Some(conn) = adopted else {
             self.counters.turned_away += 1;
             let reason = Reason::TurnedAway("no room for another link".into());
             return peers.on_link(self, LinkEvent::TurnedAway { from, reason });
         };
-        let mut link = PeerLink::new(self.config.redial_first, from, None, LinkStage::Awaiting);
+        let mut link = PeerLink::new(from, None, LinkStage::Awaiting);
         // The Hello was the dialer's first frame, and core 0 has already read it.
         link.reader.skip_one();
         let id = self.insert(link);
@@ -704,11 +689,10 @@ impl Links {
     pub fn on_deadline(&mut self, now: u64, port: &mut RingPort<'_>, peers: &mut impl Peers) {
         self.now = now;
         // While this core did not run, it could not hear anything. So limit the time that counts.
-        let passed = now.saturating_sub(self.last_tick).min(self.config.ping_after);
+        let passed = now.saturating_sub(self.last_tick).min(PING_AFTER);
         self.last_tick = now;
         self.deadline = None;
         for index in 0..self.slots.len() {
-            let LinkConfig { ping_after, silent_after, .. } = self.config;
             let LinkSlot { generation, link: Some(link) } = &mut self.slots[index] else { continue };
             let id = LinkId { index: index as u32, generation: *generation };
             match link.stage {
@@ -729,17 +713,17 @@ impl Links {
                         link.reader.rest();
                     }
                     link.silent += passed;
-                    if link.silent >= silent_after {
+                    if link.silent >= SILENT_AFTER {
                         self.down(id, Reason::Silent, peers);
                         continue;
                     }
                     let idle = link.out.is_empty() && link.flying == 0;
-                    if idle && now.saturating_sub(link.sent_at) >= ping_after {
+                    if idle && now.saturating_sub(link.sent_at) >= PING_AFTER {
                         link.give_back();
                         link.writer.push(&mut link.out, LinkFrameKind::Ping, &[]);
                         self.pump(port, id);
                     }
-                    self.due(now + ping_after / 2);
+                    self.due(now + PING_AFTER / 2);
                 }
             }
         }
@@ -758,7 +742,7 @@ impl Links {
         match dialled {
             Ok(conn) => {
                 self.bind(conn, id);
-                let until = self.now + self.config.greet_within;
+                let until = self.now + GREET_WITHIN;
                 let link = self.get_mut(id).expect("just found");
                 link.stage = LinkStage::Connecting;
                 link.until = until;
@@ -770,14 +754,14 @@ impl Links {
 
     fn on_accepted(&mut self, port: &mut RingPort<'_>, conn: PipeId, from: SocketAddr, peers: &mut impl Peers) {
         self.counters.accepted += 1;
-        if self.awaiting >= self.config.max_waiting || self.live() >= self.config.max_links {
+        if self.awaiting >= self.config.max_waiting || self.live() >= MAX_PEERS as usize {
             self.tcp.close(port, conn);
             self.counters.turned_away += 1;
             let reason = Reason::TurnedAway("no room for another connection".into());
             return peers.on_link(self, LinkEvent::TurnedAway { from, reason });
         }
-        let mut link = PeerLink::new(self.config.redial_first, from, None, LinkStage::Awaiting);
-        link.until = self.now + self.config.greet_within;
+        let mut link = PeerLink::new(from, None, LinkStage::Awaiting);
+        link.until = self.now + GREET_WITHIN;
         self.due(link.until);
         let id = self.insert(link);
         self.awaiting += 1;
@@ -884,7 +868,7 @@ impl Links {
             link.out_frames += 1;
         }
         self.begin_move(id);
-        self.due(now + self.config.ping_after / 2);
+        self.due(now + PING_AFTER / 2);
         if renewal.is_some() {
             return self.mark(id);
         }
@@ -898,7 +882,7 @@ impl Links {
     /// Cuts short the pauses of the links to a node that has just dialled: it is back, and waits for their answers.
     fn dial_back(&mut self, to: SocketAddr) {
         // Not at once, or two nodes whose links fall as they come up would dial each other in a tight loop.
-        let soon = self.now + self.config.redial_first / 5;
+        let soon = self.now + REDIAL_FIRST / 5;
         let links: Vec<LinkId> = self.targets.range((to, 0)..=(to, u16::MAX)).map(|(_, link)| *link).collect();
         for id in links {
             if let Some(link) = self.get_mut(id).filter(|link| link.stage == LinkStage::Resting) {
@@ -950,12 +934,11 @@ impl Links {
     /// Resets a dialled link, and schedules the next dial after a pause.
     fn rest(&mut self, id: LinkId, now: u64, reason: &Reason) {
         let random = self.random();
-        let LinkConfig { redial_first, redial_most, .. } = self.config;
-        let protection = self.protection;
+        let (redial_most, protection) = (self.config.redial_most, self.protection);
         let link = self.get_mut(id).expect("the caller has just found it");
         let mut pause = link.pause;
         if link.stage == LinkStage::Up && now.saturating_sub(link.up_since) >= redial_most {
-            pause = redial_first;
+            pause = REDIAL_FIRST;
         }
         // A refused node is unlikely to be accepted a moment later.
         if matches!(reason, Reason::Refused(_) | Reason::TurnedAway(_) | Reason::Untrusted(_)) {
@@ -973,7 +956,7 @@ impl Links {
             marked,
             is_plain,
             pause: (pause * 2).min(redial_most),
-            ..PeerLink::new(redial_first, link.addr, link.target, LinkStage::Resting)
+            ..PeerLink::new(link.addr, link.target, LinkStage::Resting)
         };
         self.due(until);
     }
@@ -982,7 +965,6 @@ impl Links {
         let id = self.let_go(conn);
         let Some(link) = id.and_then(|id| self.remove(id)) else { return };
         if let LinkStage::Leaving(hello) = link.stage {
-            self.counters.handed_over += 1;
             peers.hand_over(HandOver { hello, from: link.addr, socket });
         }
     }
@@ -1009,7 +991,6 @@ impl Links {
 /// Receiving and sending.
 impl Links {
     fn on_data(&mut self, id: LinkId, mut bytes: &[u8], peers: &mut impl Peers) {
-        let max_frame = self.config.max_frame;
         let link = self.get_mut(id).expect("a bound link lives");
         let conn = link.conn.expect("a link that hears has a connection");
         link.silent = 0;
@@ -1028,7 +1009,7 @@ impl Links {
         loop {
             let stage = self.get(id).expect("checked below").stage;
             if stage == LinkStage::Up {
-                reader.set_max(max_frame);
+                reader.set_max(MAX_FRAME);
             }
             match reader.next(&mut bytes) {
                 Ok(None) => break,
@@ -1078,16 +1059,16 @@ impl Links {
     /// # Errors
     /// See [`SendError`].
     pub fn send(&mut self, id: LinkId, priority: Priority, body: &[u8]) -> Result<(), SendError> {
-        let LinkConfig { max_frame, max_queued_bytes, max_queued_frames, control_bytes, .. } = self.config;
+        let LinkConfig { max_queued_bytes, max_queued_frames, .. } = self.config;
         let (bytes, frames) = match priority {
-            Priority::Control => (max_queued_bytes + control_bytes, max_queued_frames + max_queued_frames / 8 + 1),
+            Priority::Control => (max_queued_bytes + CONTROL_BYTES, max_queued_frames + max_queued_frames / 8 + 1),
             Priority::Answer => (max_queued_bytes, max_queued_frames),
             Priority::Request => (max_queued_bytes / 4 * 3, max_queued_frames / 4 * 3),
             Priority::Background => (max_queued_bytes / 2, max_queued_frames / 2),
         };
         let kind = if priority == Priority::Control { LinkFrameKind::Control } else { LinkFrameKind::Message };
         let link = self.get_mut(id).filter(|link| link.is_up()).ok_or(SendError::Down)?;
-        if body.len() > max_frame {
+        if body.len() > MAX_FRAME {
             return Err(SendError::TooLong);
         }
         let held = link.renewal.as_ref().map_or(0, |renewal| renewal.held.len());
@@ -1268,7 +1249,7 @@ impl PeerLink {
         }
     }
 
-    fn new(pause: u64, addr: SocketAddr, target: Option<(SocketAddr, u16)>, stage: LinkStage) -> PeerLink {
+    fn new(addr: SocketAddr, target: Option<(SocketAddr, u16)>, stage: LinkStage) -> PeerLink {
         PeerLink {
             target,
             addr,
@@ -1289,7 +1270,7 @@ impl PeerLink {
             silent: 0,
             sent_at: 0,
             up_since: 0,
-            pause,
+            pause: REDIAL_FIRST,
             is_plain: false,
             renewal: None,
         }

@@ -27,7 +27,9 @@ use std::time::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 use subtle::ConstantTimeEq;
 
-use super::{LinkFrameError, LinkFrameKind, LinkId, LinkStage, Links, PeerLink, Peers, PipeOrder, Reason};
+use super::{
+    GREET_WITHIN, LinkFrameError, LinkFrameKind, LinkId, LinkStage, Links, PeerLink, Peers, PipeOrder, Reason,
+};
 use crate::ring::RingPort;
 use crate::transport::{HostedTransport, PipeEvent, PipeId, Tcp, TransportFactory, TransportSetup};
 
@@ -227,7 +229,7 @@ impl Links {
     /// A link has come up: its listener makes the offer, and its dialer waits for it.
     pub(super) fn begin_move(&mut self, id: LinkId) {
         let Some(ChosenTransport { name, local_port, .. }) = self.chosen else { return };
-        let until = self.now + self.config.greet_within;
+        let until = self.now + GREET_WITHIN;
         let link = self.get_mut(id).expect("the caller has just found it");
         let (mut stage, mut ticket) = (MoveStage::Unoffered, [0; TICKET_LEN]);
         if link.target.is_none() {
@@ -308,7 +310,7 @@ impl Links {
     }
 
     fn on_move_due(&mut self, port: &mut RingPort<'_>, id: LinkId) {
-        let (now, within) = (self.now, self.config.greet_within);
+        let (now, within) = (self.now, GREET_WITHIN);
         let mut to = self.get(id).expect("the caller has just found it").addr;
         let moving = self.moving(id);
         to.set_port(moving.peer_port);
@@ -415,7 +417,7 @@ impl Links {
 
     /// Handles an event of a pipe that has no link.
     fn on_stranger(&mut self, pipe: PipeId, event: PipeEvent<'_>) {
-        let (until, most) = (self.now + self.config.greet_within, self.config.max_waiting);
+        let (until, most) = (self.now + GREET_WITHIN, self.config.max_waiting);
         let strangers = &mut self.chosen().strangers;
         match event {
             PipeEvent::Accepted { .. } if strangers.len() >= most => self.turn_pipe_away(pipe),

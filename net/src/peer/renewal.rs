@@ -14,9 +14,9 @@
 //!     ├──── closes, dials, sends what it held ────▶ │   a new accepted link
 //! ```
 //!
-//! A peer that does not take part, as a thief, loses its link after [`super::LinkConfig::greet_within`].
+//! A peer that does not take part, as a thief, loses its link after [`GREET_WITHIN`].
 
-use super::{LinkFrameKind, LinkId, LinkStage, Links, PeerIdentity, PeerLink};
+use super::{GREET_WITHIN, LinkFrameKind, LinkId, LinkStage, Links, PeerIdentity, PeerLink};
 use crate::ring::RingPort;
 
 /// Milliseconds between two links of a core, because core 0 of the peer does all handshakes.
@@ -70,7 +70,7 @@ impl Links {
     }
 
     fn begin_renewal(&mut self, id: LinkId) {
-        let until = self.now + self.config.greet_within;
+        let until = self.now + GREET_WITHIN;
         let Some(link) = self.get_mut(id).filter(|link| link.renewal.is_none()) else { return };
         link.renewal = Some(LinkRenewal { until, peer: link.peer, held: Vec::new(), held_bytes: 0, is_drained: false });
         link.writer.push(&mut link.out, LinkFrameKind::Renew, &[]);
@@ -94,7 +94,7 @@ impl Links {
         }
         self.disconnect(id);
         let link = self.get_mut(id).expect("just found");
-        let fresh = PeerLink::new(link.pause, link.addr, link.target, LinkStage::Resting);
+        let fresh = PeerLink { pause: link.pause, ..PeerLink::new(link.addr, link.target, LinkStage::Resting) };
         *link = PeerLink { marked: link.marked, renewal: link.renewal.take(), ..fresh };
         self.mark(id);
     }

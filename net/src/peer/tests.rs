@@ -345,7 +345,6 @@ fn messages_arrive_in_order_however_the_bytes_are_split() {
 fn a_link_whose_peer_does_not_read_becomes_full_and_empties_again() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let config = LinkConfig { max_queued_bytes: 256 << 10, max_queued_frames: 1000, ..LinkConfig::default() };
-    let control = config.control_bytes;
     let mut client = Core::with(config, 2, 0);
     let link = client.links.dial(listener.local_addr().unwrap(), 0);
     let mut stream = accept(&listener, &mut client, 0);
@@ -374,7 +373,7 @@ fn a_link_whose_peer_does_not_read_becomes_full_and_empties_again() {
     while client.links.send(link, Priority::Control, &body).is_ok() {
         reserve += 1;
     }
-    assert!((control / (65 << 10)..=1 + control / (64 << 10)).contains(&reserve), "{reserve}");
+    assert!((CONTROL_BYTES / (65 << 10)..=1 + CONTROL_BYTES / (64 << 10)).contains(&reserve), "{reserve}");
     assert_eq!(client.links.send(link, Priority::Answer, &vec![0; (65 << 20) + 1]), Err(SendError::TooLong));
 
     let reader = std::thread::spawn(move || {
@@ -979,7 +978,7 @@ fn a_link_whose_renewal_fails_goes_down() {
     server.links.renew();
     let now = server.links.now;
     server.turn(now);
-    server.turn(now + LinkConfig::default().greet_within);
+    server.turn(now + GREET_WITHIN);
     assert!(server.event(|event| matches!(event, LinkEvent::Down { reason: Reason::Outdated, .. })));
     assert_eq!(outdated(&mut server), 0);
 

@@ -79,6 +79,7 @@ pub use conn::ConnId;
 pub use driver::Io;
 pub use error::RingError;
 pub use local::LocalSocket;
+pub(crate) use socket::listen_error;
 pub use socket::{PortClaim, probe_peer_port, probe_port};
 pub use tls::{Encryption, Tls};
 
@@ -114,7 +115,7 @@ impl Default for RingConfig {
     }
 }
 
-/// Most connections with peers in a ring, in addition to those with clients: those of [`Ring::listen_for_peers`],
+/// Most connections with peers in a ring, in addition to those with clients: those of listeners for peers,
 /// [`RingPort::connect_peer`] and [`RingPort::adopt`]. So clients cannot keep nodes from talking with each other.
 pub const MAX_PEERS: u32 = 16 << 10;
 /// Most bytes of receive buffers in a ring.
@@ -366,11 +367,6 @@ impl Ring {
         Ok((self.inner.add_listener(socket, ConnectionClass::Client, false), actual))
     }
 
-    /// As [`Ring::listen`], for connections that count against [`MAX_PEERS`].
-    pub fn listen_for_peers(&mut self, addr: SocketAddr, backlog: i32) -> Result<(ListenerId, SocketAddr), RingError> {
-        self.port().listen_for_peers(addr, backlog, None)
-    }
-
     /// Accepts clients on a Unix socket, in turns with the rings of other cores.
     pub fn listen_locally(&mut self, local: &LocalSocket) -> Result<ListenerId, RingError> {
         let socket = local.duplicate().map_err(|source| RingError::Setup { what: "share a Unix socket", source })?;
@@ -398,11 +394,6 @@ impl Ring {
     /// [alarm](crate::system::alarm). The owner does not read it.
     pub fn watch_alarm(&mut self, eventfd: OwnedFd) {
         self.port().watch_as(eventfd, true);
-    }
-
-    /// Stops watching, and closes the ring's descriptor.
-    pub fn unwatch(&mut self, watch: WatchId) {
-        self.inner.unwatch(watch.0);
     }
 
     /// See [`RingPort::connect`].
@@ -638,7 +629,7 @@ impl RingPort<'_> {
         WatchId(index)
     }
 
-    /// See [`Ring::listen_for_peers`] and [`Ring::guard`].
+    /// As [`Ring::listen`] and [`Ring::guard`], for connections that count against [`MAX_PEERS`].
     pub(crate) fn listen_for_peers(
         &mut self,
         addr: SocketAddr,

@@ -115,7 +115,7 @@ fn local(socket: &Socket) -> io::Result<SocketAddr> {
     socket.local_addr()?.as_socket().ok_or_else(|| io::Error::from(io::ErrorKind::AddrNotAvailable))
 }
 
-fn listen_error(addr: SocketAddr, source: io::Error) -> RingError {
+pub(crate) fn listen_error(addr: SocketAddr, source: io::Error) -> RingError {
     match source.kind() {
         io::ErrorKind::AddrInUse => RingError::AddressInUse { addr },
         _ => RingError::Listen { addr, source },

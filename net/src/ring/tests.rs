@@ -744,7 +744,7 @@ fn a_watched_socket_is_reported_until_it_is_read_empty() {
         got.len() == 3
     });
     assert_eq!(got, [0, 1, 2]);
-    ring.unwatch(watch);
+    ring.inner.unwatch(watch.0);
     assert!(ring.drain(), "the kernel lets go of the poll");
 }
 
@@ -752,7 +752,7 @@ fn a_watched_socket_is_reported_until_it_is_read_empty() {
 fn clients_do_not_take_the_places_of_peers() {
     let mut ring = Ring::with_io(RingConfig { max_connections: 1, ..small() }, Io::Auto).unwrap();
     let (clients, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
-    let (peers, peer_addr) = ring.listen_for_peers("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (peers, peer_addr) = ring.port().listen_for_peers("127.0.0.1:0".parse().unwrap(), 16, None).unwrap();
     let _streams = [TcpStream::connect(addr).unwrap(), TcpStream::connect(addr).unwrap()];
     let mut over = Vec::new();
     turn_until(&mut ring, |_, event| {
