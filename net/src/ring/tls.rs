@@ -354,14 +354,8 @@ impl Tls {
     #[cold]
     fn say_overflow(&mut self) {
         let (Some(suite), true) = (self.suite(), self.up) else { return overflow::replace_plain(&mut self.own) };
-        self.up = false;
-        let secrets = match std::mem::replace(&mut self.side, TlsSide::Undecided(Encryption::Plain)) {
-            TlsSide::Client(conn) => conn.dangerous_into_kernel_connection().map(|(secrets, _)| secrets),
-            TlsSide::Server(conn) => conn.dangerous_into_kernel_connection().map(|(secrets, _)| secrets),
-            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has named its cipher"),
-        };
         // Without the keys the library's alert stays, and ends the connection as well.
-        if let Ok(secrets) = secrets {
+        if let Ok((secrets, _)) = self.take_keys() {
             overflow::replace_sealed(&mut self.own, suite, secrets.tx);
         }
     }
@@ -370,19 +364,23 @@ impl Tls {
     #[cold]
     fn leave_library(&mut self) -> Result<(), TlsLibraryError> {
         let shown = self.chain().to_vec();
-        // If this fails, nothing more is sealed.
-        self.up = false;
-        let (secrets, schedule) = match std::mem::replace(&mut self.side, TlsSide::Undecided(Encryption::Plain)) {
-            TlsSide::Client(conn) => {
-                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Client(keys)))?
-            }
-            TlsSide::Server(conn) => {
-                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Server(keys)))?
-            }
-            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has done the handshake"),
-        };
+        let (secrets, schedule) = self.take_keys()?;
         (self.side, self.up) = (TlsSide::Own(Box::new(TlsRecords::new(secrets, schedule)?), shown), true);
         Ok(())
+    }
+
+    /// Ends the library's connection for its keys. Nothing more is sealed, unless the caller goes on with them.
+    fn take_keys(&mut self) -> Result<(rustls::ExtractedSecrets, KeySchedule), TlsLibraryError> {
+        self.up = false;
+        match std::mem::replace(&mut self.side, TlsSide::Undecided(Encryption::Plain)) {
+            TlsSide::Client(conn) => {
+                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Client(keys)))
+            }
+            TlsSide::Server(conn) => {
+                conn.dangerous_into_kernel_connection().map(|(secrets, keys)| (secrets, KeySchedule::Server(keys)))
+            }
+            TlsSide::Undecided(_) | TlsSide::Own(..) => unreachable!("the library has done the handshake"),
+        }
     }
 
     /// Returns how many bytes are done with, and whether the peer has said that it ends.
@@ -619,10 +617,7 @@ fn seal<Side>(
     match conn.process(rest).state? {
         ConnectionState::WriteTraffic(mut traffic) => {
             write_from(wire, start, part.len() + ADDED.min(part.len() / 256 + 64), |space| {
-                traffic.encrypt(part, space).map_err(|error| match error {
-                    EncryptError::InsufficientSize(size) => Some(size),
-                    EncryptError::EncryptExhausted => None,
-                })
+                traffic.encrypt(part, space).map_err(needed_room)
             })
             .ok_or_else(|| TlsLibraryError::General("its keys have sealed too much".into()))
         }
@@ -633,13 +628,12 @@ fn seal<Side>(
 fn say_end<Side>(conn: &mut impl Records<Side>, rest: &mut [u8], wire: &mut Vec<u8>) {
     // Without the notice the peer sees the same end, only less sure.
     if let Ok(ConnectionState::WriteTraffic(mut traffic)) = conn.process(rest).state {
-        let _ = write_behind(wire, 64, |space| {
-            traffic.queue_close_notify(space).map_err(|error| match error {
-                EncryptError::InsufficientSize(size) => Some(size),
-                EncryptError::EncryptExhausted => None,
-            })
-        });
+        let _ = write_behind(wire, 64, |space| traffic.queue_close_notify(space).map_err(needed_room));
     }
+}
+
+fn needed_room(error: EncryptError) -> Option<InsufficientSizeError> {
+    if let EncryptError::InsufficientSize(size) = error { Some(size) } else { None }
 }
 
 /// Appends what `write` writes; see [`write_from`].
@@ -1019,13 +1013,7 @@ mod tests {
 
         // A client that shows no key at all, with the newest TLS and with 1.2.
         let provider = Arc::new(cryptography());
-        let roots = {
-            let text = certificate::authorities(&secret).unwrap();
-            let mut roots = rustls::RootCertStore::empty();
-            let cert = rustls::pki_types::pem::PemObject::from_pem_slice(text.as_bytes()).unwrap();
-            roots.add(cert).unwrap();
-            roots
-        };
+        let roots = TrustedAuthorities::read(certificate::authorities(&secret).unwrap().as_bytes()).unwrap().roots;
         for versions in [&[&rustls::version::TLS13][..], &[&rustls::version::TLS12]] {
             let config = rustls::ClientConfig::builder_with_provider(provider.clone())
                 .with_protocol_versions(versions)

@@ -93,6 +93,24 @@ impl Authority {
         about.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         about
     }
+
+    /// Makes a new key, and signs a certificate for it that has the names in `about`.
+    fn issue(
+        self,
+        mut about: CertificateParams,
+        purpose: ExtendedKeyUsagePurpose,
+        now: SystemTime,
+        valid_for: Duration,
+    ) -> Result<(rcgen::Certificate, LeafKey), TrustError> {
+        about.not_before = (now - BACKDATED).into();
+        about.not_after = (now + valid_for).into();
+        about.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        about.extended_key_usages = vec![purpose];
+        about.use_authority_key_identifier_extension = true;
+        let key = LeafKey::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|_| internal("a key"))?;
+        let made = about.signed_by(&key, &Issuer::new(self.about(), self)).map_err(|_| internal("a certificate"))?;
+        Ok((made, key))
+    }
 }
 
 /// The certificates that clients must trust, as PEM: one for each line of the secret.
@@ -121,17 +139,8 @@ pub struct ClientCertificate {
 pub fn for_client(secret: &ClusterSecret, user: &str, now: SystemTime) -> Result<ClientCertificate, TrustError> {
     let mut about = CertificateParams::default();
     about.distinguished_name.push(DnType::CommonName, user);
-    about.not_before = (now - BACKDATED).into();
-    about.not_after = (now + CLIENT_VALID_FOR).into();
-    about.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    about.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    about.use_authority_key_identifier_extension = true;
-    let mut authorities = Authority::all(secret);
-    let newest = if secret.stage() == SecretStage::NextAdded { 1 } else { 0 };
-    let authority = authorities.swap_remove(newest);
-    let issuer = Issuer::new(authority.about(), authority);
-    let key = LeafKey::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|_| internal("a key"))?;
-    let made = about.signed_by(&key, &issuer).map_err(|_| internal("a certificate"))?;
+    let authority = Authority::all(secret).swap_remove(usize::from(secret.stage() == SecretStage::NextAdded));
+    let (made, key) = authority.issue(about, ExtendedKeyUsagePurpose::ClientAuth, now, CLIENT_VALID_FOR)?;
     Ok(ClientCertificate { certificate: made.pem(), key: key.serialize_pem() })
 }
 
@@ -180,15 +189,8 @@ pub fn made_from(
     };
     let mut about = CertificateParams::new(names).map_err(wrong)?;
     about.distinguished_name.push(DnType::CommonName, "GridKV node");
-    about.not_before = (now - BACKDATED).into();
-    about.not_after = (now + VALID_FOR).into();
-    about.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    about.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    about.use_authority_key_identifier_extension = true;
     let authority = Authority::all(secret).swap_remove(0);
-    let issuer = Issuer::new(authority.about(), authority);
-    let key = LeafKey::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|_| internal("a key"))?;
-    let made = about.signed_by(&key, &issuer).map_err(|_| internal("a certificate"))?;
+    let (made, key) = authority.issue(about, ExtendedKeyUsagePurpose::ServerAuth, now, VALID_FOR)?;
     let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| internal("a key"))?;
     let shown = CertifiedKey::from_der(vec![made.der().clone()], key, &cryptography());
     keys(shown.map_err(|_| internal("a key"))?, clients)

@@ -102,22 +102,15 @@ pub trait ReplayTarget {
 pub struct ReplayTicket {
     database: Database,
     key: Box<[u8]>,
-    watched: WatchedReply,
-}
-
-/// The number in a reply that the replay must learn.
-#[derive(Clone, Copy, Debug)]
-enum WatchedReply {
-    None,
-    /// A length above this one. A node may let a value grow beyond `max_value`.
-    LongerThan(usize),
+    /// The reply is a length, and must not be above this one. A node may let a value grow beyond `max_value`.
+    longest: Option<usize>,
 }
 
 impl ReplayTicket {
     /// Whether the key will be removed because of this reply, which the target must then hand back.
     pub fn loses_key(&self, reply: &FeedReply) -> bool {
-        match (self.watched, reply) {
-            (WatchedReply::LongerThan(most), FeedReply::Number(len)) => *len > most as i64,
+        match (self.longest, reply) {
+            (Some(most), FeedReply::Number(len)) => *len > most as i64,
             (_, reply) => matches!(reply, FeedReply::Error(_)),
         }
     }
@@ -140,6 +133,12 @@ struct TargetKey<'a> {
     database: Database,
     key: &'a [u8],
     print: KeyPrint,
+}
+
+impl TargetKey<'_> {
+    fn ticket(self, longest: Option<usize>) -> ReplayTicket {
+        ReplayTicket { database: self.database, key: self.key.into(), longest }
+    }
 }
 
 /// Repeats a snapshot and the commands behind it.
@@ -368,12 +367,8 @@ impl<T: ReplayTarget> Replay<T> {
         words.iter().map(|word| word.len() + AROUND_WORD).sum::<usize>() <= self.longest_command
     }
 
-    fn send(&mut self, key: TargetKey<'_>, words: &[&[u8]], watched: WatchedReply) -> io::Result<()> {
-        self.target.send(
-            key.database,
-            words,
-            Some(ReplayTicket { database: key.database, key: key.key.into(), watched }),
-        )
+    fn send(&mut self, key: TargetKey<'_>, words: &[&[u8]]) -> io::Result<()> {
+        self.target.send(key.database, words, Some(key.ticket(None)))
     }
 
     /// Asks about a key. What is known about lost keys is up to date afterwards.
@@ -444,13 +439,11 @@ impl<T: ReplayTarget> Replay<T> {
         }
         self.absent.forget(key.print);
         match expiry {
-            WrittenExpiry::Kept => self.send(key, &[b"SET", key.key, value, b"KEEPTTL"], WatchedReply::None),
-            WrittenExpiry::At(0) => self.send(key, &[b"SET", key.key, value], WatchedReply::None),
-            WrittenExpiry::At(at) => self.send(
-                key,
-                &[b"SET", key.key, value, b"PXAT", itoa::Buffer::new().format(at).as_bytes()],
-                WatchedReply::None,
-            ),
+            WrittenExpiry::Kept => self.send(key, &[b"SET", key.key, value, b"KEEPTTL"]),
+            WrittenExpiry::At(0) => self.send(key, &[b"SET", key.key, value]),
+            WrittenExpiry::At(at) => {
+                self.send(key, &[b"SET", key.key, value, b"PXAT", itoa::Buffer::new().format(at).as_bytes()])
+            }
         }
     }
 
@@ -468,7 +461,7 @@ impl<T: ReplayTarget> Replay<T> {
             if !self.fits(&words) {
                 return self.leave_out(key, LONG_ELEMENTS);
             }
-            self.send(key, &words, WatchedReply::None)?;
+            self.send(key, &words)?;
         }
         Ok(())
     }
@@ -484,10 +477,8 @@ impl<T: ReplayTarget> Replay<T> {
 
     fn expire(&mut self, key: TargetKey<'_>, at: Millis) -> io::Result<()> {
         match at {
-            0 => self.send(key, &[b"PERSIST", key.key], WatchedReply::None),
-            at => {
-                self.send(key, &[b"PEXPIREAT", key.key, itoa::Buffer::new().format(at).as_bytes()], WatchedReply::None)
-            }
+            0 => self.send(key, &[b"PERSIST", key.key]),
+            at => self.send(key, &[b"PEXPIREAT", key.key, itoa::Buffer::new().format(at).as_bytes()]),
         }
     }
 
@@ -501,7 +492,7 @@ impl<T: ReplayTarget> Replay<T> {
             return self.leave_out(key, LONG_VALUES);
         }
         commands.iter().try_for_each(|words| match self.fits(words) {
-            true => self.send(key, words, WatchedReply::None),
+            true => self.send(key, words),
             false => self.compute(words, key, &[key.key]),
         })
     }
@@ -531,7 +522,7 @@ impl<T: ReplayTarget> Replay<T> {
             Some(_) => _ = self.lengths.insert(key.print, len),
             None => _ = self.appending.insert(key.print),
         }
-        self.send(key, &[b"APPEND", key.key, part], WatchedReply::LongerThan(self.max_value))
+        self.target.send(key.database, &[b"APPEND", key.key, part], Some(key.ticket(Some(self.max_value))))
     }
 }
 
