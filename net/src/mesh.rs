@@ -517,10 +517,12 @@ mod tests {
     use super::*;
     use rustix::event::{EventfdFlags, eventfd};
 
+    fn signals(n: usize) -> Vec<Arc<Signal>> {
+        (0..n).map(|_| Arc::new(Signal::new(eventfd(0, EventfdFlags::NONBLOCK).unwrap()))).collect()
+    }
+
     fn mesh(n: usize) -> Vec<Mesh> {
-        let signals: Vec<_> =
-            (0..n).map(|_| Arc::new(Signal::new(eventfd(0, EventfdFlags::NONBLOCK).unwrap()))).collect();
-        Mesh::build(&signals)
+        Mesh::build(&signals(n))
     }
 
     /// Serves what arrived at `mesh`, answering each request with its own slot number.
@@ -549,12 +551,7 @@ mod tests {
         assert_eq!(cores[0].hand_over(0, 0, WakeWhen::Now).0, 2);
         assert_eq!((serve(&mut cores[1]), serve(&mut cores[2])), (50, 50));
         assert_eq!((cores[1].hand_over(0, 0, WakeWhen::Now).0, cores[2].hand_over(0, 0, WakeWhen::Now).0), (1, 1));
-        let mut answers = 0;
-        while let Some((_, batch)) = cores[0].next_replies() {
-            answers += batch.len();
-            cores[0].recycle(batch);
-        }
-        assert_eq!((answers, cores[0].in_flight()), (100, 0));
+        assert_eq!((arrived(&mut cores[0]).len(), cores[0].in_flight()), (100, 0));
     }
 
     #[test]
@@ -576,9 +573,9 @@ mod tests {
         assert!(bytes <= MAX_OPEN_BYTES + large.len());
     }
 
-    /// Both cores flood each other, and serve only when they cannot send. In the end everything is answered.
-    #[test]
-    fn two_cores_that_flood_each_other_do_not_deadlock() {
+    /// Both cores flood each other, and serve only when they cannot send, until everything is answered. `log` gets the
+    /// turn, the core and whether it has served, and returns the position of its log and how far that is safe.
+    fn flood(mut log: impl FnMut(u64, usize, bool) -> (u64, u64)) {
         let mut cores = mesh(2);
         let goal = 3 * MAX_IN_FLIGHT as usize;
         let (mut sent, mut answered) = ([0usize; 2], [0usize; 2]);
@@ -591,14 +588,16 @@ mod tests {
                 while sent[me] < goal && cores[me].request(other, FrameHead::default(), Request::Get(b"k")).is_ok() {
                     sent[me] += 1;
                 }
-                while let Some((_, batch)) = cores[me].next_replies() {
-                    answered[me] += batch.len();
-                    cores[me].recycle(batch);
-                }
-                serve(&mut cores[me]);
-                cores[me].hand_over(0, 0, WakeWhen::Now);
+                answered[me] += arrived(&mut cores[me]).len();
+                let (position, safe) = log(turns, me, serve(&mut cores[me]) > 0);
+                cores[me].hand_over(position, safe, WakeWhen::Now);
             }
         }
+    }
+
+    #[test]
+    fn two_cores_that_flood_each_other_do_not_deadlock() {
+        flood(|_, _, _| (0, 0));
     }
 
     const ONE: CoreId = CoreId(1);
@@ -752,38 +751,20 @@ mod tests {
     /// As above, but both logs reach the disk only from time to time.
     #[test]
     fn two_cores_that_flood_each_other_and_wait_for_disks_do_not_deadlock() {
-        let mut cores = mesh(2);
-        let goal = 3 * MAX_IN_FLIGHT as usize;
-        let (mut sent, mut answered) = ([0usize; 2], [0usize; 2]);
         // A sync covers the data that was written when it began, which is when the previous one ended.
         let (mut noted, mut syncing, mut safe) = ([0u64; 2], [0u64; 2], [0u64; 2]);
-        let mut turns = 0u64;
-        while answered != [goal, goal] {
-            turns += 1;
-            assert!(turns < 100_000, "no progress: sent {sent:?}, answered {answered:?}");
-            for me in 0..2 {
-                let other = CoreId(1 - me as u16);
-                while sent[me] < goal && cores[me].request(other, FrameHead::default(), Request::Get(b"k")).is_ok() {
-                    sent[me] += 1;
-                }
-                while let Some((_, batch)) = cores[me].next_replies() {
-                    answered[me] += batch.len();
-                    cores[me].recycle(batch);
-                }
-                noted[me] += u64::from(serve(&mut cores[me]) > 0);
-                if turns.is_multiple_of(3 + me as u64) {
-                    (safe[me], syncing[me]) = (syncing[me], noted[me]);
-                }
-                cores[me].hand_over(noted[me], safe[me], WakeWhen::Now);
+        flood(|turn, me, has_served| {
+            noted[me] += u64::from(has_served);
+            if turn.is_multiple_of(3 + me as u64) {
+                (safe[me], syncing[me]) = (syncing[me], noted[me]);
             }
-        }
+            (noted[me], safe[me])
+        });
     }
 
     #[test]
     fn a_wake_up_is_put_off_once_and_dropped_if_the_batch_was_taken() {
-        let signal =
-            |_| Arc::new(Signal::new(rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).unwrap()));
-        let signals = [0, 1].map(signal);
+        let signals = signals(2);
         let [mut here, mut there] = Mesh::build(&signals).try_into().unwrap();
         let ask = |here: &mut Mesh| here.request(CoreId(1), FrameHead::default(), Request::Get(b"k")).unwrap();
         for (is_taken, asks_again, wakes) in [(false, false, 1), (false, true, 1), (true, false, 0)] {

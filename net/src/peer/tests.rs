@@ -19,7 +19,11 @@ const DEADLINE: Duration = Duration::from_secs(30);
 struct Owner {
     /// Refuses all peers with this text.
     refuse: Option<String>,
+    /// The only node that may answer a dial.
+    expected: Option<u128>,
     echo: bool,
+    /// Hangs up after each message.
+    is_hasty: bool,
     handed: Vec<HandOver>,
     events: Vec<LinkEvent>,
     frames: Vec<Vec<u8>>,
@@ -28,6 +32,14 @@ struct Owner {
 impl Peers for Owner {
     fn judge(&mut self, _: &Hello, _: SocketAddr) -> Result<(), String> {
         self.refuse.clone().map_or(Ok(()), Err)
+    }
+
+    fn expects(&mut self, _: SocketAddr, peer: &PeerIdentity) -> Result<(), String> {
+        if self.expected.is_none_or(|node| node == peer.node) {
+            Ok(())
+        } else {
+            Err(format!("node {} answers", peer.node))
+        }
     }
 
     fn hand_over(&mut self, handed: HandOver) {
@@ -43,6 +55,9 @@ impl Peers for Owner {
         self.frames.push(body.to_vec());
         if self.echo {
             links.send(link, Priority::Answer, body).unwrap();
+        }
+        if self.is_hasty {
+            links.hang_up(link);
         }
     }
 }
@@ -609,25 +624,8 @@ fn a_link_that_is_hung_up_ends_quietly_here_and_is_seen_there() {
 /// A message may end links while further messages from the same bytes wait to be handled.
 #[test]
 fn an_owner_may_hang_up_while_it_reads() {
-    struct Hasty(Owner);
-    impl Peers for Hasty {
-        fn judge(&mut self, hello: &Hello, from: SocketAddr) -> Result<(), String> {
-            self.0.judge(hello, from)
-        }
-        fn hand_over(&mut self, handed: HandOver) {
-            self.0.hand_over(handed);
-        }
-        fn on_link(&mut self, links: &mut Links, event: LinkEvent) {
-            self.0.on_link(links, event);
-        }
-        fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
-            self.0.on_frame(links, link, body);
-            links.hang_up(link);
-        }
-    }
-    let Core { mut ring, mut links, owner } = Core::new(1, 0);
-    let addr = links.listen(&mut ring, "127.0.0.1:0".parse().unwrap()).unwrap();
-    let mut hasty = Hasty(owner);
+    let (mut server, addr) = Core::listening(1);
+    server.owner.is_hasty = true;
     let writer = std::thread::spawn(move || {
         let mut stream = raw(addr);
         stream.write_all(&hello(0)).unwrap();
@@ -637,15 +635,9 @@ fn an_owner_may_hang_up_while_it_reads() {
         stream.write_all(&out).unwrap();
         let _ = stream.read(&mut [0]);
     });
-    let deadline = Instant::now() + DEADLINE;
-    while !writer.is_finished() {
-        assert!(Instant::now() < deadline);
-        ring.turn(&mut |port, event| links.on_event(0, port, event, &mut hasty)).unwrap();
-        links.flush(0, &mut ring.port(), &mut hasty);
-        ring.wait(Some(Duration::from_millis(1))).unwrap();
-    }
+    server.until(0, |_| writer.is_finished());
     writer.join().unwrap();
-    assert_eq!(hasty.0.frames, [[0]]);
+    assert_eq!(server.owner.frames, [[0]]);
 }
 
 /// A small generator, so that a failure can be repeated.
@@ -848,44 +840,13 @@ fn a_node_without_the_secret_gets_no_link_and_learns_why() {
 /// All members have the same key, so the handshake alone does not tell them apart.
 #[test]
 fn a_dial_that_somebody_joins_to_another_member_fails() {
-    struct Careful(Owner);
-
-    impl Peers for Careful {
-        fn judge(&mut self, hello: &Hello, from: SocketAddr) -> Result<(), String> {
-            self.0.judge(hello, from)
-        }
-
-        fn expects(&mut self, _: SocketAddr, peer: &PeerIdentity) -> Result<(), String> {
-            if peer.node == 3 { Ok(()) } else { Err(format!("node {} answers", peer.node)) }
-        }
-
-        fn hand_over(&mut self, handed: HandOver) {
-            self.0.hand_over(handed);
-        }
-
-        fn on_link(&mut self, links: &mut Links, event: LinkEvent) {
-            self.0.on_link(links, event);
-        }
-
-        fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
-            self.0.on_frame(links, link, body);
-        }
-    }
-
     let keys = keys();
     let mut server = Core::secured(1, 0, &keys);
-    let addr = server.listen();
-    let Core { mut ring, mut links, owner } = Core::secured(2, 0, &keys);
-    let mut careful = Careful(owner);
-    links.dial(addr, 0);
-    let deadline = Instant::now() + DEADLINE;
-    while careful.0.events.is_empty() {
-        assert!(Instant::now() < deadline);
-        server.turn(0);
-        ring.turn(&mut |port, event| links.on_event(0, port, event, &mut careful)).unwrap();
-        links.flush(0, &mut ring.port(), &mut careful);
-    }
-    let [LinkEvent::Failed { reason, .. }] = &careful.0.events[..] else { panic!("{:?}", careful.0.events) };
+    let mut client = Core::secured(2, 0, &keys);
+    client.owner.expected = Some(3);
+    client.links.dial(server.listen(), 0);
+    both(0, &mut client, &mut server, |client, _| !client.owner.events.is_empty());
+    let [LinkEvent::Failed { reason, .. }] = &client.owner.events[..] else { panic!("{:?}", client.owner.events) };
     assert_eq!(*reason, Reason::TurnedAway("node 1 answers".into()));
 }
 

@@ -44,8 +44,7 @@ struct World {
 
 impl World {
     fn new(config: RingConfig) -> (World, SocketAddr) {
-        let mut ring = Ring::with_io(config, Io::Auto).unwrap();
-        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 1024).unwrap();
+        let (ring, _, addr) = listening(config, Io::Auto);
         (World::over(ring), addr)
     }
 
@@ -129,6 +128,18 @@ impl World {
         }
     }
 
+    /// Serves so many clients, each a thread that gets its number, until all have ended.
+    fn serve(&mut self, clients: u64, run: impl Fn(u64) + Copy + Send + 'static) {
+        let threads: Vec<_> = (0..clients).map(|number| std::thread::spawn(move || run(number))).collect();
+        threads.into_iter().for_each(|thread| self.join(thread));
+    }
+
+    /// Waits for the one open connection.
+    fn accepted(&mut self) -> ConnId {
+        self.until(|world| world.peers.len() == 1);
+        *self.peers.keys().next().unwrap()
+    }
+
     fn join<T>(&mut self, thread: JoinHandle<T>) -> T {
         self.until(|_| thread.is_finished());
         thread.join().unwrap()
@@ -151,6 +162,12 @@ fn pump(port: &mut RingPort<'_>, conn: ConnId, peer: &mut Peer, spare: Vec<u8>) 
 
 fn small() -> RingConfig {
     RingConfig { entries: 64, buffers: 16, buffer_len: 4096, max_connections: 1000 }
+}
+
+fn listening(config: RingConfig, io: Io) -> (Ring, ListenerId, SocketAddr) {
+    let mut ring = Ring::with_io(config, io).unwrap();
+    let (listener, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 1024).unwrap();
+    (ring, listener, addr)
 }
 
 struct Random(u64);
@@ -188,21 +205,16 @@ fn round_trip(stream: &TcpStream, bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn what_is_sent_comes_back_at_any_size() {
     let (mut world, addr) = World::new(small());
-    let clients = (0..4).map(|seed| {
-        std::thread::spawn(move || {
-            let mut random = Random(seed + 1);
-            let stream = client(addr);
-            for _ in 0..30 {
-                let below = [10, 5000, 300_000][random.below(3) as usize];
-                let len = 1 + random.below(below) as usize;
-                let bytes = random.bytes(len);
-                assert!(round_trip(&stream, &bytes) == bytes, "echo differs");
-            }
-        })
+    world.serve(4, move |seed| {
+        let mut random = Random(seed + 1);
+        let stream = client(addr);
+        for _ in 0..30 {
+            let below = [10, 5000, 300_000][random.below(3) as usize];
+            let len = 1 + random.below(below) as usize;
+            let bytes = random.bytes(len);
+            assert!(round_trip(&stream, &bytes) == bytes, "echo differs");
+        }
     });
-    for thread in clients.collect::<Vec<_>>() {
-        world.join(thread);
-    }
     world.until(|world| world.closed.len() == 4);
     assert!(world.closed.iter().all(|(_, error)| error.is_none()));
 }
@@ -303,8 +315,7 @@ fn a_paused_connection_gets_nothing_until_resumed() {
     let (mut world, addr) = World::new(small());
     world.echo = false;
     let mut stream = client(addr);
-    world.until(|world| world.peers.len() == 1);
-    let conn = *world.peers.keys().next().unwrap();
+    let conn = world.accepted();
     world.ring.pause_reads(conn);
     world.ring.pause_reads(conn);
     world.until(|world| !world.ring.has_work());
@@ -328,8 +339,7 @@ fn an_id_of_an_ended_connection_touches_nothing() {
     world.until(|world| world.closed.len() == 1);
     let stale = world.closed[0].0;
     let stream = client(addr);
-    world.until(|world| world.peers.len() == 1);
-    let fresh = *world.peers.keys().next().unwrap();
+    let fresh = world.accepted();
     assert_eq!(stale.index(), fresh.index(), "the place is used again");
     assert_eq!(world.ring.send(stale, b"x".to_vec()), Err(b"x".to_vec()));
     assert!(!world.ring.is_sending(stale));
@@ -344,21 +354,16 @@ fn an_id_of_an_ended_connection_touches_nothing() {
 #[test]
 fn connections_come_and_go_by_the_thousand() {
     let (mut world, addr) = World::new(small());
-    let clients = (0..4).map(|_| {
-        std::thread::spawn(move || {
-            for round in 0..300u32 {
-                let mut stream = client(addr);
-                match round % 3 {
-                    0 => {}
-                    1 => stream.write_all(b"bye").unwrap(),
-                    _ => assert_eq!(round_trip(&stream, b"ping"), b"ping"),
-                }
+    world.serve(4, move |_| {
+        for round in 0..300u32 {
+            let mut stream = client(addr);
+            match round % 3 {
+                0 => {}
+                1 => stream.write_all(b"bye").unwrap(),
+                _ => assert_eq!(round_trip(&stream, b"ping"), b"ping"),
             }
-        })
+        }
     });
-    for thread in clients.collect::<Vec<_>>() {
-        world.join(thread);
-    }
     world.until(|world| world.ring.connections() == 0 && world.closed.len() == 1200);
     assert!(world.peers.is_empty());
     assert_eq!((world.opened, world.ring.counters().accepted), (1200, 1200));
@@ -367,15 +372,10 @@ fn connections_come_and_go_by_the_thousand() {
 #[test]
 fn two_small_buffers_serve_twenty_connections() {
     let (mut world, addr) = World::new(RingConfig { buffers: 2, buffer_len: 512, ..small() });
-    let clients = (0..20u64).map(|seed| {
-        std::thread::spawn(move || {
-            let bytes = Random(seed + 1).bytes(50_000);
-            assert!(round_trip(&client(addr), &bytes) == bytes);
-        })
+    world.serve(20, move |seed| {
+        let bytes = Random(seed + 1).bytes(50_000);
+        assert!(round_trip(&client(addr), &bytes) == bytes);
     });
-    for thread in clients.collect::<Vec<_>>() {
-        world.join(thread);
-    }
     assert_eq!(
         world.ring.counters().no_buffers > 0,
         world.ring.io() == Io::IoUring,
@@ -386,15 +386,10 @@ fn two_small_buffers_serve_twenty_connections() {
 #[test]
 fn a_tiny_submission_queue_only_costs_system_calls() {
     let (mut world, addr) = World::new(RingConfig { entries: 1, ..small() });
-    let clients = (0..30u64).map(|seed| {
-        std::thread::spawn(move || {
-            let bytes = Random(seed + 1).bytes(20_000);
-            assert!(round_trip(&client(addr), &bytes) == bytes);
-        })
+    world.serve(30, move |seed| {
+        let bytes = Random(seed + 1).bytes(20_000);
+        assert!(round_trip(&client(addr), &bytes) == bytes);
     });
-    for thread in clients.collect::<Vec<_>>() {
-        world.join(thread);
-    }
     world.until(|world| world.closed.len() == 30);
 }
 
@@ -442,8 +437,7 @@ fn one_ring_talks_to_itself_both_ways() {
 
 #[test]
 fn a_refused_connection_says_so() {
-    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
-    let (listener, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (ring, listener, addr) = listening(small(), Io::Auto);
     let mut world = World::over(ring);
     let open = client(addr);
     world.until(|world| world.peers.len() == 1);
@@ -465,8 +459,7 @@ fn finishing_sends_the_rest_and_closing_abandons_it() {
     let (mut world, addr) = World::new(small());
     world.echo = false;
     let reader = client(addr);
-    world.until(|world| world.peers.len() == 1);
-    let first = *world.peers.keys().next().unwrap();
+    let first = world.accepted();
     let deaf = client(addr);
     world.until(|world| world.peers.len() == 2);
     let second = *world.peers.keys().find(|conn| **conn != first).unwrap();
@@ -664,9 +657,8 @@ fn turn_until(ring: &mut Ring, mut done: impl FnMut(&mut RingPort<'_>, RingEvent
 
 #[test]
 fn a_connection_moves_to_another_ring_and_goes_on() {
-    let (mut first, mut second) =
-        (Ring::with_io(small(), Io::Auto).unwrap(), Ring::with_io(small(), Io::Auto).unwrap());
-    let (_, addr) = first.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (mut first, _, addr) = listening(small(), Io::Auto);
+    let mut second = Ring::with_io(small(), Io::Auto).unwrap();
     let mut client = TcpStream::connect(addr).unwrap();
     client.write_all(b"hello").unwrap();
     let (mut moved, mut seen) = (None, Vec::new());
@@ -706,8 +698,7 @@ fn a_connection_moves_to_another_ring_and_goes_on() {
 
 #[test]
 fn a_connection_that_breaks_while_it_is_detached_is_closed() {
-    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
-    let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (mut ring, _, addr) = listening(small(), Io::Auto);
     let _client = TcpStream::connect(addr).unwrap();
     turn_until(&mut ring, |port, event| match event {
         RingEvent::Accepted { conn, .. } => {
@@ -750,8 +741,7 @@ fn a_watched_socket_is_reported_until_it_is_read_empty() {
 
 #[test]
 fn clients_do_not_take_the_places_of_peers() {
-    let mut ring = Ring::with_io(RingConfig { max_connections: 1, ..small() }, Io::Auto).unwrap();
-    let (clients, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (mut ring, clients, addr) = listening(RingConfig { max_connections: 1, ..small() }, Io::Auto);
     let (peers, peer_addr) = ring.port().listen_for_peers("127.0.0.1:0".parse().unwrap(), 16, None).unwrap();
     let _streams = [TcpStream::connect(addr).unwrap(), TcpStream::connect(addr).unwrap()];
     let mut over = Vec::new();
@@ -775,8 +765,7 @@ fn clients_do_not_take_the_places_of_peers() {
 #[test]
 fn a_crowd_of_handshakes_is_spread_over_turns() {
     let keys = Arc::new(TlsKeys::new(ClusterSecret::random().unwrap().link_keys().unwrap()));
-    let mut ring = Ring::with_io(small(), Io::Auto).unwrap();
-    let (listener, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+    let (mut ring, listener, addr) = listening(small(), Io::Auto);
     ring.guard(listener, Encryption::Tls { keys: keys.clone(), refusal: None });
     let greet = |_| {
         let mut hello = Vec::new();
@@ -849,8 +838,7 @@ fn an_alarm_that_ends_a_wait_is_work_for_a_turn() {
 fn bytes_and_the_end_that_wait_together_both_arrive() {
     for io in [Io::Auto, Io::Poll] {
         for len in [1, 4096, 3 * 4096 + 1] {
-            let mut ring = Ring::with_io(small(), io).unwrap();
-            let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+            let (mut ring, _, addr) = listening(small(), io);
             client(addr).write_all(&vec![7; len]).unwrap();
             let mut received = 0;
             turn_until(&mut ring, |_, event| {
@@ -868,8 +856,7 @@ fn bytes_and_the_end_that_wait_together_both_arrive() {
 #[test]
 fn what_is_left_at_a_pause_arrives_though_the_peer_sends_no_more() {
     for io in [Io::Auto, Io::Poll] {
-        let mut ring = Ring::with_io(RingConfig { buffers: 2, buffer_len: 64, ..small() }, io).unwrap();
-        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let (mut ring, _, addr) = listening(RingConfig { buffers: 2, buffer_len: 64, ..small() }, io);
         let mut stream = client(addr);
         stream.write_all(&[7; 10_000]).unwrap();
         let mut received = 0;
@@ -891,8 +878,7 @@ fn what_is_left_at_a_pause_arrives_though_the_peer_sends_no_more() {
 #[test]
 fn a_ring_that_reads_sparingly_delivers_nothing_after_a_pause() {
     for io in [Io::Auto, Io::Poll] {
-        let mut ring = Ring::with_io(RingConfig { buffers: 64, buffer_len: 64, ..small() }, io).unwrap();
-        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let (mut ring, _, addr) = listening(RingConfig { buffers: 64, buffer_len: 64, ..small() }, io);
         let mut stream = client(addr);
         turn_until(&mut ring, |_, event| matches!(event, RingEvent::Accepted { .. }));
         ring.read_sparingly(true);
@@ -920,8 +906,7 @@ fn a_ring_that_reads_sparingly_delivers_nothing_after_a_pause() {
 #[test]
 fn a_send_to_a_peer_that_has_ended_and_does_not_read_waits_quietly() {
     for io in [Io::Auto, Io::Poll] {
-        let mut ring = Ring::with_io(small(), io).unwrap();
-        let (_, addr) = ring.listen("127.0.0.1:0".parse().unwrap(), 16).unwrap();
+        let (mut ring, _, addr) = listening(small(), io);
         let stream = client(addr);
         stream.shutdown(Shutdown::Write).unwrap();
         turn_until(&mut ring, |port, event| match event {
