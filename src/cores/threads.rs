@@ -16,8 +16,7 @@ impl Core {
     /// and a leaderless core gives none.
     pub(crate) fn update_for_threads(&self) {
         let CoreState { store, solo, .. } = &mut *self.state.borrow_mut();
-        let part = self.cluster_part.borrow();
-        let levels = match part.as_ref().and_then(ClusterPart::log) {
+        let levels = match self.replicated_log() {
             _ if *solo => Some(CachedLevels::All),
             Some(log) if log.may_default_be_old() => Some(CachedLevels::OneAndDefault),
             Some(_) => Some(CachedLevels::One),

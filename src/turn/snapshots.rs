@@ -106,12 +106,8 @@ async fn run_snapshot(core: CoreRc) {
 
 /// Takes a snapshot in slices. Returns its bytes, or `None` if the core stops.
 async fn take_snapshot(core: &CoreRc) -> Result<Option<u64>, String> {
-    let start = |core: &CoreRc| -> Result<Option<Snapshot>, String> {
-        let state = core.state.borrow();
-        let kept = state.kept.as_ref();
-        kept.map(|kept| Snapshot::begin(&kept.log.borrow())).transpose().map_err(|error| error.to_string())
-    };
-    let Some(mut snapshot) = start(core)? else { return Ok(None) };
+    let begun = core.state.borrow().kept.as_ref().map(|kept| Snapshot::begin(&kept.log.borrow()));
+    let Some(mut snapshot) = begun.transpose().map_err(|error| error.to_string())? else { return Ok(None) };
     while !core.stopping() {
         // A slice must not contain changes that are not in the log.
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {

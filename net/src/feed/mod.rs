@@ -48,30 +48,10 @@ pub fn refuses_all(error: &str) -> bool {
 }
 
 /// A connection to a node that takes commands. `T` is what the caller wants to know again when the reply comes.
-#[derive(Debug)]
 pub struct CommandFeed<T> {
-    to: BufWriter<Socket>,
+    to: BufWriter<Box<dyn Write + Send>>,
     sent: Option<SyncSender<T>>,
     replies: Option<JoinHandle<io::Result<()>>>,
-}
-
-/// The end of a socket that is written to.
-struct Socket(Box<dyn Write + Send>);
-
-impl std::fmt::Debug for Socket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Socket")
-    }
-}
-
-impl Write for Socket {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
 }
 
 impl<T: Send + 'static> CommandFeed<T> {
@@ -87,7 +67,7 @@ impl<T: Send + 'static> CommandFeed<T> {
         let (sent, expected) = sync_channel(WINDOW);
         let thread = thread::Builder::new().name("gridkv-replies".to_owned());
         let replies = thread.spawn(move || take_replies(&expected, &mut BufReader::new(from), on_reply))?;
-        let to = BufWriter::with_capacity(BUFFER, Socket(Box::new(to)));
+        let to = BufWriter::with_capacity(BUFFER, Box::new(to) as Box<dyn Write + Send>);
         Ok(CommandFeed { to, sent: Some(sent), replies: Some(replies) })
     }
 

@@ -12,8 +12,7 @@
 mod uring;
 
 use std::cell::{Cell, RefCell};
-use std::future::Future;
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
@@ -48,28 +47,13 @@ impl Sleeper {
 
     /// Sleeps until an eventfd is written or [`Sleeper::kick`] is called. May end early.
     pub async fn sleep(&self) {
-        Sleep { kick: &self.kick }.await;
-    }
-}
-
-struct Sleep<'a> {
-    kick: &'a Kick,
-}
-
-impl Future for Sleep<'_> {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.kick.kicked.replace(false) {
-            return Poll::Ready(());
-        }
-        *self.kick.waker.borrow_mut() = Some(cx.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl std::fmt::Debug for Sleeper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Sleeper").field("kicked", &self.kick.kicked.get()).finish_non_exhaustive()
+        let kicked = |cx: &mut Context<'_>| {
+            if self.kick.kicked.replace(false) {
+                return Poll::Ready(());
+            }
+            *self.kick.waker.borrow_mut() = Some(cx.waker().clone());
+            Poll::Pending
+        };
+        poll_fn(kicked).await;
     }
 }

@@ -29,12 +29,6 @@ pub struct ReplayedKeys {
     pub counts: LoadCounts,
 }
 
-impl std::fmt::Debug for ReplayedKeys {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ReplayedKeys").field("counts", &self.counts).finish_non_exhaustive()
-    }
-}
-
 impl ReplayedKeys {
     /// The store of each database, with the keys as clients name them.
     pub fn into_stores(self) -> impl Iterator<Item = (Database, Store)> {
