@@ -35,7 +35,7 @@ impl Store {
     /// Begins an attempt. Call [`Store::attempt_on`] before each use of a key.
     pub fn begin_attempt(&mut self, now: Millis) {
         self.settle(now);
-        self.recordings.shards.resize_with(self.shards.len(), Default::default);
+        self.recordings.shards.resize_with(self.config.owned.len(), Default::default);
         let (backlog, events) = (self.recordings.backlog.take(), self.event_mark());
         self.recordings.attempts.push(Attempt { savepoints: Vec::new(), events, backlog });
     }
@@ -47,7 +47,7 @@ impl Store {
 
     /// Lets all attempts cover this key.
     pub fn attempt_on(&mut self, hash: KeyHash) {
-        let shard = self.shard_of(hash);
+        let shard = self.entries.shard_of(hash);
         let (undo, all) = (self.undo_bytes(shard), &mut self.recordings);
         for attempt in all.attempts.iter_mut().filter(|it| it.savepoints.iter().all(|known| known.shard != shard)) {
             let recording = &mut all.shards[usize::from(shard.0 - self.config.owned.start)];
@@ -72,7 +72,7 @@ impl Store {
         if !is_held {
             self.overdraft = 0;
         }
-        self.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
+        self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
     }
 
     /// Ends the innermost attempt.

@@ -148,7 +148,7 @@ impl Store {
         (now, fresh): (Millis, u64),
         read: impl FnOnce(&mut Store, u64, &ShardBacklog) -> T,
     ) -> T {
-        let (at, shards) = (usize::from(shard.0 - self.config.owned.start), self.shards.len());
+        let (at, shards) = (usize::from(shard.0 - self.config.owned.start), self.config.owned.len());
         self.recordings.logged += usize::from(self.recordings.backlog.is_none());
         let mut backlog = self.recordings.backlog.take().unwrap_or_else(|| {
             let shards = std::iter::repeat_with(ShardBacklog::default).take(shards).collect();

@@ -5,71 +5,19 @@
 //!
 //! Not here: how a key contains its database ([`crate::database`]).
 
-use super::books::Shard;
-use super::expiry::{is_live, will_expire};
-use super::{Store, StoreError};
+use super::entries::is_live;
+use super::{KeyCount, Store, StoreError};
 use crate::Millis;
-use crate::backend::Backend;
-use crate::database::{Database, is_marked};
+use crate::database::Database;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
-use crate::record::{Entry, Meta};
+use crate::record::Entry;
 use crate::together::TogetherRules;
 
 /// Keys of a database among which [`Store::random_of`] chooses.
 const RANDOM_WINDOW: u64 = 64;
 /// Entries looked at in one step for a random key.
 const STEP: usize = 1024;
-
-/// How many keys a database has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyCount {
-    /// Readable keys, including expired ones that were not noticed yet.
-    pub keys: u64,
-    /// Of these, keys with an expiry.
-    pub expiring: u64,
-}
-
-/// Keys of a shard in each database but the first. `None` if there never was one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct OtherDatabases(Option<Box<[KeyCount; Database::COUNT]>>);
-
-impl OtherDatabases {
-    /// Records that an entry with a marked key was replaced, added or removed.
-    #[cold]
-    #[inline(never)]
-    pub(super) fn account(&mut self, key: &[u8], old: Option<Meta>, new: Option<Meta>) {
-        let (database, _) = Database::of(key);
-        if database == Database::FIRST {
-            return;
-        }
-        let count = &mut self.0.get_or_insert_default()[database.index()];
-        if let Some(old) = old {
-            count.keys -= u64::from(!old.tombstone);
-            count.expiring -= u64::from(will_expire(old));
-        }
-        if let Some(new) = new {
-            count.keys += u64::from(!new.tombstone);
-            count.expiring += u64::from(will_expire(new));
-        }
-    }
-}
-
-impl Shard {
-    /// The keys of a database in this shard.
-    pub(super) fn count(&self, database: Database) -> KeyCount {
-        let others = self.databases.0.as_deref();
-        if database != Database::FIRST {
-            return others.map_or(KeyCount::default(), |others| others[database.index()]);
-        }
-        let mut count = KeyCount { keys: self.live, expiring: self.expiring };
-        for other in others.into_iter().flatten() {
-            count.keys -= other.keys;
-            count.expiring -= other.expiring;
-        }
-        count
-    }
-}
 
 impl Store {
     /// The rules for commands that make inner keys from patterns.
@@ -84,15 +32,6 @@ impl Store {
         self.together = rules;
     }
 
-    /// As [`Store::account`], for the databases.
-    #[inline]
-    pub(super) fn account_key(&mut self, shard: ShardId, key: &[u8], old: Option<Meta>, new: Option<Meta>) {
-        self.note_event(shard, key, old.is_none(), new);
-        if is_marked(key) {
-            self.shard(shard).databases.account(key, old, new);
-        }
-    }
-
     /// How many keys a database has here.
     pub fn count(&self, database: Database) -> KeyCount {
         self.counts()[database.index()]
@@ -101,7 +40,8 @@ impl Store {
     /// How many keys a shard has in one database, or in all.
     #[doc(hidden)]
     pub fn count_in(&self, shard: ShardId, database: Option<Database>) -> u64 {
-        let held = database.map_or(self.state(shard).live, |database| self.state(shard).count(database).keys);
+        let held =
+            database.map_or(self.entries.books(shard).live, |database| self.entries.books(shard).count(database).keys);
         let is_counted = |key: &[u8]| {
             self.keyspace().shard(self.locate(key)) == shard && database.is_none_or(|it| it == Database::of(key).0)
         };
@@ -110,21 +50,7 @@ impl Store {
 
     /// How many keys each database has here.
     pub fn counts(&self) -> [KeyCount; Database::COUNT] {
-        let mut counts = [KeyCount::default(); Database::COUNT];
-        let mut all = KeyCount::default();
-        for shard in &self.shards {
-            all.keys += shard.live;
-            all.expiring += shard.expiring;
-            for (sum, count) in counts.iter_mut().zip(shard.databases.0.iter().flat_map(|counts| counts.iter())) {
-                sum.keys += count.keys;
-                sum.expiring += count.expiring;
-            }
-        }
-        for other in &counts {
-            all.keys -= other.keys;
-            all.expiring -= other.expiring;
-        }
-        counts[0] = all;
+        let mut counts = self.entries.keys_by_database();
         if let Some((_, key)) = &self.reads.doomed {
             // It has expired, and the next operation removes it.
             let count = &mut counts[Database::of(key).0.index()];
@@ -154,8 +80,8 @@ impl Store {
         let mut shard = ShardId(self.config.keyspace.shard(from).0.max(self.config.owned.start));
         while shard.0 < self.config.owned.end {
             let mut next = None;
-            if self.state(shard).count(database).keys > 0 {
-                next = self.backend.list(shard, from, budget - looked, &mut |hash, entry| {
+            if self.entries.books(shard).count(database).keys > 0 {
+                next = self.entries.list(shard, from, budget - looked, &mut |hash, entry| {
                     looked += 1;
                     if !entry.tombstone && entry.version.hlc <= until && Database::of(entry.key).0 == database {
                         found.push((hash, entry.key.to_vec(), is_live(&entry, now)));
@@ -198,7 +124,7 @@ impl Store {
     ) -> Result<(u64, Option<KeyHash>), StoreError> {
         self.reads.doomed = None;
         let mut found: Vec<(KeyHash, Vec<u8>, usize, bool)> = Vec::new();
-        let next = self.backend.list(shard, from, entries, &mut |hash, entry| {
+        let next = self.entries.list(shard, from, entries, &mut |hash, entry| {
             if !entry.tombstone && is_chosen(entry.key) {
                 found.push((hash, entry.key.to_vec(), entry.value.len(), is_live(&entry, now)));
             }
@@ -223,15 +149,15 @@ impl Store {
     /// Calls `look` with a live entry of a database, chosen by `random`: first a shard, in proportion to its keys,
     /// then one of up to 64 keys after a position in it. Looks at only one shard, unless its keys have expired.
     pub fn random_of(&mut self, database: Database, random: u64, now: Millis, look: &mut dyn FnMut(Entry<'_>)) -> bool {
-        let held = self.shards.iter().map(|shard| shard.count(database).keys).sum();
-        if held == self.shards.iter().map(|shard| shard.live).sum() {
+        let held = self.entries.all_books().iter().map(|shard| shard.count(database).keys).sum();
+        if held == self.entries.all_books().iter().map(|shard| shard.live).sum() {
             return self.random(random, now, look);
         }
         let Some(mut rank) = random.checked_rem(held) else { return false };
-        let (first, shards) = (self.config.owned.start, self.shards.len());
+        let (first, shards) = (self.config.owned.start, self.config.owned.len());
         let mut at = 0;
-        while rank >= self.shards[at].count(database).keys {
-            rank -= self.shards[at].count(database).keys;
+        while rank >= self.entries.all_books()[at].count(database).keys {
+            rank -= self.entries.all_books()[at].count(database).keys;
             at += 1;
         }
         (at..shards).chain(0..at).any(|at| self.random_in(ShardId(first + at as u16), database, random, now, look))
@@ -245,7 +171,7 @@ impl Store {
         now: Millis,
         look: &mut dyn FnMut(Entry<'_>),
     ) -> bool {
-        let held = self.state(shard).count(database).keys;
+        let held = self.entries.books(shard).count(database).keys;
         let Some(mut rank) = random.rotate_left(16).checked_rem(held.min(RANDOM_WINDOW)) else { return false };
         let first = self.config.keyspace.first_hash(shard);
         let mut from = Some(first);
@@ -254,7 +180,7 @@ impl Store {
         }
         let (mut chosen, mut rounds) = (false, 0);
         while !chosen && rounds < 2 {
-            from = self.backend.list(shard, from.unwrap_or(first), STEP, &mut |_, entry| {
+            from = self.entries.list(shard, from.unwrap_or(first), STEP, &mut |_, entry| {
                 if !chosen && is_live(&entry, now) && Database::of(entry.key).0 == database {
                     chosen = rank == 0;
                     if chosen {
@@ -300,7 +226,7 @@ mod tests {
                 put(&mut store, Database::FIRST, &format!("{{a}}{n:02}"), 0, 1);
                 put(&mut store, THREE, &format!("{{b}}{n:02}"), 0, 1);
             }
-            let (shard, mut next) = (store.shard_of(store.locate(b"{a}")), Some(KeyHash::MIN));
+            let (shard, mut next) = (store.entries.shard_of(store.locate(b"{a}")), Some(KeyHash::MIN));
             while let Some(from) = next {
                 let before = store.len();
                 next = store.delete_in(shard, &|key| Database::of(key).0 == THREE, from, slice, 9).unwrap().1;

@@ -202,7 +202,10 @@ impl Store {
     /// Removes an expired entry that a write would replace, so that its end is an event.
     #[cold]
     pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
-        if !self.keeps_expired && self.role(self.shard_of(hash)) != ShardRole::Closed && !self.exists(hash, key, now) {
+        if !self.keeps_expired
+            && self.role(self.entries.shard_of(hash)) != ShardRole::Closed
+            && !self.exists(hash, key, now)
+        {
             // If that fails, so does the write.
             let _ = self.delete(hash, key, now);
         }

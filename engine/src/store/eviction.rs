@@ -25,15 +25,15 @@
 
 use std::collections::VecDeque;
 
-use super::books::Shard;
+use super::entries::ShardBooks;
 use super::{RemovalCause, ShardRole, Store};
 use crate::Millis;
-use crate::backend::{Backend, BackendDispatch, TableHand, can_leave};
+use crate::backend::{Backend, TableHand, can_leave};
 use crate::evict::{EvictableEntry, EvictionPolicy, GhostPrints, LEAVING, READS_OF_GHOST, SAMPLE};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::hot::splitmix;
-use crate::record::{Entry, Record};
+use crate::record::Record;
 
 /// Most entries that one write evicts.
 pub(super) const VICTIMS_OF_WRITE: usize = 64;
@@ -67,6 +67,8 @@ pub(super) struct Eviction {
     pub(super) is_on: bool,
     /// Number of owned shards that are left alone.
     shared: usize,
+    /// By shard: whether other nodes hold copies of it, or may.
+    pub(super) is_shared: Vec<bool>,
     /// Eviction is paused: writes may use only the headroom.
     is_held: bool,
     /// Whether the limit is exceeded, or a write was refused for lack of room.
@@ -92,6 +94,10 @@ pub(super) struct Eviction {
 }
 
 impl Eviction {
+    pub(super) fn new(shards: usize) -> Eviction {
+        Eviction { is_shared: vec![false; shards], ..Eviction::default() }
+    }
+
     /// Bytes that eviction itself uses.
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
@@ -149,19 +155,20 @@ impl Store {
     /// Sets which shards have copies on other nodes. These are left alone. By default no shard has copies.
     pub fn set_shared(&mut self, is_shared: impl Fn(ShardId) -> bool) {
         // Moving a value to disk changes nothing for other nodes.
-        let (first, is_tiered) = (self.config.owned.start, self.is_tiered());
-        for (at, shard) in (first..).zip(&mut self.shards) {
-            shard.is_shared = !is_tiered && is_shared(ShardId(at));
+        let (first, is_tiered) = (self.config.owned.start, self.entries.is_tiered());
+        for (at, shared) in (first..).zip(&mut self.eviction.is_shared) {
+            *shared = !is_tiered && is_shared(ShardId(at));
         }
-        self.eviction.shared = self.shards.iter().filter(|shard| shard.is_shared).count();
+        self.eviction.shared = self.eviction.is_shared.iter().filter(|shared| **shared).count();
         self.switch_eviction();
     }
 
     /// As [`Store::set_shared`], for one shard.
     pub(super) fn leave_alone(&mut self, shard: ShardId, is_shared: bool) {
         // Each replica chooses for itself which values go to disk.
-        let is_shared = is_shared && !self.is_tiered();
-        let was_shared = std::mem::replace(&mut self.shard(shard).is_shared, is_shared);
+        let is_shared = is_shared && !self.entries.is_tiered();
+        let was_shared =
+            std::mem::replace(&mut self.eviction.is_shared[usize::from(shard.0 - self.config.owned.start)], is_shared);
         self.eviction.shared = self.eviction.shared + usize::from(is_shared) - usize::from(was_shared);
         self.switch_eviction();
     }
@@ -178,21 +185,15 @@ impl Store {
         self.look_for_room();
     }
 
-    /// How often an entry was used, as far as the policy counts that. Asking is no use.
-    pub(crate) fn uses(&self, hash: KeyHash, key: &[u8]) -> u8 {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
-        tables.record(hash, key).map_or(0, Record::uses)
-    }
-
     /// The policy in force.
     fn policy(&self) -> EvictionPolicy {
-        if self.is_tiered() { EvictionPolicy::AllkeysLfu } else { self.config.eviction }
+        if self.entries.is_tiered() { EvictionPolicy::AllkeysLfu } else { self.config.eviction }
     }
 
     pub(super) fn switch_eviction(&mut self) {
         let (policy, shared) = (self.policy(), self.eviction.shared);
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { return };
-        self.eviction.is_on = policy != EvictionPolicy::NoEviction && shared < self.shards.len();
+        let Some(tables) = self.entries.in_memory_mut() else { return };
+        self.eviction.is_on = policy != EvictionPolicy::NoEviction && shared < self.eviction.is_shared.len();
         let samples = self.eviction.samples_reads && policy.counts_reads();
         tables.counts_uses = tables.is_tiered() || self.eviction.is_on && policy.counts_reads() || samples;
         tables.read_samples = samples.then(|| tables.read_samples.take().unwrap_or_default());
@@ -231,7 +232,7 @@ impl Store {
         }
         self.settle(now);
         let mut search = entries * SEARCH_OF_SLICE;
-        let least = if self.is_tiered() { self.memory_bytes().saturating_sub(MOVED_OF_SLICE) } else { 0 };
+        let least = if self.entries.is_tiered() { self.memory_bytes().saturating_sub(MOVED_OF_SLICE) } else { 0 };
         for round in 0..entries.div_ceil(LEAVING) {
             if self.memory_bytes() < least {
                 break;
@@ -251,7 +252,7 @@ impl Store {
     /// Makes room for `takes` more bytes, without evicting the key `written`. Returns whether the write may be
     /// done.
     pub(super) fn evict_for(&mut self, takes: u64, written: Option<KeyHash>, now: Millis) -> bool {
-        if self.is_tiered() {
+        if self.entries.is_tiered() {
             return self.move_values_for(takes, written, now);
         }
         let (before, mut search) = (self.used_bytes(), SEARCH_OF_WRITE);
@@ -316,7 +317,7 @@ impl Store {
 
     /// Memory of the store without what grows when records go: the idle space between them, and the ghosts.
     fn used_bytes(&self) -> usize {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
+        let Some(tables) = self.entries.in_memory() else { return 0 };
         self.memory_bytes().saturating_sub(tables.idle_bytes() + self.eviction.memory_bytes())
     }
 
@@ -333,7 +334,7 @@ impl Store {
 
     /// Frees some memory that no entry needs. False if there is none.
     fn free_idle(&mut self) -> bool {
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { return false };
+        let Some(tables) = self.entries.in_memory_mut() else { return false };
         if tables.is_dropping() {
             tables.reclaim(MOVED_AT_ONCE);
             return true;
@@ -343,7 +344,7 @@ impl Store {
 
     fn evict_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
         let random = self.eviction.draw();
-        let (policy, kind) = match (self.is_tiered(), self.disk_full || self.eviction.is_stuck) {
+        let (policy, kind) = match (self.entries.is_tiered(), self.disk_full || self.eviction.is_stuck) {
             (false, _) => {
                 let spared = self.eviction.restored.filter(|_| self.eviction.spares_restored);
                 (self.config.eviction, spared.map_or(Leaving::Entries, Leaving::EntriesAfter))
@@ -351,16 +352,16 @@ impl Store {
             (true, false) => (EvictionPolicy::AllkeysLfu, Leaving::Values),
             (true, true) => (EvictionPolicy::AllkeysLfu, Leaving::CleanValues),
         };
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { return false };
-        let Eviction { hand, sample, leaving, keys, .. } = &mut self.eviction;
-        let (is_sharded, shards) = (tables.is_sharded(), &self.shards);
-        let is_open = |table: usize| {
-            !is_sharded || (!shards[table].is_shared && (!policy.is_volatile() || shards[table].expiring > 0))
+        let Some((tables, shards)) = self.entries.tables_and_books() else { return false };
+        let Eviction { is_shared, hand, sample, leaving, keys, .. } = &mut self.eviction;
+        let is_sharded = tables.is_sharded();
+        let is_open =
+            |table: usize| !is_sharded || (!is_shared[table] && (!policy.is_volatile() || shards[table].expiring > 0));
+        let has_none = |(shard, is_shared): (&ShardBooks, &bool)| {
+            *is_shared || 0 == if policy.is_volatile() { shard.expiring } else { shard.live }
         };
-        let has_none =
-            |shard: &Shard| shard.is_shared || 0 == if policy.is_volatile() { shard.expiring } else { shard.live };
         // One table for all shards would yield samples of shared ones for ever.
-        if (policy.is_volatile() || !is_sharded) && shards.iter().all(has_none) {
+        if (policy.is_volatile() || !is_sharded) && shards.iter().zip(&*is_shared).all(has_none) {
             return false;
         }
         sample.clear();
@@ -414,13 +415,13 @@ impl Store {
                 break;
             }
             let hash = self.locate(key);
-            let shard = self.shard_of(hash);
-            if spared == Some(hash) || self.state(shard).is_shared {
+            let shard = self.entries.shard_of(hash);
+            if spared == Some(hash) || self.eviction.is_shared[usize::from(shard.0 - self.config.owned.start)] {
                 continue;
             }
             gone &= match has_expired && self.role(shard) != ShardRole::Closed {
                 true => self.expire(shard, hash, key, now).is_ok(),
-                false if self.is_tiered() => self.cool(hash, key),
+                false if self.entries.is_tiered() => self.cool(hash, key),
                 false => self.drop_entry(shard, hash, key),
             };
         }
@@ -433,14 +434,13 @@ impl Store {
         if self.admit_removal(key).is_err() {
             return false;
         }
-        let Ok(old) = self.remove_recorded(RemovalCause::Evicted, shard, hash, key) else { return false };
-        if let Some(old) = old {
-            self.forget(shard, hash, key, old.meta);
+        let Ok(was_there) = self.remove_recorded(RemovalCause::Evicted, shard, hash, key) else { return false };
+        if was_there {
             self.name_event(key, ["evicted", ""]);
         }
         if self.config.eviction.counts_reads() {
             if self.stats.evicted.is_multiple_of(FITTED_EVERY) {
-                self.eviction.ghosts.fit(self.backend.len());
+                self.eviction.ghosts.fit(self.entries.stored());
             }
             self.eviction.ghosts.came(hash);
         }
@@ -453,16 +453,10 @@ impl Store {
     #[inline]
     pub(super) fn welcome(&mut self, hash: KeyHash, key: &[u8]) {
         if self.eviction.ghosts.returns(hash)
-            && let BackendDispatch::InMemory(tables) = &mut self.backend
+            && let Some(tables) = self.entries.in_memory_mut()
         {
             tables.set_uses(hash, key, READS_OF_GHOST);
         }
-    }
-
-    /// As [`Store::raw`], for a client's read: it counts as a use.
-    pub fn raw_used(&mut self, hash: KeyHash, key: &[u8]) -> Option<Entry<'_>> {
-        let shard = self.shard_of(hash);
-        self.backend.get_used(shard, hash, key)
     }
 }
 

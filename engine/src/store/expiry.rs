@@ -15,11 +15,11 @@
 //!
 //! Not here: how long the tombstone stays (`tombstones.rs`), and the fields of hashes (`collections/expiry.rs`).
 
+use super::entries::{lives, will_expire};
 use super::{RemovalCause, ShardRole, Store, StoreError};
 use crate::Millis;
-use crate::backend::Backend;
 use crate::hash::{KeyHash, ShardId};
-use crate::record::{Entry, Meta};
+use crate::record::Meta;
 
 /// What a slice of [`Store::sweep`] did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -64,12 +64,9 @@ impl Store {
         else {
             return;
         };
-        let shard = self.shard_of(hash);
+        let shard = self.entries.shard_of(hash);
         if self.role(shard) != ShardRole::Closed
-            && self
-                .backend
-                .describe(shard, hash, &key)
-                .is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
+            && self.entries.facts(hash, &key).is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
         {
             // If the backend fails, the next read or sweep tries again. Readers never see the entry.
             let _ = self.expire(shard, hash, &key, now);
@@ -81,18 +78,13 @@ impl Store {
     pub(super) fn expire(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
         if !self.config.keep_tombstones {
             self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;
-        } else if let Some(known) = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone) {
+        } else if let Some(known) = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone) {
             self.admit_removal(key)?;
             // The expiry time stays: it tells all replicas alike when the tombstone may be purged.
-            let known = known.meta;
-            let grave = Meta { tombstone: true, ..known };
-            self.backend.put(shard, hash, key, &[], grave)?;
+            let grave = Meta { tombstone: true, ..known.meta };
+            self.entries.put(shard, hash, key, &[], grave)?;
             self.changed(hash);
-            self.account_graves(shard, key, None, Some(grave));
-            self.account_key(shard, key, Some(known), Some(grave));
-            let shard = self.shard(shard);
-            shard.live -= 1;
-            shard.expiring -= 1;
+            self.note_event(shard, key, false, Some(grave));
         }
         self.name_event(key, ["expired", ""]);
         self.stats.expired += 1;
@@ -109,7 +101,7 @@ impl Store {
         let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();
         while swept.looked < budget {
             let (at, from, mut earliest) = self.sweep_at;
-            if at >= self.shards.len() {
+            if at >= self.config.owned.len() {
                 self.sweep_at = (0, KeyHash(0), Millis::MAX);
                 return swept;
             }
@@ -118,7 +110,7 @@ impl Store {
             if self.role(shard) == ShardRole::Closed {
                 if !fresh {
                     // The part that is left out may have entries that expire at any time.
-                    self.shards[at].next_expiry = 0;
+                    self.entries.set_next_expiry(shard, 0);
                 }
                 self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
@@ -126,16 +118,16 @@ impl Store {
             if fresh && self.sweep_fields(shard, now, budget, &mut swept) {
                 continue;
             }
-            if fresh && (self.shards[at].expiring == 0 || self.shards[at].next_expiry > now) {
+            if fresh && (self.entries.books(shard).expiring == 0 || self.entries.books(shard).next_expiry > now) {
                 self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
             }
             if fresh {
                 // Entries written during the sweep of the shard lower it again.
-                self.shards[at].next_expiry = Millis::MAX;
+                self.entries.set_next_expiry(shard, Millis::MAX);
             }
             let left = budget.saturating_sub(swept.looked).max(1);
-            let next = self.backend.list(shard, from, left, &mut |hash, entry| {
+            let next = self.entries.list(shard, from, left, &mut |hash, entry| {
                 swept.looked += 1;
                 if !will_expire(entry.meta()) {
                     return;
@@ -156,7 +148,7 @@ impl Store {
             match next {
                 Some(next) => self.sweep_at = (at, next, earliest),
                 None => {
-                    self.shards[at].next_expiry = self.shards[at].next_expiry.min(earliest);
+                    self.entries.set_next_expiry(shard, self.entries.books(shard).next_expiry.min(earliest));
                     self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 }
             }
@@ -166,26 +158,10 @@ impl Store {
     }
 }
 
-#[inline]
-pub(super) fn is_live(entry: &Entry<'_>, now: Millis) -> bool {
-    !entry.tombstone && (entry.expires_at == 0 || entry.expires_at > now)
-}
-
-/// As [`is_live`], for an entry without its value.
-#[inline]
-pub(super) fn lives(entry: Meta, now: Millis) -> bool {
-    !entry.tombstone && (entry.expires_at == 0 || entry.expires_at > now)
-}
-
-/// Whether this is an entry that will expire. A tombstone may also have an expiry time: that of its entry.
-#[inline]
-pub(super) fn will_expire(meta: Meta) -> bool {
-    meta.expires_at != 0 && !meta.tombstone
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::Entry;
     use crate::store::Merged;
     use crate::store::testing::*;
 

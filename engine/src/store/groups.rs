@@ -3,7 +3,6 @@
 
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::BackendDispatch;
 use crate::hash::KeyHash;
 use crate::record::Record;
 
@@ -14,7 +13,7 @@ impl Store {
     /// How many of the first keys, [`READ_WINDOW`] at most, can be read without the disk. Prefetches their values.
     #[inline]
     pub fn count_in_memory<'k, K>(&self, keys: &[K], located: impl Fn(&K) -> (KeyHash, &'k [u8])) -> usize {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return keys.len().min(READ_WINDOW) };
+        let Some(tables) = self.entries.in_memory() else { return keys.len().min(READ_WINDOW) };
         let candidates = tables.candidates::<READ_WINDOW>(keys.iter().map(|key| located(key).0));
         let is_in_memory = |(key, candidate): &(&K, Option<&Record>)| {
             let (hash, bytes) = located(key);
@@ -37,9 +36,9 @@ impl Store {
         for window in keys.chunks(READ_WINDOW) {
             self.settle(now);
             let hashes = window.iter().map(|key| located(key).0);
-            match &self.backend {
+            match self.entries.in_memory() {
                 // These reads change no table, so the records stay where they were found.
-                BackendDispatch::InMemory(tables) if !tables.counts_uses => {
+                Some(tables) if !tables.counts_uses => {
                     for (key, candidate) in window.iter().zip(&tables.candidates::<READ_WINDOW>(hashes)) {
                         let (hash, bytes) = located(key);
                         if !put(key, self.reads.value_at(*candidate, tables, hash, bytes, now)) {
@@ -48,8 +47,8 @@ impl Store {
                     }
                 }
                 _ => {
-                    hashes.clone().for_each(|hash| self.prefetch_place(hash));
-                    hashes.for_each(|hash| self.prefetch_entry(hash));
+                    hashes.clone().for_each(|hash| self.entries.prefetch_place(hash));
+                    hashes.for_each(|hash| self.entries.prefetch_entry(hash));
                     for key in window {
                         let (hash, bytes) = located(key);
                         if !put(key, self.value(hash, bytes, now)) {

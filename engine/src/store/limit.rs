@@ -15,7 +15,6 @@
 
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::Backend;
 use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
 use crate::record::{Entry, MAX_KEY_LEN};
@@ -64,18 +63,7 @@ impl Store {
     /// Bytes in use.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.backend.memory_bytes() + self.eviction.memory_bytes()
-    }
-
-    /// The part of [`Store::memory_bytes`] that the tables take.
-    #[doc(hidden)]
-    pub fn table_bytes(&self) -> usize {
-        self.backend.table_bytes()
-    }
-
-    /// Bytes that the system has given for the data.
-    pub fn held_bytes(&self) -> usize {
-        self.backend.held_bytes()
+        self.entries.stored_bytes() + self.eviction.memory_bytes()
     }
 
     /// Sets whether the disk is full. While it is, writes that need room on it are refused.
@@ -111,7 +99,7 @@ impl Store {
 
     /// The same for emptying all shards.
     pub(super) fn admit_clearing(&mut self) -> Result<(), StoreError> {
-        let left = self.removal_room.saturating_sub(LOGGED_CLEARING * self.shards.len() as u64);
+        let left = self.removal_room.saturating_sub(LOGGED_CLEARING * self.config.owned.len() as u64);
         if left < FOR_CLEARING / 2 {
             return Err(StoreError::DiskFull);
         }
@@ -159,7 +147,7 @@ impl Store {
         };
         (self.limit, self.bounds.most, self.bounds.evicts_to) = match self.bounds.shared {
             None => (limit, max, max),
-            Some((most, _)) if self.is_tiered() => (lower(limit, most), lower(max, most), lower(max, most)),
+            Some((most, _)) if self.entries.is_tiered() => (lower(limit, most), lower(max, most), lower(max, most)),
             Some((most, _)) if self.config.eviction == EvictionPolicy::NoEviction => {
                 (lower(limit, most), lower(max, most), 0)
             }
@@ -193,22 +181,11 @@ impl Store {
     #[cold]
     fn make_room(&mut self, limit: u64) -> bool {
         while self.is_over(limit) {
-            if !self.reclaim(RECLAIMED_AT_ONCE) && !self.tidy(RECLAIMED_AT_ONCE) {
+            if !self.entries.reclaim(RECLAIMED_AT_ONCE) && !self.entries.tidy(RECLAIMED_AT_ONCE) {
                 return !self.is_over(limit);
             }
         }
         true
-    }
-
-    /// Frees the memory of about `entries` entries that [`Store::clear`] dropped. Returns whether there is more to
-    /// free.
-    pub fn reclaim(&mut self, entries: usize) -> bool {
-        self.backend.reclaim(entries)
-    }
-
-    /// Frees idle memory between entries by moving about `entries` of them. Returns whether there is more to do.
-    pub fn tidy(&mut self, entries: usize) -> bool {
-        self.backend.tidy(entries)
     }
 
     /// Sets the longest value that a local write may make, if that is below [`super::StoreConfig::max_value`]. Entries
@@ -276,8 +253,7 @@ impl Store {
             return Ok(());
         }
         self.refuse_unless(most - BESIDES_VALUE <= self.largest_entry)?;
-        let shard = self.shard_of(hash);
-        let gives = self.backend.describe(shard, hash, key).map_or(0, |replaced| replaced.footprint);
+        let gives = self.entries.facts(hash, key).map_or(0, |replaced| replaced.footprint);
         let takes = most.saturating_sub(gives) as u64;
         if self.overdraft > takes as usize {
             self.overdraft -= takes as usize;
@@ -297,7 +273,7 @@ impl Store {
     /// [`Store::hold_together`]. It is granted only within the headroom, so overdrafts do not add up.
     #[doc(hidden)]
     pub fn allow_overdraft(&mut self, request_bytes: usize, now: Millis) {
-        if self.limit == 0 || self.is_tiered() {
+        if self.limit == 0 || self.entries.is_tiered() {
             return;
         }
         let end = self.limit_and_headroom();

@@ -5,13 +5,10 @@
 //!
 //! Not here: which node sends entries, and when (the crate `gridkv-cluster`).
 
-use super::expiry::is_live;
-use super::tombstones::is_purged;
+use super::entries::{is_live, is_purged};
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::Backend;
-use crate::hash::{KeyHash, ShardId};
-use crate::hlc::Version;
+use crate::hash::KeyHash;
 use crate::record::Entry;
 
 /// What [`Store::merge`] did.
@@ -53,29 +50,16 @@ impl Store {
         self.apply(hash, entry, now, false)
     }
 
-    /// The version that is stored under a key, be it that of a tombstone; zero if there is none. Reads no disk.
-    pub fn newest(&mut self, hash: KeyHash, key: &[u8]) -> Version {
-        self.backend.describe(self.shard_of(hash), hash, key).map_or(Version::ZERO, |known| known.meta.version)
-    }
-
-    /// A hint that about so many entries will come for a shard. If it has none yet, its table gets room for them at
-    /// once, within bounds.
-    pub fn expect(&mut self, shard: ShardId, entries: u64) {
-        if self.state(shard).digest.count == 0 {
-            self.backend.reserve(shard, usize::try_from(entries).unwrap_or(usize::MAX));
-        }
-    }
-
     fn apply(&mut self, hash: KeyHash, entry: Entry<'_>, now: Millis, floored: bool) -> Result<Merged, StoreError> {
         self.check(entry.key, entry.value.len())?;
         self.settle(now);
-        self.clock.observe(entry.version, now)?;
-        let shard = self.shard_of(hash);
-        let raised = self.tombstone_floor(shard);
+        self.entries.observe(entry.version, now)?;
+        let shard = self.entries.shard_of(hash);
+        let raised = self.entries.tombstone_floor(shard);
         // Refuse entries at or below the version being shed: the sender would believe that they are stored.
-        let condemned = self.state(shard).condemned();
+        let condemned = self.entries.books(shard).condemned();
         let floor = if floored { raised } else { condemned };
-        match self.backend.describe(shard, hash, entry.key).map(|known| known.meta) {
+        match self.entries.facts(hash, entry.key).map(|known| known.meta) {
             // Entries still to be shed count as absent, so the result does not depend on the progress of the
             // shedding.
             Some(known) if entry.version <= floor && known.version <= condemned => return Ok(Merged::BelowFloor),
@@ -95,7 +79,7 @@ impl Store {
             self.admit_copy(hash, &entry, now)?;
             self.write(hash, entry.key, entry.value, meta)?;
         }
-        self.shard(shard).below_floor += u64::from(entry.version <= raised);
+        self.entries.count_merged(shard, entry.version);
         Ok(Merged::Applied)
     }
 }

@@ -41,9 +41,10 @@
 mod attempts;
 mod awaited;
 mod backlog;
-mod books;
 mod collections;
+mod counters;
 mod databases;
+mod entries;
 mod events;
 mod eviction;
 mod expiry;
@@ -54,6 +55,7 @@ mod pages;
 mod pool;
 mod present;
 mod recording;
+mod released;
 mod replay;
 mod replicas;
 mod restore;
@@ -69,34 +71,33 @@ mod walk;
 use std::ops::Range;
 
 use crate::Millis;
-use crate::backend::{Backend, BackendConfig, BackendDispatch, BackendError, EntryFacts, InMemory, Old, ValuePart};
+use crate::backend::{Backend, BackendConfig, BackendError, EntryFacts, InMemory, ValuePart};
 use crate::changes::ChangeTracker;
 use crate::collection::CollectionDraft;
-use crate::digest::Digest;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
-use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
+use crate::hlc::{TooFarAhead, Version};
 use crate::hot::KeyHeat;
-use crate::journal::{Journal, JournalChange};
+use crate::journal::JournalChange;
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use crate::together::TogetherRules;
-use books::{Graves, Shard, grave_bytes};
 use collections::PreparedWrites;
-pub(crate) use collections::ResultRoom;
-use databases::OtherDatabases;
+use entries::{grave_bytes, is_live, lives};
 use eviction::Eviction;
-use expiry::{is_live, lives};
 use limit::MemoryBounds;
 use pool::PoolMember;
 use recording::Recordings;
 
+pub(crate) use collections::ResultRoom;
+
 pub use awaited::KeyListener;
 pub use backlog::ShardBacklog;
-pub use books::StoreStats;
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, LentEntry, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
 };
-pub use databases::KeyCount;
+pub use counters::StoreStats;
+pub(crate) use entries::with_loaded;
+pub use entries::{Digested, KeyCount, Purged, StoredEntries};
 pub use events::{EventMark, TakenEvents};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
@@ -107,10 +108,8 @@ pub use present::{CopyEnd, CopyRoom};
 pub use recording::{RemovalCause, ShardRole};
 pub use replay::key_of;
 pub use stamps::KeyStamp;
-pub(crate) use tiers::with_loaded;
-pub use tombstones::{Purged, Shed};
+pub use tombstones::Shed;
 pub use types::ValueType;
-pub use walk::Digested;
 
 /// Settings of a store.
 #[derive(Clone, Debug)]
@@ -250,11 +249,7 @@ impl ReadCounts {
 /// The data of one core; see the file's head.
 pub struct Store {
     config: StoreConfig,
-    /// The lowest and the highest hash of its shards.
-    hashes: (KeyHash, KeyHash),
-    backend: BackendDispatch,
-    clock: Clock,
-    shards: Vec<Shard>,
+    entries: StoredEntries,
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
     /// above their share. 0 = no limit.
     limit: u64,
@@ -310,42 +305,25 @@ impl Store {
     /// Makes a store with an empty backend, which was made with [`StoreConfig::backend`].
     pub fn new(mut config: StoreConfig, backend: Box<dyn Backend>) -> Store {
         config.max_value = config.max_value.min(MAX_VALUE_LEN);
-        let shard = |_| Shard {
-            live: 0,
-            expiring: 0,
-            digest: Digest::default(),
-            graves: Graves::default(),
-            floor: Version::default(),
-            shedding: None,
-            below_floor: 0,
-            next_expiry: Millis::MAX,
-            fields: collections::FieldDeadlines::NONE,
-            databases: OtherDatabases::default(),
-            is_shared: false,
-        };
-        let shards = config.owned.clone().map(shard).collect();
-        let clock = Clock::new(config.node, Clock::DEFAULT_MAX_DRIFT_MS);
         let (limit, eviction) = (config.max_memory, config.eviction);
-        let (keyspace, owned) = (config.keyspace, &config.owned);
+        let (keyspace, shards) = (config.keyspace, config.owned.len());
         let mut store = Store {
-            hashes: (keyspace.first_hash(ShardId(owned.start)), keyspace.last_hash(ShardId(owned.end - 1))),
+            entries: StoredEntries::new(&config, backend),
             longest_write: config.max_value,
             largest_entry: limit::largest_entry(limit),
             config,
-            backend: BackendDispatch::new(backend),
-            clock,
+
             changes: None,
             awaited: None,
             is_expiry_paused: false,
             keeps_expired: false,
             together: TogetherRules::NONE,
-            shards,
             limit,
             bounds: MemoryBounds::default(),
             pool: None,
             lent_results: None,
             most_brought: usize::MAX,
-            eviction: Eviction::default(),
+            eviction: Eviction::new(shards),
             heat: KeyHeat::new(keyspace.seed),
             reads: ReadCounts::default(),
             disk_full: false,
@@ -365,14 +343,16 @@ impl Store {
         store
     }
 
-    /// The journal of the backend, if it is kept on disk.
-    pub fn journal(&mut self) -> Option<&mut Journal> {
-        self.backend.journal()
+    /// The entries as they are stored, with their books and their clock.
+    #[inline(always)]
+    pub fn entries(&self) -> &StoredEntries {
+        &self.entries
     }
 
-    /// The latest time of the clock.
-    pub fn last_hlc(&self) -> Hlc {
-        self.clock.last()
+    /// The same, for reads of the backend and for its upkeep. Only the store can change an entry.
+    #[inline(always)]
+    pub fn entries_mut(&mut self) -> &mut StoredEntries {
+        &mut self.entries
     }
 
     /// How keys map to shards.
@@ -400,23 +380,10 @@ impl Store {
         self.config.owned.clone()
     }
 
-    /// Whether a hash belongs to one of this store's shards.
-    #[inline]
-    pub fn owns(&self, hash: KeyHash) -> bool {
-        (self.hashes.0..=self.hashes.1).contains(&hash)
-    }
-
     /// Hash of a key.
     #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> KeyHash {
         self.config.keyspace.locate(key)
-    }
-
-    #[inline]
-    fn shard_of(&self, hash: KeyHash) -> ShardId {
-        let shard = self.config.keyspace.shard(hash);
-        debug_assert!(self.config.owned.contains(&shard.0), "a key of another core");
-        shard
     }
 
     /// Checks the lengths of a key and a value.
@@ -434,33 +401,10 @@ impl Store {
         Ok(())
     }
 
-    /// See [`Backend::prefetch_place`]. A hash of another store is ignored.
-    #[inline]
-    pub fn prefetch_place(&self, hash: KeyHash) {
-        if self.may_prefetch(hash) {
-            self.backend.prefetch_place(self.config.keyspace.shard(hash), hash);
-        }
-    }
-
-    /// See [`Backend::prefetch_entry`]. A hash of another store is ignored.
-    #[inline]
-    pub fn prefetch_entry(&self, hash: KeyHash) {
-        if self.may_prefetch(hash) {
-            self.backend.prefetch_entry(self.config.keyspace.shard(hash), hash);
-        }
-    }
-
-    /// Backends are never asked for shards of another core. Those in memory check that themselves, at no cost.
-    #[inline]
-    fn may_prefetch(&self, hash: KeyHash) -> bool {
-        matches!(self.backend, BackendDispatch::InMemory(_)) || self.owns(hash)
-    }
-
     /// The live entry under a key; counts as a hit or a miss. A collection has an empty value here.
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
         self.settle(now);
-        let shard = self.shard_of(hash);
-        let found = self.backend.get_used(shard, hash, key);
+        let found = self.entries.raw_used(hash, key);
         let live = found.filter(|entry| is_live(entry, now));
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|entry| !entry.tombstone));
         live
@@ -470,54 +414,49 @@ impl Store {
     /// and short, so that the CPU overlaps the cache misses of several reads in a row.
     ///
     /// A value that is only on disk is waited for. Callers that can do other work meanwhile ask for it before
-    /// ([`Store::ask`]).
+    /// ([`StoredEntries::ask`]).
     ///
     /// # Errors
     /// [`StoreError::Backend`]: the value is on disk, and cannot be read.
     #[inline(always)]
     pub fn value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if self.reads.doomed.is_some()
-            || !matches!(&self.backend, BackendDispatch::InMemory(tables) if !tables.counts_uses)
-        {
+        if self.reads.doomed.is_some() || self.entries.in_memory().is_none_or(|tables| tables.counts_uses) {
             return self.settled_value(hash, key, now);
         }
-        let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        let Some(tables) = self.entries.in_memory() else { unreachable!("looked at just now") };
         self.reads.value_at(tables.candidate(hash), tables, hash, key, now)
     }
 
     #[cold]
     #[inline(never)]
     fn settled_value(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<&[u8]>, StoreError> {
-        if matches!(self.backend, BackendDispatch::Other(_)) {
+        if self.entries.in_memory().is_none() {
             return Ok(self.get(hash, key, now).map(|entry| entry.value));
         }
         self.settle(now);
-        if self.is_tiered() && self.is_cold(hash, key) {
+        if self.entries.is_tiered() && self.entries.is_cold(hash, key) {
             self.bring(hash, key)?;
         }
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("looked at just now") };
+        let Some(tables) = self.entries.in_memory_mut() else { unreachable!("looked at just now") };
         self.reads.value(tables.read(hash, key), hash, key, now)
     }
 
     /// As [`Store::get`], without counting.
     #[inline]
     pub fn peek(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<Entry<'_>> {
-        let shard = self.shard_of(hash);
-        self.backend.get(shard, hash, key).filter(|entry| is_live(entry, now))
+        self.entries.raw(hash, key).filter(|entry| is_live(entry, now))
     }
 
     /// The live entry under a key without its value, which is not read if it is on disk. Without counting.
     #[inline]
     pub fn describe(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<EntryFacts> {
-        let shard = self.shard_of(hash);
-        self.backend.describe(shard, hash, key).filter(|entry| lives(entry.meta, now))
+        self.entries.facts(hash, key).filter(|entry| lives(entry.meta, now))
     }
 
     /// As [`Store::describe`]; counts as a hit or a miss.
     pub fn find(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Option<EntryFacts> {
         self.settle(now);
-        let shard = self.shard_of(hash);
-        let found = self.backend.describe_used(shard, hash, key);
+        let found = self.entries.facts_used(hash, key);
         let live = found.filter(|entry| lives(entry.meta, now));
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|entry| !entry.meta.tombstone));
         live
@@ -534,50 +473,11 @@ impl Store {
         self.describe(hash, key, now).map(|entry| entry.meta.version)
     }
 
-    /// Makes the version for a write at `now`, whose entry then goes through [`Store::merge`], here and on the
-    /// other replicas.
-    #[inline]
-    pub fn mint(&mut self, now: Millis) -> Version {
-        self.clock.tick(now)
-    }
-
-    /// Takes note of a version that another node made: later versions from here are higher.
-    ///
-    /// # Errors
-    /// [`TooFarAhead`]; the clock is unchanged.
-    #[inline]
-    pub fn observe(&mut self, version: Version, now: Millis) -> Result<(), TooFarAhead> {
-        self.clock.observe(version, now)
-    }
-
     /// Sets this node's number for new versions. Each life needs a new number, so that no version names two
     /// writes.
     pub fn set_node(&mut self, node: u16) {
         self.config.node = node;
-        self.clock.set_node(node);
-    }
-
-    /// Call this when the wall clock was wrong and is right again: see [`Clock::settle`].
-    pub fn settle_clock(&mut self, now: Millis) {
-        self.clock.settle(now);
-    }
-
-    /// Sets how far this node's wall clock is known to be behind. Versions of other nodes may then be ahead by
-    /// that much plus the usual drift.
-    pub fn set_behind(&mut self, ms: Millis) {
-        self.clock.set_max_drift(Clock::DEFAULT_MAX_DRIFT_MS.saturating_add(ms));
-    }
-
-    /// The stored entry under a key, even if it is expired or a tombstone.
-    #[inline]
-    pub fn raw(&mut self, hash: KeyHash, key: &[u8]) -> Option<Entry<'_>> {
-        let shard = self.shard_of(hash);
-        self.backend.get(shard, hash, key)
-    }
-
-    /// Calls `look` with the entries of exactly that hash, normally one. Includes expired entries and tombstones.
-    pub fn by_hash(&mut self, shard: ShardId, hash: KeyHash, look: &mut dyn FnMut(Entry<'_>)) {
-        self.backend.by_hash(shard, hash, look);
+        self.entries.set_node(node);
     }
 
     /// Writes an entry that lives until `expires_at` (0 = for ever), and replaces any old one.
@@ -596,18 +496,15 @@ impl Store {
         self.check_write(key, value.len())?;
         self.settle(now);
         self.admit(hash, key, value.len(), now)?;
-        let version = self.clock.tick(now);
+        let version = self.entries.mint(now);
         if self.may_record() {
             if self.notes_events() {
                 self.expire_before_write(hash, key, now);
             }
             return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
         }
-        if expires_at == 0
-            && let BackendDispatch::InMemory(tables) = &mut self.backend
-            && let Some(old) = tables.overwrite(hash, key, value, version)
-        {
-            self.account_overwrite(hash, old, version);
+        if expires_at == 0 && self.entries.overwrite(hash, key, value, version) {
+            self.count_write(hash);
             return Ok(version);
         }
         self.write_anew(hash, key, value, Meta { version, expires_at, tombstone: false })?;
@@ -617,16 +514,13 @@ impl Store {
     /// Writes a live entry, and records that if its shard's changes are.
     #[inline(never)]
     fn set_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<Version, StoreError> {
-        let shard = self.shard_of(hash);
+        let shard = self.entries.shard_of(hash);
         let is_recorded = self.is_recorded(shard);
         if is_recorded {
             self.save_entry(shard, hash, key);
         }
-        if meta.expires_at == 0
-            && let BackendDispatch::InMemory(tables) = &mut self.backend
-            && let Some(old) = tables.overwrite(hash, key, value, meta.version)
-        {
-            self.account_overwrite(hash, old, meta.version);
+        if meta.expires_at == 0 && self.entries.overwrite(hash, key, value, meta.version) {
+            self.count_write(hash);
             self.note_event(shard, key, false, Some(meta));
         } else {
             self.write(hash, key, value, meta)?;
@@ -657,17 +551,16 @@ impl Store {
             self.write_collection(key, kind, Growth::NONE, now)?.expire_at(expires_at);
             return Ok(true);
         }
-        let shard = self.shard_of(hash);
-        let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        let shard = self.entries.shard_of(hash);
+        let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if self.is_recorded(shard) {
             self.save_part(shard, hash, key, 0..0);
         }
-        let old = self.backend.set_meta(shard, hash, key, meta)?.expect("the key was seen just now");
+        self.entries.set_meta(shard, hash, key, meta)?;
         if self.is_recorded(shard) {
             self.note_change(shard, JournalChange::Meta { key, meta });
         }
-        self.account(shard, hash, Some(old), Some(meta));
-        self.account_key(shard, key, Some(old), Some(meta));
+        self.after_write(shard, hash, key, false, meta);
         Ok(true)
     }
 
@@ -685,7 +578,7 @@ impl Store {
         change: &mut dyn FnMut(&mut [u8]),
     ) -> Result<usize, StoreError> {
         self.settle(now);
-        let shard = self.shard_of(hash);
+        let shard = self.entries.shard_of(hash);
         if self.kind_of(hash, key, now).is_some() {
             return Err(StoreError::wrong_type());
         }
@@ -694,15 +587,14 @@ impl Store {
         let whole = part.end.max(len.unwrap_or(0));
         self.check_write(key, whole)?;
         self.admit(hash, key, whole, now)?;
-        let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if len.is_some() {
             if self.is_recorded(shard) {
                 self.save_part(shard, hash, key, part.clone());
             }
             let edited = ValuePart { whole, from: part.start, to: part.end };
-            if let Some(old) = self.backend.edit(shard, hash, key, edited, meta, change) {
-                self.note_event(shard, key, false, Some(meta));
-                self.account(shard, hash, Some(old), Some(meta));
+            if self.entries.edit(hash, key, edited, meta, change) {
+                self.after_write(shard, hash, key, false, meta);
                 if self.is_recorded(shard) {
                     self.note_part(shard, hash, key, part);
                 }
@@ -723,8 +615,8 @@ impl Store {
     /// [`StoreError::Backend`].
     pub fn delete(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<bool, StoreError> {
         self.settle(now);
-        let shard = self.shard_of(hash);
-        let Some(entry) = self.backend.describe(shard, hash, key).filter(|entry| !entry.meta.tombstone) else {
+        let shard = self.entries.shard_of(hash);
+        let Some(entry) = self.entries.facts(hash, key).filter(|entry| !entry.meta.tombstone) else {
             return Ok(false);
         };
         if lives(entry.meta, now) {
@@ -763,12 +655,11 @@ impl Store {
         if self.config.keep_tombstones {
             takes += grave_bytes(from.1, Meta { tombstone: true, ..Meta::default() }) as usize;
         }
-        let target = self.shard_of(to.0);
-        gives += self.backend.describe(target, to.0, to.1).map_or(0, |replaced| replaced.footprint);
+        gives += self.entries.facts(to.0, to.1).map_or(0, |replaced| replaced.footprint);
         self.admit_exchange(takes, gives, now)?;
-        let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         self.write_recorded(to.0, to.1, &value, meta)?;
-        let shard = self.shard_of(from.0);
+        let shard = self.entries.shard_of(from.0);
         self.bury(shard, from.0, from.1, now)?;
         Ok(true)
     }
@@ -790,21 +681,26 @@ impl Store {
 
     #[inline]
     fn write(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<(), StoreError> {
-        let shard = self.shard_of(hash);
-        let old = self.backend.put(shard, hash, key, value, meta)?.map(|old: Old| old.meta);
-        self.account_write(shard, hash, key, old, meta);
+        let shard = self.entries.shard_of(hash);
+        let old = self.entries.put(shard, hash, key, value, meta)?;
+        self.after_write(shard, hash, key, old.is_none(), meta);
         Ok(())
     }
 
+    /// Counts a write, and outdates what others have read of its key.
     #[inline(always)]
-    fn account_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], old: Option<Meta>, meta: Meta) {
-        self.account(shard, hash, old, Some(meta));
-        self.account_key(shard, key, old, Some(meta));
-        if old.is_none() && self.eviction.is_on {
+    fn count_write(&mut self, hash: KeyHash) {
+        self.stats.writes += 1;
+        self.changed(hash);
+    }
+
+    /// Tells all who must know that an entry was written.
+    #[inline(always)]
+    fn after_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], is_new: bool, meta: Meta) {
+        self.count_write(hash);
+        self.note_event(shard, key, is_new, Some(meta));
+        if is_new && self.eviction.is_on {
             self.welcome(hash, key);
-        }
-        if meta.tombstone || old.is_some_and(|old| old.tombstone) {
-            self.account_graves(shard, key, old, Some(meta));
         }
     }
 
@@ -822,17 +718,19 @@ impl Store {
         now: Millis,
     ) -> Result<(), StoreError> {
         self.admit_removal(key)?;
-        let version = self.clock.tick(now);
+        let version = self.entries.mint(now);
         if self.config.keep_tombstones {
             return self.write(hash, key, &[], Meta { version, expires_at: 0, tombstone: true });
         }
-        let old = self.remove_recorded(cause, shard, hash, key)?.map(|old| old.meta);
-        self.account(shard, hash, old, None);
-        self.account_key(shard, key, old, None);
+        if !self.remove_recorded(cause, shard, hash, key)? {
+            // Eviction has taken the source of a rename, which still needs its event.
+            self.note_event(shard, key, true, None);
+        }
+        self.stats.writes += 1;
         Ok(())
     }
 
-    /// Takes an entry out of the backend. The caller updates the books.
+    /// As [`Store::take_out`], and records that if the shard's changes are. Returns whether there was an entry.
     #[inline]
     fn remove_recorded(
         &mut self,
@@ -840,39 +738,44 @@ impl Store {
         shard: ShardId,
         hash: KeyHash,
         key: &[u8],
-    ) -> Result<Option<Old>, BackendError> {
+    ) -> Result<bool, BackendError> {
         if !self.is_recorded(shard) {
-            return self.backend.remove(shard, hash, key);
+            return Ok(self.take_out(shard, hash, key)?.is_some());
         }
         self.save_entry(shard, hash, key);
-        let old = self.backend.remove(shard, hash, key)?;
+        let old = self.take_out(shard, hash, key)?;
         self.note_removal(shard, key, cause);
+        Ok(old.is_some())
+    }
+
+    /// Removes whatever is stored under a key, and leaves no tombstone.
+    fn take_out(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<Option<Meta>, BackendError> {
+        let old = self.entries.remove(shard, hash, key)?;
+        if old.is_some() {
+            self.changed(hash);
+            self.note_event(shard, key, false, None);
+        }
         Ok(old)
     }
 
     /// Drops a shard that this node no longer holds: entries, tombstones and floor. Then frees the memory of about
-    /// `budget` entries. Returns whether there is more to free, by another call or with [`Store::reclaim`].
+    /// `budget` entries. Returns whether there is more to free, by another call or with [`StoredEntries::reclaim`].
     ///
     /// # Errors
     /// [`StoreError::Backend`].
     pub fn drop_shard(&mut self, shard: ShardId, budget: usize) -> Result<bool, StoreError> {
         self.reads.doomed = None;
-        let state = self.state(shard);
-        if state.digest.count > 0 || state.floor > Version::ZERO {
+        let books = self.entries.books(shard);
+        if books.digest.count > 0 || books.floor > Version::ZERO {
             self.changed_all();
             self.note_clearing();
-            self.backend.clear(shard)?;
+            self.entries.clear_shard(shard)?;
             self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
-            let state = self.shard(shard);
-            state.shedding = None;
-            (state.live, state.expiring, state.next_expiry) = (0, 0, Millis::MAX);
-            state.databases = OtherDatabases::default();
-            (state.digest, state.graves, state.floor) = (Digest::default(), Graves::default(), Version::ZERO);
         }
-        Ok(self.reclaim(budget))
+        Ok(self.entries.reclaim(budget))
     }
 
-    /// Deletes all readable entries. [`Store::reclaim`] frees their memory.
+    /// Deletes all readable entries. [`StoredEntries::reclaim`] frees their memory.
     ///
     /// If tombstones are kept, each key leaves one, as with any delete, all within this call. Otherwise the tables
     /// are dropped.
@@ -884,11 +787,11 @@ impl Store {
         self.reads.doomed = None;
         self.changed_all();
         self.note_clearing();
-        let all_at_once = !self.config.keep_tombstones && self.backend.clear_all()?;
+        let all_at_once = !self.config.keep_tombstones && self.entries.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {
                 let mut keys = Vec::new();
-                self.backend.list(shard, KeyHash(0), usize::MAX, &mut |hash, entry| {
+                self.entries.list(shard, KeyHash(0), usize::MAX, &mut |hash, entry| {
                     if !entry.tombstone {
                         keys.push((hash, entry.key.to_vec(), is_live(&entry, now)));
                     }
@@ -903,15 +806,11 @@ impl Store {
                 continue;
             }
             if !all_at_once {
-                self.backend.clear(shard)?;
+                self.entries.clear_shard(shard)?;
             }
             self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
-            let version = self.clock.tick(now);
-            let shard = self.shard(shard);
-            (shard.digest, shard.graves) = (Digest::default(), Graves::default());
-            (shard.live, shard.expiring, shard.next_expiry) = (0, 0, Millis::MAX);
-            shard.databases = OtherDatabases::default();
-            (shard.floor, shard.shedding) = (version, None);
+            let version = self.entries.mint(now);
+            self.entries.raise_floor(shard, version);
         }
         self.stats.writes += 1;
         Ok(())
@@ -922,6 +821,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::backend::Registry;
+    use crate::hlc::Hlc;
     use crate::store::testing::*;
 
     #[test]
@@ -974,7 +874,7 @@ mod tests {
             store.clear(2).unwrap();
             assert_eq!(store.len(), 0);
             store.invariants();
-            let before = store.backend.memory_bytes();
+            let before = store.entries.stored_bytes();
             assert!(before > 1 << 20, "{name}: freed at once, which takes long: {before} left");
             store.put("k", "v", 0, 3);
             let mut slices = 0;
@@ -983,7 +883,7 @@ mod tests {
                 store.invariants();
             }
             assert!(slices > 20, "{name}: {slices}");
-            assert!(store.backend.memory_bytes() < 64 << 10, "{name}: {}", store.backend.memory_bytes());
+            assert!(store.entries.stored_bytes() < 64 << 10, "{name}: {}", store.entries.stored_bytes());
             assert_eq!(store.len(), 1);
             store.invariants();
         }

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::entries::with_loaded;
 use super::recording::UndoEntry;
 use super::replay::{key_of, undone};
-use super::tiers::with_loaded;
 use super::{PendingCollections, Store, StoreError};
-use crate::backend::{Backend, BackendDispatch, UnloadedValue, WalkedValue};
+use crate::backend::{UnloadedValue, WalkedValue};
 use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
@@ -25,7 +25,7 @@ pub type HashRange = (KeyHash, Option<KeyHash>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PageObstacle {
-    /// So many of its values are being read from disk. [`Store::arrived`] tells its ticket once for each.
+    /// So many of its values are being read from disk. [`StoredEntries::arrived`] tells its ticket once for each.
     Awaited(usize),
     /// The value of this key cannot be read.
     Damaged(Vec<u8>),
@@ -141,10 +141,7 @@ impl Store {
                 }
                 has_room && is_before(hash)
             };
-            let next = match &mut self.backend {
-                BackendDispatch::InMemory(tables) => tables.visit_without_loading(shard, from, &mut look),
-                other => other.visit_while(shard, from, &mut |hash, entry| look(hash, entry, WalkedValue::InEntry)),
-            };
+            let next = self.entries.stream_without_loading(shard, from, &mut look);
             if !has_room {
                 return next.filter(|next| is_before(*next)).or(end);
             }
@@ -169,11 +166,11 @@ impl Store {
     /// The committed entries with this hash; or a key whose former value cannot be read.
     fn committed_under(&mut self, shard: ShardId, hash: KeyHash) -> Result<BTreeMap<Vec<u8>, EntryCopy>, Vec<u8>> {
         let (mut entries, mut inverses) = (BTreeMap::new(), Vec::new());
-        self.backend.by_hash(shard, hash, &mut |entry| {
+        self.entries.by_hash(shard, hash, &mut |entry| {
             entries.insert(entry.key.to_vec(), EntryCopy::String(entry.value.to_vec(), entry.meta()));
         });
         for (key, entry) in &mut entries {
-            if let Some((view, meta)) = self.raw_collection(hash, key) {
+            if let Some((view, meta)) = self.entries.raw_collection(hash, key) {
                 *entry = EntryCopy::Collection(view.freeze(), meta);
             }
         }
@@ -187,7 +184,7 @@ impl Store {
             let key = key_of(&inverse).expect("an inverse is about a key");
             let before = match (entries.remove(key), inverse) {
                 (_, JournalChange::Cold { len, meta, place, .. }) => {
-                    let former = self.load_former(place, (key, len, meta)).map_err(|_| key.to_vec())?;
+                    let former = self.entries.load_former(place, (key, len, meta)).map_err(|_| key.to_vec())?;
                     Changes::new(&former).flatten().find_map(|former| self.undone_copy(None, entry, former))
                 }
                 (after, _) => self.undone_copy(after, entry, inverse),
@@ -222,11 +219,11 @@ impl Store {
         let mut look = |found, entry: Entry<'_>| {
             keys.extend((found == hash && entry.version == version).then(|| entry.key.to_vec()));
         };
-        match self.is_tiered() {
+        match self.entries.is_tiered() {
             // No value is read.
-            true => drop(self.backend.list(shard, hash, 1, &mut look)),
-            false => self.backend.by_hash(shard, hash, &mut |entry| look(hash, entry)),
+            true => drop(self.entries.list(shard, hash, 1, &mut look)),
+            false => self.entries.by_hash(shard, hash, &mut |entry| look(hash, entry)),
         }
-        keys.iter().try_for_each(|key| self.take_out(shard, hash, key))
+        Ok(keys.iter().try_for_each(|key| self.take_out(shard, hash, key).map(drop))?)
     }
 }

@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use super::Store;
 use super::collections::ResultLimit;
-use crate::backend::BackendDispatch;
 use crate::evict::EvictionPolicy;
 
 /// A core tells a change of its use from this part of an even share on, as a divisor, or from so many bytes.
@@ -116,7 +115,7 @@ impl Store {
     pub(super) fn draw_on_pool(&mut self, wanted: usize) {
         let (all, evicts) = (self.memory_bytes() as i64, self.config.eviction != EvictionPolicy::NoEviction);
         let even = self.even_share();
-        let (Some(member), BackendDispatch::InMemory(tables)) = (&mut self.pool, &self.backend) else { return };
+        let (Some(member), Some(tables)) = (&mut self.pool, self.entries.in_memory()) else { return };
         let own = PoolUse { all, trees: tables.large.bytes as i64 };
         // Only this core can free the tables that it has cleared, and the others must not wait for that.
         let shown = PoolUse { all: if tables.is_dropping() { all.min(even + own.trees) } else { all }, ..own };

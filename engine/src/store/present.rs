@@ -3,11 +3,10 @@
 //! Unlike a [page](super::pages) they show a primary's tail, and never pass their bound: the caller learns how much
 //! room the next one needs. Cold values are asked for under a ticket, and stay out of memory.
 
-use super::expiry::lives;
-use super::tiers::with_loaded;
+use super::entries::{lives, with_loaded};
 use super::{PageObstacle, PiecePlace, Store};
 use crate::Millis;
-use crate::backend::{Backend, BackendDispatch, UnloadedValue, WalkedValue};
+use crate::backend::{UnloadedValue, WalkedValue};
 use crate::collection::{CollectionChange, CollectionPages, change_head};
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::JournalChange;
@@ -106,10 +105,7 @@ impl Store {
             }
             true
         };
-        match &mut self.backend {
-            BackendDispatch::InMemory(tables) => tables.visit_without_loading(shard, from, &mut look),
-            other => other.visit_while(shard, from, &mut |hash, entry| look(hash, entry, WalkedValue::InEntry)),
-        };
+        self.entries.stream_without_loading(shard, from, &mut look);
         let obstacle = match damaged {
             _ if awaited > 0 => PageObstacle::Awaited(awaited),
             Some(key) => PageObstacle::Damaged(key),
@@ -120,7 +116,7 @@ impl Store {
     }
 
     fn copy_hash(&mut self, hash: KeyHash, room: CopyRoom, to: &mut Vec<u8>) -> Result<CopyEnd, PageObstacle> {
-        let end = self.copy_entries(self.shard_of(hash), (hash, 0), CopyRoom { entries: 1, ..room }, to)?;
+        let end = self.copy_entries(self.entries.shard_of(hash), (hash, 0), CopyRoom { entries: 1, ..room }, to)?;
         Ok(if end.needs > 0 { end } else { CopyEnd::default() })
     }
 
@@ -139,9 +135,8 @@ impl Store {
         to: &mut Vec<u8>,
     ) -> Result<CopyEnd, PageObstacle> {
         let hash = self.locate(key);
-        let shard = self.shard_of(hash);
-        if let Some((_, Some(kind))) = self.typed_meta(hash, key) {
-            if self.large_len(hash, key) == 0 {
+        if let Some((_, Some(kind))) = self.entries.typed_meta(hash, key) {
+            if self.entries.large_len(hash, key) == 0 {
                 return self.copy_hash(hash, room, to);
             }
             let start = to.len();
@@ -153,17 +148,17 @@ impl Store {
             to.truncate(start);
             return Ok(CopyEnd { next: Some(hash), needs, pieces: None });
         }
-        let known = self.backend.describe(shard, hash, key).filter(|known| known.meta.version == meta.version);
+        let known = self.entries.facts(hash, key).filter(|known| known.meta.version == meta.version);
         let Some(needs) = known.map(|known| PUT_OVERHEAD + key.len() + known.value_len) else {
             return Ok(CopyEnd::default());
         };
         if needs > room.bytes {
             return Ok(CopyEnd { next: Some(hash), needs, pieces: None });
         }
-        if self.is_tiered() && self.is_cold(hash, key) {
+        if self.entries.is_tiered() && self.entries.is_cold(hash, key) {
             return self.copy_hash(hash, room, to);
         }
-        if let Some(entry) = self.raw(hash, key) {
+        if let Some(entry) = self.entries.raw(hash, key) {
             JournalChange::Put { key, value: entry.value, meta: entry.meta() }.write(to);
         }
         Ok(CopyEnd::default())

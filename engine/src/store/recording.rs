@@ -20,10 +20,9 @@ use std::ops::Range;
 use slab::Slab;
 
 use super::backlog::SoloBacklog;
-use super::expiry::lives;
+use super::entries::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::{Backend, BackendDispatch};
 use crate::collection::{Collection, CollectionChange, CollectionDraft};
 use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
@@ -223,9 +222,9 @@ impl Store {
         if self.has_backlog() {
             return;
         }
-        let cold = self.tiered().and_then(|tables| tables.cold_value(hash, key));
+        let cold = self.entries.tiered().and_then(|tables| tables.cold_value(hash, key));
         if cold.is_none()
-            && let Some((view, meta)) = self.raw_collection(hash, key)
+            && let Some((view, meta)) = self.entries.raw_collection(hash, key)
         {
             let frozen = view.freeze();
             let mut unedited = CollectionDraft::new(frozen.clone());
@@ -234,7 +233,7 @@ impl Store {
         }
         let inverse = match cold {
             Some((place, shape, meta)) => JournalChange::Cold { key, len: shape.to_word(), meta, place },
-            None => match self.backend.get(shard, hash, key) {
+            None => match self.entries.raw(hash, key) {
                 Some(entry) => JournalChange::Put { key, value: entry.value, meta: entry.meta() },
                 None => JournalChange::Remove { key },
             },
@@ -259,7 +258,7 @@ impl Store {
         if self.has_backlog() {
             return;
         }
-        let Some(entry) = self.backend.get(shard, hash, key) else { return };
+        let Some(entry) = self.entries.raw(hash, key) else { return };
         let len = entry.value.len();
         let (from, to) = (part.start.min(len), part.end.min(len));
         let inverse = JournalChange::Patch { key, at: from as u32, bytes: &entry.value[from..to], meta: entry.meta() };
@@ -285,7 +284,7 @@ impl Store {
 
     /// Notes these bytes of a value as they are now.
     pub(super) fn note_part(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], part: Range<usize>) {
-        let Some(entry) = self.backend.get(shard, hash, key) else { return };
+        let Some(entry) = self.entries.raw(hash, key) else { return };
         if self.recordings.backlog.is_some() {
             let meta = entry.meta();
             return self.note_in_backlog(shard, JournalChange::Meta { key, meta }, RemovalCause::Deleted);
@@ -318,7 +317,7 @@ impl Store {
         if role != ShardRole::Unlogged {
             self.end_backlog(Millis::MAX);
         }
-        self.recordings.shards.resize_with(self.shards.len(), Recording::default);
+        self.recordings.shards.resize_with(self.config.owned.len(), Recording::default);
         let before = std::mem::replace(&mut self.recording_mut(shard).expect("a shard of this store").role, role);
         self.recordings.logged += usize::from(role != ShardRole::Unlogged);
         self.recordings.logged -= usize::from(before != ShardRole::Unlogged);
@@ -328,7 +327,7 @@ impl Store {
     /// Begins to load what each change of a shard updates.
     #[inline]
     pub fn prefetch_shard(&self, shard: ShardId) {
-        prefetch_to_write(std::ptr::from_ref(&self.state(shard).digest).cast(), size_of::<Digest>());
+        prefetch_to_write(std::ptr::from_ref(&self.entries.books(shard).digest).cast(), size_of::<Digest>());
         if let Some(recording) = self.recording(shard) {
             prefetch_to_write(std::ptr::from_ref(recording).cast(), size_of::<Recording>());
         }
@@ -384,7 +383,7 @@ impl Store {
         let Some(recording) = shards.get_mut(usize::from(shard.0 - self.config.owned.start)) else { return };
         while let Some(entry) = recording.entries.front().filter(|entry| entry.index <= index) {
             recording.undo_start += entry.bytes as usize;
-            if let (Some(place), BackendDispatch::InMemory(tables)) = (entry.frozen(), &mut self.backend) {
+            if let (Some(place), Some(tables)) = (entry.frozen(), self.entries.in_memory_mut()) {
                 tables.large.dropped.add(frozen.remove(place));
             }
             recording.entries.pop_front();
@@ -434,19 +433,13 @@ impl Store {
 
     /// Whether a key may show a change that is not committed.
     pub fn is_uncommitted(&self, hash: KeyHash) -> bool {
-        self.recording(self.shard_of(hash))
+        self.recording(self.entries.shard_of(hash))
             .is_some_and(|recording| recording.entries.len() > SEARCHED || recording.hashes().any(|own| own == hash))
-    }
-
-    /// Whether a shard has entries that expire, or have expired; or may have such fields.
-    #[inline]
-    pub fn has_expiring(&self, shard: ShardId) -> bool {
-        self.state(shard).expiring > 0 || self.state(shard).fields.earliest != Millis::MAX
     }
 
     /// Whether the entry under a key, or a field of it, has expired, and is still there.
     pub fn has_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> bool {
-        let known = self.backend.describe(self.shard_of(hash), hash, key);
+        let known = self.entries.facts(hash, key);
         known.is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
             || self.with_expired_fields(hash, key, now).is_some()
     }

@@ -7,7 +7,7 @@
 
 use super::recording::UndoEntry;
 use super::{Store, StoreError};
-use crate::backend::{Backend, BackendDispatch, BackendError, ValuePart};
+use crate::backend::{BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::{Changes, JournalChange, OF_COLLECTION};
 use crate::record::{MAX_VALUE_LEN, Meta};
@@ -83,64 +83,57 @@ impl Store {
     fn replay_one(&mut self, shard: ShardId, hash: KeyHash, change: JournalChange<'_>) -> Result<(), StoreError> {
         match change {
             JournalChange::Put { key, value, meta } => {
-                self.clock.resume(meta.version.hlc);
-                if meta.expires_at == 0
-                    && !meta.tombstone
-                    && let BackendDispatch::InMemory(tables) = &mut self.backend
-                    && let Some(old) = tables.overwrite(hash, key, value, meta.version)
-                {
-                    self.account_overwrite(hash, old, meta.version);
+                self.entries.resume_clock(meta.version.hlc);
+                if meta.expires_at == 0 && !meta.tombstone && self.entries.overwrite(hash, key, value, meta.version) {
+                    self.count_write(hash);
                     return Ok(());
                 }
                 self.write_anew(hash, key, value, meta)
             }
             JournalChange::Meta { key, meta } => {
-                self.clock.resume(meta.version.hlc);
-                self.length_for_change(shard, hash, key)?;
-                let old = self.backend.set_meta(shard, hash, key, meta)?;
-                self.account(shard, hash, old, Some(meta));
-                self.account_key(shard, key, old, Some(meta));
+                self.entries.resume_clock(meta.version.hlc);
+                self.length_for_change(hash, key)?;
+                self.entries.set_meta(shard, hash, key, meta)?;
+                self.after_write(shard, hash, key, false, meta);
                 Ok(())
             }
             JournalChange::Patch { at: OF_COLLECTION, .. } => self.replay_edits(hash, change),
             JournalChange::Patch { key, at, bytes, meta } => {
-                self.clock.resume(meta.version.hlc);
+                self.entries.resume_clock(meta.version.hlc);
                 self.bring(hash, key)?;
                 let (from, to) = (at as usize, at as usize + bytes.len());
-                let part = ValuePart { whole: self.length_for_change(shard, hash, key)?.max(to), from, to };
+                let part = ValuePart { whole: self.length_for_change(hash, key)?.max(to), from, to };
                 if part.whole > MAX_VALUE_LEN {
                     return Err(misfit("its value is too long"));
                 }
-                let old = self.backend.edit(shard, hash, key, part, meta, &mut |part| part.copy_from_slice(bytes));
-                if old.is_some() {
-                    self.account(shard, hash, old, Some(meta));
-                    self.account_key(shard, key, old, Some(meta));
+                if self.entries.edit(hash, key, part, meta, &mut |part| part.copy_from_slice(bytes)) {
+                    self.after_write(shard, hash, key, false, meta);
                     return Ok(());
                 }
-                let mut value = self.raw(hash, key).map_or(Vec::new(), |entry| entry.value.to_vec());
+                let mut value = self.entries.raw(hash, key).map_or(Vec::new(), |entry| entry.value.to_vec());
                 value.resize(part.whole, 0);
                 value[from..to].copy_from_slice(bytes);
                 self.write_anew(hash, key, &value, meta)
             }
-            JournalChange::Remove { key } => self.take_out(shard, hash, key),
+            JournalChange::Remove { key } => Ok(self.take_out(shard, hash, key).map(drop)?),
             _ => Err(misfit("its value is on a disk")),
         }
     }
 
     /// The length of a value that is to be changed in part.
-    fn length_for_change(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<usize, StoreError> {
+    fn length_for_change(&mut self, hash: KeyHash, key: &[u8]) -> Result<usize, StoreError> {
         if self.kind_of(hash, key, 0).is_some() {
             return Err(misfit("its key has a collection"));
         }
-        let known = self.backend.describe(shard, hash, key).filter(|known| !known.meta.tombstone);
+        let known = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone);
         known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
     }
 
     /// Runs `change`, and has the journal keep what it does, also if that follows a replicated log.
     pub fn journaled<T>(&mut self, change: impl FnOnce(&mut Store) -> T) -> T {
-        self.journal().into_iter().for_each(|journal| journal.take_own_changes(true));
+        self.entries.journal().into_iter().for_each(|journal| journal.take_own_changes(true));
         let result = change(self);
-        self.journal().into_iter().for_each(|journal| journal.take_own_changes(false));
+        self.entries.journal().into_iter().for_each(|journal| journal.take_own_changes(false));
         result
     }
 
@@ -151,16 +144,8 @@ impl Store {
             self.reads.doomed = None;
             // What a failing backend keeps has a version, which the full sync compares.
             let _ = self.take_out(shard, hash, key);
-            self.journaled(|store| store.journal().map(|journal| journal.note(JournalChange::Remove { key })));
+            self.journaled(|store| store.entries.journal().map(|journal| journal.note(JournalChange::Remove { key })));
         }
-    }
-
-    /// Removes whatever is stored under a key.
-    pub(super) fn take_out(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
-        if let Some(old) = self.backend.remove(shard, hash, key)? {
-            self.forget(shard, hash, key, old.meta);
-        }
-        Ok(())
     }
 
     /// Takes back one change.
@@ -173,7 +158,7 @@ impl Store {
         self.reads.doomed = None;
         match inverse {
             JournalChange::Cold { key, len, meta, place } => {
-                let former = self.load_former(place, (key, len, meta))?;
+                let former = self.entries.load_former(place, (key, len, meta))?;
                 return Changes::new(&former).flatten().try_for_each(|it| self.replay_one(shard, entry.hash, it));
             }
             JournalChange::Patch { at: OF_COLLECTION, .. } => return self.replay_edits(entry.hash, inverse),
@@ -181,7 +166,8 @@ impl Store {
             _ => {}
         }
         if let JournalChange::Patch { key, .. } = inverse
-            && let Some(after) = self.raw(entry.hash, key).filter(|after| after.value.len() > entry.value_len as usize)
+            && let Some(after) =
+                self.entries.raw(entry.hash, key).filter(|after| after.value.len() > entry.value_len as usize)
         {
             // No backend shortens a value in place.
             let after = (after.value.to_vec(), after.meta());

@@ -4,9 +4,8 @@
 
 use super::Store;
 use super::limit::RECLAIMED_AT_ONCE;
-use crate::backend::BackendDispatch;
 use crate::evict::EvictionPolicy;
-use crate::hash::{KeyHash, ShardId};
+use crate::hash::ShardId;
 
 impl Store {
     /// The memory limit that this store's own settings give, if any.
@@ -19,11 +18,10 @@ impl Store {
         (max != 0 && !self.has_values_to_move()).then(|| max.saturating_sub(taken).max(1))
     }
 
-    /// Bytes in use, without those that [`Store::tidy`] can free.
+    /// Bytes in use, without those that [`StoredEntries::tidy`] can free.
     #[inline]
     pub fn needed_bytes(&self) -> u64 {
-        let idle = if let BackendDispatch::InMemory(tables) = &self.backend { tables.idle_bytes() } else { 0 };
-        (self.memory_bytes() - idle) as u64
+        (self.memory_bytes() - self.entries.idle_bytes()) as u64
     }
 
     /// Bytes left below [`Store::own_limit`]; negative above it. A store at its limit first frees a slice of the memory
@@ -31,8 +29,8 @@ impl Store {
     #[inline]
     pub fn room(&mut self) -> Option<i64> {
         let limit = self.own_limit()?;
-        if self.memory_bytes() as u64 > limit && !self.reclaim(RECLAIMED_AT_ONCE) {
-            self.tidy(RECLAIMED_AT_ONCE);
+        if self.memory_bytes() as u64 > limit && !self.entries.reclaim(RECLAIMED_AT_ONCE) {
+            self.entries.tidy(RECLAIMED_AT_ONCE);
         }
         // The highest number may stand for no limit.
         Some(limit.min(i64::MAX as u64 - 1) as i64 - self.needed_bytes() as i64)
@@ -51,30 +49,17 @@ impl Store {
 
     /// The keys of a shard that the policy may evict.
     pub fn evictable_keys(&self, shard: ShardId) -> u64 {
-        if self.config.eviction.is_volatile() { self.state(shard).expiring } else { self.state(shard).live }
-    }
-
-    /// Sets whether reads are sampled for [`Store::take_read_samples`], as long as the policy counts reads.
-    pub fn sample_reads(&mut self, samples: bool) {
-        if std::mem::replace(&mut self.eviction.samples_reads, samples) != samples {
-            self.switch_eviction();
+        if self.config.eviction.is_volatile() {
+            self.entries.books(shard).expiring
+        } else {
+            self.entries.books(shard).live
         }
     }
 
-    /// The hashes of the keys that were read since the last call: one for each read, up to a thousand or so.
-    pub fn take_read_samples(&mut self) -> Vec<KeyHash> {
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { return Vec::new() };
-        tables.read_samples.as_mut().map(std::mem::take).unwrap_or_default()
-    }
-
-    /// Counts a read that another replica has served as a use of the entry with that hash, if this store has one.
-    pub fn count_use(&mut self, hash: KeyHash) {
-        let owns = self.owns(hash);
-        if let BackendDispatch::InMemory(tables) = &mut self.backend
-            && tables.counts_uses
-            && owns
-        {
-            tables.count_use(hash);
+    /// Sets whether reads are sampled for [`StoredEntries::take_read_samples`], as long as the policy counts reads.
+    pub fn sample_reads(&mut self, samples: bool) {
+        if std::mem::replace(&mut self.eviction.samples_reads, samples) != samples {
+            self.switch_eviction();
         }
     }
 }

@@ -6,7 +6,6 @@
 
 use super::Store;
 use crate::Millis;
-use crate::backend::Backend;
 use crate::changes::{ChangeStamp, ChangeTable, ChangeTracker};
 use crate::hash::KeyHash;
 
@@ -24,7 +23,7 @@ impl Store {
     /// Counts changes in `table` from now on, if the backend allows that; `None` ends it and outdates all stamps.
     /// Returns whether changes are counted.
     pub fn track_changes(&mut self, table: Option<&ChangeTable>) -> bool {
-        match table.filter(|_| self.backend.allows_read_cache()) {
+        match table.filter(|_| self.entries.allows_read_cache()) {
             Some(table) => _ = self.changes.get_or_insert_with(|| ChangeTracker::new(table.clone())),
             None => self.changes = None,
         }
@@ -35,8 +34,8 @@ impl Store {
     #[inline]
     pub fn stamp(&mut self, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
         let change = self.changes.as_mut()?.stamp(hash)?;
-        let shard = self.shard_of(hash);
-        let entry = (self.state(shard).expiring > 0).then(|| self.backend.describe(shard, hash, key)).flatten();
+        let shard = self.entries.shard_of(hash);
+        let entry = (self.entries.books(shard).expiring > 0).then(|| self.entries.facts(hash, key)).flatten();
         let expires_at = entry.filter(|entry| !entry.meta.tombstone).map_or(0, |entry| entry.meta.expires_at);
         Some(KeyStamp { change, expires_at })
     }
@@ -75,7 +74,7 @@ impl Store {
     #[inline]
     pub(super) fn note_eviction(&mut self) {
         if let Some(changes) = &mut self.changes {
-            changes.on_eviction(|| self.backend.len());
+            changes.on_eviction(|| self.entries.stored());
         }
     }
 }
@@ -143,7 +142,7 @@ mod tests {
             for store in [plain(), replicated(3)] {
                 let (mut store, table, hash, stamp) = stamped(store, expires_at);
                 assert_eq!((table.current(hash), stamp.expires_at), (stamp.change, expires_at), "{name}");
-                let shard = store.shard_of(hash);
+                let shard = store.entries.shard_of(hash);
                 change(&mut store, hash, shard);
                 assert_ne!(table.current(hash), stamp.change, "{name}");
             }

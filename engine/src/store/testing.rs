@@ -48,7 +48,7 @@ impl Store {
     }
 
     pub(super) fn digests(&self) -> Vec<Digest> {
-        self.owned().map(|shard| self.digest(ShardId(shard))).collect()
+        self.owned().map(|shard| self.entries.digest(ShardId(shard))).collect()
     }
 }
 

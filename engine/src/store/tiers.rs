@@ -2,18 +2,16 @@
 //!
 //! When memory is full, eviction moves values to disk instead of removing entries. It chooses them as the policy
 //! `allkeys-lfu` does. A value that is needed comes back into memory before its command runs: the driver asks with
-//! [`Store::is_at_hand`], and if the disk must be waited for, [`Store::ask`] has it read. Whoever reads a value
+//! [`Store::is_at_hand`], and if the disk must be waited for, [`StoredEntries::ask`] has it read. Whoever reads a value
 //! without that waits for the disk.
 //!
 //! Not here: the files ([`crate::disk`]), and commands that wait (the driver).
 
+use super::entries::unreadable;
 use super::{Store, StoreError};
-use crate::backend::{BackendDispatch, BackendError, InMemory, WantedEntries, Warmed};
-use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues};
-use crate::collection::{CollectionKind, CollectionPages, CollectionView, LeafView};
+use crate::backend::{InMemory, Warmed};
+use crate::cold::ColdError;
 use crate::hash::KeyHash;
-use crate::journal::JournalChange;
-use crate::record::Meta;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
 /// of commands always have room, and whoever evicts one soon finds it.
@@ -23,47 +21,7 @@ const READS_TO_STAY: u8 = 3;
 /// Most values that are known to have come from disk lately.
 const MOST_BROUGHT: usize = 256;
 
-pub(super) fn unreadable(error: ColdError) -> StoreError {
-    BackendError(error.to_string()).into()
-}
-
-/// Calls `take` with the change that gives a key a value which was read from disk.
-pub(crate) fn with_loaded<T>(
-    (key, value, meta): (&[u8], &[u8], Meta),
-    kind: Option<CollectionKind>,
-    take: impl FnOnce(JournalChange<'_>) -> T,
-) -> T {
-    if kind.is_none() {
-        return take(JournalChange::Put { key, value, meta });
-    }
-    // Only a tree needs the seed.
-    let mut pages = CollectionPages::new(CollectionView::packed(LeafView::new(value), 0).freeze(), meta);
-    take(pages.next_page(key, usize::MAX).expect("a stored collection has an element"))
-}
-
 impl Store {
-    /// The tables of a backend that has values on disk.
-    #[inline]
-    pub(super) fn tiered(&mut self) -> Option<&mut InMemory> {
-        match &mut self.backend {
-            BackendDispatch::InMemory(tables) if tables.is_tiered() => Some(tables),
-            _ => None,
-        }
-    }
-
-    /// Whether values may be on disk only.
-    #[inline]
-    pub fn is_tiered(&self) -> bool {
-        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.is_tiered())
-    }
-
-    /// Sets who keeps the values that leave memory. Before that, none leaves.
-    pub fn keep_cold_in(&mut self, cold: Box<dyn ColdValues>) {
-        if let Some(tables) = self.tiered() {
-            tables.keep_cold_in(cold);
-        }
-    }
-
     /// Whether the value of a key can be read without waiting for the disk. If it is not in memory, it is brought
     /// there. A key without an entry is at hand, too.
     ///
@@ -72,17 +30,6 @@ impl Store {
     #[inline]
     pub fn is_at_hand(&mut self, hash: KeyHash, key: &[u8]) -> Result<bool, ColdError> {
         self.warm(hash, key, false)
-    }
-
-    /// Whether the value of a key is only on disk. Changes nothing.
-    #[inline]
-    pub fn is_cold(&self, hash: KeyHash, key: &[u8]) -> bool {
-        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.is_cold(tables.candidate(hash), hash, key))
-    }
-
-    /// The length of a key's value, if that is only on disk.
-    pub fn cold_len(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
-        self.tiered()?.cold_value(hash, key).map(|(_, shape, _)| shape.len)
     }
 
     /// Most bytes of values that requests should have brought from disk at once.
@@ -105,7 +52,7 @@ impl Store {
     }
 
     fn warm(&mut self, hash: KeyHash, key: &[u8], waits: bool) -> Result<bool, ColdError> {
-        let Some(tables) = self.tiered() else { return Ok(true) };
+        let Some(tables) = self.entries.tiered() else { return Ok(true) };
         let warmed = tables.warm(hash, key, waits)?;
         if warmed == Warmed::Now {
             self.note_brought(hash, key);
@@ -136,7 +83,8 @@ impl Store {
             && let Some((other, name)) = self.eviction.brought.pop_front()
         {
             let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
-            if Some(other) != spared && self.tiered().is_some_and(|tables| tables.is_idle(other, &name, reads)) {
+            if Some(other) != spared && self.entries.tiered().is_some_and(|tables| tables.is_idle(other, &name, reads))
+            {
                 self.cool(other, &name);
             }
         }
@@ -146,34 +94,13 @@ impl Store {
         }
     }
 
-    /// Has the value of a key read from disk, for the request `ticket`. Returns its length if it must be waited for.
-    /// [`Store::arrived`] then tells the ticket, once for each value.
-    pub fn ask(&mut self, hash: KeyHash, key: &[u8], ticket: u64) -> Option<usize> {
-        self.tiered()?.ask(hash, key, ticket)
-    }
-
-    /// As [`Store::ask`], for the first `wanted` entries, up to the one with which keys and values reach `bytes`. If
-    /// nothing is awaited, a walk finds all their values without waiting, and leaves them out of memory. Call
-    /// [`Store::release`] after it.
-    ///
-    /// # Errors
-    /// [`ColdError`]: nothing is awaited any more, and one of the values cannot be read.
-    pub fn ask_for_entries(
-        &mut self,
-        wanted: WantedEntries<'_>,
-        bytes: usize,
-        ticket: u64,
-    ) -> Result<AwaitedValues, ColdError> {
-        self.tiered().map_or(Ok(AwaitedValues::default()), |tables| tables.ask_for_entries(wanted, bytes, ticket))
-    }
-
     /// Takes over the log and the cold files of an empty store that this one replaces.
     pub fn take_files_of(&mut self, old: &mut Store) {
-        if let (Some(ours), Some(theirs)) = (self.journal(), old.journal()) {
+        if let (Some(ours), Some(theirs)) = (self.entries.journal(), old.entries.journal()) {
             std::mem::swap(ours, theirs);
         }
-        if let Some(keeper) = old.tiered().and_then(InMemory::take_keeper) {
-            self.keep_cold_in(keeper);
+        if let Some(keeper) = old.entries.tiered().and_then(InMemory::take_keeper) {
+            self.entries.keep_cold_in(keeper);
         }
     }
 
@@ -182,16 +109,9 @@ impl Store {
         self.log_behind = is_behind;
     }
 
-    /// Calls `look` with the ticket of each value that has been read since the last call.
-    pub fn arrived(&mut self, look: &mut dyn FnMut(u64)) {
-        if let Some(keeper) = self.tiered().and_then(InMemory::keeper) {
-            keeper.arrived(look);
-        }
-    }
-
     /// Forgets what was read for a request, which has run, and makes room for the values that it has brought.
     pub fn release(&mut self, ticket: u64) {
-        if let Some(keeper) = self.tiered().and_then(InMemory::keeper) {
+        if let Some(keeper) = self.entries.tiered().and_then(InMemory::keeper) {
             keeper.release(ticket);
             self.make_room_for_brought();
         }
@@ -200,40 +120,12 @@ impl Store {
     /// Whether writes should wait, because the disk is behind with the log or with the values that leave memory.
     #[inline]
     pub fn is_disk_behind(&mut self) -> bool {
-        self.log_behind || self.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
-    }
-
-    /// Bytes that the values on disk take there.
-    pub fn cold_bytes(&self) -> u64 {
-        if let BackendDispatch::InMemory(tables) = &self.backend { tables.tier_size().placed } else { 0 }
-    }
-
-    /// Reads a value that an entry once had, and returns the record that restores the entry. Waits for the disk.
-    pub(super) fn load_former(
-        &mut self,
-        place: ColdPlace,
-        (key, len, meta): (&[u8], u32, Meta),
-    ) -> Result<Vec<u8>, StoreError> {
-        let keeper = self.tiered().and_then(InMemory::keeper).expect("only a keeper gives places");
-        let (ColdShape { len, kind }, mut record) = (ColdShape::of(len), Vec::new());
-        let value = keeper.load(place, key, len).map_err(unreadable)?;
-        with_loaded((key, &value, meta), kind, |change| change.write(&mut record));
-        Ok(record)
-    }
-
-    /// Where the value of a key is on disk, if it is there.
-    pub(crate) fn cold_place(&mut self, hash: KeyHash, key: &[u8]) -> Option<ColdPlace> {
-        self.tiered()?.cold_place(hash, key)
-    }
-
-    /// Notes that a value on disk was copied to another place.
-    pub(crate) fn move_cold(&mut self, hash: KeyHash, key: &[u8], to: ColdPlace) {
-        self.tiered().into_iter().for_each(|tables| tables.move_cold(hash, key, to));
+        self.log_behind || self.entries.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
     }
 
     /// Moves the value of a key to disk. Returns whether that has freed memory.
     pub(super) fn cool(&mut self, hash: KeyHash, key: &[u8]) -> bool {
-        let cooled = self.tiered().map_or(Ok(false), |tables| tables.cool(hash, key));
+        let cooled = self.entries.tiered().map_or(Ok(false), |tables| tables.cool(hash, key));
         // The value stays in memory. If the disk is broken and not only full, its keeper has stopped the node.
         self.eviction.is_stuck |= cooled.is_err();
         cooled.unwrap_or(false)
@@ -241,7 +133,7 @@ impl Store {
 
     /// Whether enough values are in memory to make room by moving them to disk.
     pub(super) fn has_values_to_move(&self) -> bool {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return false };
+        let Some(tables) = self.entries.in_memory() else { return false };
         tables.tier_size().held > self.max_memory() >> LEAST_FOR_VALUES
     }
 
@@ -249,7 +141,7 @@ impl Store {
     /// because the books are not written yet.
     #[inline]
     pub(super) fn cool_restored(&mut self) {
-        if self.is_tiered() && self.max_memory() > 0 && self.memory_bytes() as u64 > self.max_memory() {
+        if self.entries.is_tiered() && self.max_memory() > 0 && self.memory_bytes() as u64 > self.max_memory() {
             if self.is_disk_full() || self.eviction.is_stuck {
                 // No value from a log can leave, and a search for each record would make the start take hours.
                 self.eviction.is_owing = true;

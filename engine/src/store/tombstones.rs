@@ -11,23 +11,9 @@
 //!
 //! Not here: when all replicas agree (the crate `gridkv-cluster`).
 
-use super::{RemovalCause, Store, StoreError};
-use crate::Millis;
-use crate::backend::Backend;
+use super::{Purged, RemovalCause, Store, StoreError};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
-use crate::record::Meta;
-
-/// What a slice of [`Store::purge_below`] did.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Purged {
-    /// Entries looked at.
-    pub looked: usize,
-    /// Tombstones and expired entries removed.
-    pub forgotten: usize,
-    /// The position to continue from; `None` if the shard is done.
-    pub next: Option<KeyHash>,
-}
 
 /// What a slice of [`Store::shed`] did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +31,7 @@ impl Store {
     /// if the shard's floor is already higher. This is a slice of `budget` entries, plus those with the hash of
     /// the last one, from position `from` on. The first slice starts at the first hash of the shard or lower. Call
     /// it only when all replicas are equal up to `floor`, and the clocks of all nodes are far past it. Reads and
-    /// writes may happen between slices; [`Store::below_floor`] counts the entries that they accept below the
+    /// writes may happen between slices; [`StoredEntries::below_floor`] counts the entries that they accept below the
     /// floor.
     ///
     /// # Errors
@@ -58,122 +44,38 @@ impl Store {
         budget: usize,
     ) -> Result<Purged, StoreError> {
         self.reads.doomed = None;
-        let first = self.config.keyspace.first_hash(shard);
-        let state = self.shard(shard);
-        state.floor = state.floor.max(floor);
-        let mut left = match state.graves.round {
-            _ if from <= first => Version::MAX,
-            Some((at, left)) if at == from => left,
-            // Slices that do not follow each other cannot know the oldest tombstone left.
-            _ => Version::ZERO,
-        };
-        let mut purged = Purged::default();
-        let mut dead: Vec<(KeyHash, Vec<u8>)> = Vec::new();
-        purged.next = self.backend.list(shard, from, budget.max(1), &mut |hash, entry| {
-            purged.looked += 1;
-            if is_purged(entry.meta(), floor) {
-                dead.push((hash, entry.key.to_vec()));
-            } else if entry.tombstone {
-                left = left.min(entry.version);
-            }
-        });
-        self.shard(shard).graves.round = None;
+        let (mut purged, dead, oldest_left) = self.entries.find_purgeable(shard, floor, from, budget);
         for (hash, key) in dead {
-            let Some(old) = self.backend.remove(shard, hash, &key)? else { continue };
-            self.forget(shard, hash, &key, old.meta);
-            self.stats.expired += u64::from(!old.meta.tombstone);
+            let Some(old) = self.take_out(shard, hash, &key)? else { continue };
+            self.stats.expired += u64::from(!old.tombstone);
             purged.forgotten += 1;
         }
-        let graves = &mut self.shard(shard).graves;
-        match purged.next {
-            Some(next) => graves.round = Some((next, left)),
-            None => graves.oldest = graves.oldest.max(left),
-        }
+        self.entries.end_purge_slice(shard, purged.next, oldest_left);
         Ok(purged)
     }
 
-    /// Raises the floor of a shard to `floor`, and begins to remove all entries up to it, as if they had never
-    /// been here. Use it for entries that may have been deleted elsewhere, and their tombstones purged.
-    /// [`Store::shed`] does the work in slices. Until it is done, [`Store::merge`] and [`Store::fill`] treat these
-    /// entries as absent and refuse everything up to the floor, but reads and digests still find them.
-    pub fn shed_below(&mut self, shard: ShardId, floor: Version) {
-        self.raise_floor(shard, floor);
-        let first = self.config.keyspace.first_hash(shard);
-        let state = self.shard(shard);
-        // Entries left from an earlier shedding are not above its version.
-        let left = state.shedding.map_or(Version::ZERO, |(_, left)| left);
-        state.shedding = Some((first, floor.max(left)));
-    }
-
-    /// Removes the entries that [`Store::shed_below`] selected: a slice of `budget` entries, plus those with the
+    /// Removes the entries that [`StoredEntries::shed_below`] selected: a slice of `budget` entries, plus those with the
     /// hash of the last one. Reads and writes may happen between slices.
     ///
     /// # Errors
     /// [`StoreError::Backend`]. The slice can be repeated.
     pub fn shed(&mut self, shard: ShardId, budget: usize) -> Result<Shed, StoreError> {
         let mut shed = Shed::default();
-        let Some((from, floor)) = self.state(shard).shedding else { return Ok(shed) };
+        let Some((from, floor)) = self.entries.books(shard).shedding else { return Ok(shed) };
         self.reads.doomed = None;
         let mut condemned: Vec<(KeyHash, Vec<u8>)> = Vec::new();
-        let next = self.backend.list(shard, from, budget.max(1), &mut |hash, entry| {
+        let next = self.entries.list(shard, from, budget.max(1), &mut |hash, entry| {
             shed.looked += 1;
             if entry.version <= floor {
                 condemned.push((hash, entry.key.to_vec()));
             }
         });
         for (hash, key) in condemned {
-            if let Some(old) = self.backend.remove(shard, hash, &key)? {
-                self.forget(shard, hash, &key, old.meta);
-                shed.forgotten += 1;
-            }
+            shed.forgotten += usize::from(self.take_out(shard, hash, &key)?.is_some());
         }
-        self.shard(shard).shedding = next.map(|next| (next, floor));
+        self.entries.shed_up_to(shard, next);
         shed.more = next.is_some();
         Ok(shed)
-    }
-
-    /// Whether [`Store::shed`] has more to do for a shard.
-    pub fn is_shedding(&self, shard: ShardId) -> bool {
-        self.state(shard).shedding.is_some()
-    }
-
-    /// The floor of a shard: an absent entry up to this version may have been deleted.
-    pub fn tombstone_floor(&self, shard: ShardId) -> Version {
-        self.state(shard).floor
-    }
-
-    /// Raises the floor of a shard and removes nothing. From now on [`Store::merge`] refuses entries that are
-    /// absent and not above it. A floor never sinks.
-    pub fn raise_floor(&mut self, shard: ShardId, floor: Version) {
-        let state = self.shard(shard);
-        state.floor = state.floor.max(floor);
-    }
-
-    /// How many entries of a shard were accepted although they were not above its floor: tombstones, replacements
-    /// of something older, and entries from [`Store::fill`]. While the number is unchanged, nothing was accepted
-    /// below the floor.
-    pub fn below_floor(&self, shard: ShardId) -> u64 {
-        self.state(shard).below_floor
-    }
-
-    /// Number of tombstones in a shard. They stay until [`Store::purge_below`]: a replica that dropped them on its
-    /// own would accept deleted entries again.
-    pub fn tombstones(&self, shard: ShardId) -> u64 {
-        self.state(shard).graves.count
-    }
-
-    /// A lower limit for the versions of the shard's tombstones, close to the oldest one after each purge. `None`
-    /// if there are no tombstones.
-    pub fn oldest_tombstone(&self, shard: ShardId) -> Option<Version> {
-        let graves = &self.state(shard).graves;
-        (graves.count > 0).then_some(graves.oldest)
-    }
-
-    /// An upper limit for the expiry times of the entries that have become tombstones. It lies in the future if a clock
-    /// was ahead.
-    pub fn expired_until(&self) -> Millis {
-        let graves = self.shards.iter().map(|shard| &shard.graves).filter(|graves| graves.count > 0);
-        graves.map(|graves| graves.latest_expiry).max().unwrap_or(0)
     }
 
     /// Removes tombstones whatever their age, because no merge will come any more. An open shard records that. This
@@ -184,7 +86,7 @@ impl Store {
     pub fn remove_tombstones(&mut self, shard: ShardId, from: KeyHash, budget: usize) -> Result<Purged, StoreError> {
         let mut purged = Purged::default();
         let mut dead: Vec<(KeyHash, Vec<u8>, RemovalCause)> = Vec::new();
-        purged.next = self.backend.list(shard, from, budget.max(1), &mut |hash, entry| {
+        purged.next = self.entries.list(shard, from, budget.max(1), &mut |hash, entry| {
             purged.looked += 1;
             if entry.tombstone {
                 let cause = if entry.expires_at == 0 { RemovalCause::Deleted } else { RemovalCause::Expired };
@@ -192,20 +94,10 @@ impl Store {
             }
         });
         for (hash, key, cause) in dead {
-            if let Some(old) = self.remove_recorded(cause, shard, hash, &key)? {
-                self.forget(shard, hash, &key, old.meta);
-                purged.forgotten += 1;
-            }
+            purged.forgotten += usize::from(self.remove_recorded(cause, shard, hash, &key)?);
         }
         Ok(purged)
     }
-}
-
-/// Whether an entry may be removed once all replicas agree up to `floor`: it was deleted, or had expired by then,
-/// whether it is a tombstone already or not. All replicas decide alike.
-pub(super) fn is_purged(entry: Meta, floor: Version) -> bool {
-    let over = if entry.expires_at == 0 { entry.tombstone } else { entry.expires_at <= floor.hlc.millis() };
-    over && entry.version <= floor
 }
 
 #[cfg(test)]

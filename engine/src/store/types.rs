@@ -3,10 +3,9 @@
 //! An [`Entry`] has no type, so [`Store::get`], [`Store::peek`] and the walks show a collection with an empty value.
 //! Whoever passes a value on uses [`Store::value`] or the functions here.
 
-use super::expiry::lives;
+use super::entries::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::BackendDispatch;
 use crate::collection::CollectionKind;
 use crate::hash::KeyHash;
 use crate::record::Entry;
@@ -40,13 +39,6 @@ impl Store {
         self.kind_of(self.locate(key), key, 0).map_or(ValueType::String, ValueType::Collection)
     }
 
-    /// The memory that a large collection has besides its record; 0 for any other key.
-    pub(crate) fn tree_bytes(&self, hash: KeyHash, key: &[u8]) -> usize {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return 0 };
-        let view = tables.record(hash, key).and_then(|record| tables.view(self.shard_of(hash), record));
-        view.filter(|view| !view.is_packed()).map_or(0, |view| view.memory_bytes())
-    }
-
     /// The length of the string under a key, or 0. Counts as a hit or a miss, and reads no disk.
     ///
     /// # Errors
@@ -64,11 +56,11 @@ impl Store {
     /// [`StoreError::wrong_type`].
     #[inline]
     pub fn peek_string(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<Entry<'_>>, StoreError> {
-        if self.is_tiered() || matches!(self.backend, BackendDispatch::Other(_)) {
+        if self.entries.is_tiered() || self.entries.in_memory().is_none() {
             let is_string = self.kind_of(hash, key, now).is_none();
             return if is_string { Ok(self.peek(hash, key, now)) } else { Err(StoreError::wrong_type()) };
         }
-        let BackendDispatch::InMemory(tables) = &self.backend else { unreachable!("looked at just now") };
+        let Some(tables) = self.entries.in_memory() else { unreachable!("looked at just now") };
         match tables.record(hash, key).filter(|record| lives(record.meta(), now)) {
             Some(record) if record.is_collection() => Err(StoreError::wrong_type()),
             found => Ok(found.map(|record| record.entry())),

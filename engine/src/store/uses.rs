@@ -7,7 +7,6 @@
 
 use super::Store;
 use crate::Millis;
-use crate::backend::BackendDispatch;
 use crate::hash::KeyHash;
 use crate::hot::{KeyHeat, KeyUse};
 use crate::record::MOST_READS;
@@ -23,14 +22,14 @@ impl Store {
     /// as one sample of this weight, and as so many uses for eviction and tiers. It is neither a hit nor a miss, and
     /// reads no disk. Does nothing for a key that belongs to another core.
     pub fn note_reads(&mut self, hash: KeyHash, key: &[u8], count: u32, now: Millis) {
-        if count == 0 || !self.owns(hash) {
+        if count == 0 || !self.entries.owns(hash) {
             return;
         }
         self.heat.age(now);
         self.heat.add(hash, key, KeyUse::Read, f64::from(count));
         let is_live = self.exists(hash, key, now);
-        let uses = count.saturating_add(self.uses(hash, key).into()).min(MOST_READS.into());
-        if let BackendDispatch::InMemory(tables) = &mut self.backend
+        let uses = count.saturating_add(self.entries.uses(hash, key).into()).min(MOST_READS.into());
+        if let Some(tables) = self.entries.in_memory_mut()
             && tables.counts_uses
             && is_live
         {

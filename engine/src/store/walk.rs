@@ -7,26 +7,13 @@
 //! Not here: SCAN's cursors ([`crate::command`]), and the walks that remove entries (`expiry.rs`, `tombstones.rs`).
 
 use super::Store;
-use super::expiry::is_live;
+use super::entries::is_live;
 use crate::Millis;
-use crate::backend::Backend;
-use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
-use crate::hlc::Version;
-use crate::journal::JournalChange;
 use crate::record::Entry;
 
 /// Entries after a random position, among which [`Store::random`] chooses.
 const RANDOM_WINDOW: u64 = 64;
-
-/// What a slice of [`Store::digest_until`] did.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Digested {
-    /// Entries looked at.
-    pub looked: usize,
-    /// The position to continue from; `None` if the shard is done.
-    pub next: Option<KeyHash>,
-}
 
 impl Store {
     /// Calls `look` with about `limit` live entries in hash order from position `from` on. A value that is only on disk
@@ -44,7 +31,7 @@ impl Store {
         let mut from = from;
         let (mut seen, mut last) = (0, KeyHash::MIN);
         while shard < owned.end {
-            let next = self.backend.list(ShardId(shard), from, limit - seen, &mut |hash, entry| {
+            let next = self.entries.list(ShardId(shard), from, limit - seen, &mut |hash, entry| {
                 (seen, last) = (seen + 1, hash);
                 if is_live(&entry, now) {
                     look(entry);
@@ -83,7 +70,7 @@ impl Store {
         let is_before = |hash: KeyHash| stop.is_none_or(|stop| hash < stop);
         let mut next = Some(from);
         while let Some(from) = next.filter(|from| is_before(*from)) {
-            next = self.backend.list(shard, from, 1, &mut |hash, entry| {
+            next = self.entries.list(shard, from, 1, &mut |hash, entry| {
                 if is_before(hash) && is_live(&entry, now) {
                     look(entry);
                 }
@@ -96,20 +83,20 @@ impl Store {
     /// of the first 64 entries after a random position in it. With few entries, all are equally likely; with many,
     /// nearly so. Always taking the first entry after a position would favour entries after large gaps.
     pub fn random(&mut self, random: u64, now: Millis, look: &mut dyn FnMut(Entry<'_>)) -> bool {
-        let held: u64 = self.shards.iter().map(|shard| shard.live).sum();
+        let held: u64 = self.entries.all_books().iter().map(|shard| shard.live).sum();
         let Some(mut rank) = random.checked_rem(held) else { return false };
         let mut shard = ShardId(self.config.owned.start);
-        while rank >= self.state(shard).live {
-            rank -= self.state(shard).live;
+        while rank >= self.entries.books(shard).live {
+            rank -= self.entries.books(shard).live;
             shard.0 += 1;
         }
         let mut from = self.config.keyspace.first_hash(shard);
-        if self.state(shard).live > RANDOM_WINDOW {
+        if self.entries.books(shard).live > RANDOM_WINDOW {
             from.0 |= random.rotate_left(32) >> self.config.keyspace.shards.bits();
             rank %= RANDOM_WINDOW;
         }
         let mut chosen = false;
-        self.backend.list(shard, from, RANDOM_WINDOW as usize, &mut |_, entry| {
+        self.entries.list(shard, from, RANDOM_WINDOW as usize, &mut |_, entry| {
             if !chosen && is_live(&entry, now) {
                 chosen = rank == 0;
                 if chosen {
@@ -146,30 +133,7 @@ impl Store {
         true
     }
 
-    /// Calls `look` with about `limit` entries of a shard in hash order from `from` on, including tombstones and
-    /// expired ones. Returns the position to continue from.
-    pub fn snapshot(
-        &mut self,
-        shard: ShardId,
-        from: KeyHash,
-        limit: usize,
-        look: &mut dyn FnMut(Entry<'_>),
-    ) -> Option<KeyHash> {
-        self.backend.visit(shard, from, limit, &mut |_, entry| look(entry))
-    }
-
-    /// As [`Store::snapshot`], with hashes and versions only. Values on disk stay there.
-    pub fn versions(
-        &mut self,
-        shard: ShardId,
-        from: KeyHash,
-        limit: usize,
-        look: &mut dyn FnMut(KeyHash, Version),
-    ) -> Option<KeyHash> {
-        self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry.version))
-    }
-
-    /// As [`Store::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is empty.
+    /// As [`StoredEntries::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is empty.
     #[doc(hidden)]
     pub fn list_keys(
         &mut self,
@@ -179,58 +143,16 @@ impl Store {
         now: Millis,
         look: &mut dyn FnMut(KeyHash, Entry<'_>, bool),
     ) -> Option<KeyHash> {
-        self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry, is_live(&entry, now)))
-    }
-
-    /// As [`Store::snapshot`], with the hashes, until `look` returns false. Entries with the hash of that last one are
-    /// still visited, so `look` may be called again.
-    pub fn stream(
-        &mut self,
-        shard: ShardId,
-        from: KeyHash,
-        look: &mut dyn FnMut(KeyHash, Entry<'_>) -> bool,
-    ) -> Option<KeyHash> {
-        self.backend.visit_while(shard, from, look)
-    }
-
-    /// As [`Store::snapshot`], with the changes that restore the entries. Values on disk stay there.
-    pub fn changes(
-        &mut self,
-        shard: ShardId,
-        from: KeyHash,
-        limit: usize,
-        look: &mut dyn FnMut(JournalChange<'_>),
-    ) -> Option<KeyHash> {
-        self.backend.changes(shard, from, limit, look)
-    }
-
-    /// Adds the entries with versions up to `until` to `digest`: a slice of `budget` entries, plus those with the
-    /// hash of the last one, from position `from` on. Writes may happen between slices: each key counts at most
-    /// once, in its state when its slice is processed.
-    pub fn digest_until(
-        &mut self,
-        shard: ShardId,
-        until: Version,
-        from: KeyHash,
-        budget: usize,
-        digest: &mut Digest,
-    ) -> Digested {
-        let bits = self.config.keyspace.shards.bits();
-        let mut looked = 0;
-        let next = self.backend.list(shard, from, budget.max(1), &mut |hash, entry| {
-            looked += 1;
-            if entry.version <= until {
-                digest.add(hash, entry.version, bits);
-            }
-        });
-        Digested { looked, next }
+        self.entries.list(shard, from, limit, &mut |hash, entry| look(hash, entry, is_live(&entry, now)))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::digest::Digest;
     use crate::hlc::Hlc;
+    use crate::hlc::Version;
     use crate::store::Merged;
     use crate::store::testing::*;
     use proptest::prelude::*;

@@ -2,13 +2,13 @@
 
 use super::writer::LentDraft;
 use super::{STRINGS_ONLY, refusal};
-use crate::backend::{Backend, BackendDispatch, BackendError};
+use crate::backend::BackendError;
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionPages};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
 use crate::journal::JournalChange;
+use crate::store::entries::unreadable;
 use crate::store::replay::misfit;
-use crate::store::tiers::unreadable;
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -18,11 +18,11 @@ impl Store {
         hash: KeyHash,
         change: &CollectionChange<'_>,
     ) -> Result<Option<(LentDraft, bool)>, StoreError> {
-        if matches!(self.backend, BackendDispatch::Other(_)) {
+        if self.entries.in_memory().is_none() {
             return Err(refusal(STRINGS_ONLY));
         }
         let builds = change.base != Version::ZERO;
-        let known = self.typed_meta(hash, change.key).map(|(meta, kind)| (meta.version, kind));
+        let known = self.entries.typed_meta(hash, change.key).map(|(meta, kind)| (meta.version, kind));
         if builds && known != Some((change.base, Some(change.kind))) {
             return Ok(None);
         }
@@ -31,7 +31,7 @@ impl Store {
             return Ok(Some((LentDraft { draft: Box::new(CollectionDraft::new(result)), spare: None }, is_sound)));
         }
         if builds {
-            self.tables().warm(hash, change.key, true).map_err(unreadable)?;
+            self.entries.tables().warm(hash, change.key, true).map_err(unreadable)?;
         }
         let mut lent = self.lend_draft((hash, change.key), change.kind, builds);
         lent.draft.begin(change.kind, change.base, false, false);
@@ -44,11 +44,10 @@ impl Store {
         let (hash, key) = (self.locate(change.key), change.key);
         let Some((LentDraft { mut draft, spare }, is_sound)) = self.edited(hash, &change)? else { return Ok(()) };
         if !is_sound {
-            self.backend.remove(self.shard_of(hash), hash, key)?;
+            self.entries.restore(JournalChange::Remove { key })?;
             return Err(BackendError("an edit does not fit its collection".into()).into());
         }
-        self.note_deadlines(hash, draft.view());
-        self.tables().put_collection((hash, key), (&mut draft.collection, spare), change.meta);
+        self.entries.restore_collection((hash, key), (&mut draft.collection, spare), change.meta);
         self.return_draft(draft);
         Ok(())
     }
@@ -61,15 +60,15 @@ impl Store {
     ) -> Result<(), StoreError> {
         let change = CollectionChange::of(&record).ok_or_else(|| misfit("its type is unknown"))?;
         if !CollectionPages::is_partial(change.meta.version) {
-            self.clock.resume(change.meta.version.hlc);
+            self.entries.resume_clock(change.meta.version.hlc);
         }
         let (LentDraft { mut draft, spare }, is_sound) =
             self.edited(hash, &change)?.ok_or_else(|| misfit("it builds on another version"))?;
         if !is_sound {
-            self.take_out(self.shard_of(hash), hash, change.key)?;
+            self.take_out(self.entries.shard_of(hash), hash, change.key)?;
             return Err(misfit("an edit makes no sense"));
         }
-        self.journal().into_iter().for_each(|journal| journal.note_edits(record));
+        self.entries.journal().into_iter().for_each(|journal| journal.note_edits(record));
         self.place((hash, change.key), (&mut draft.collection, spare), change.meta);
         self.return_draft(draft);
         Ok(())
@@ -80,7 +79,7 @@ impl Store {
         self.reads.doomed = None;
         let mut draft = CollectionDraft::new(frozen);
         draft.apply(inverse.edits).expect("a draft has written them");
-        if let Some(journal) = self.journal().filter(|journal| journal.is_on()) {
+        if let Some(journal) = self.entries.journal().filter(|journal| journal.is_on()) {
             CollectionPages::new(draft.view().freeze(), inverse.meta).show_all(inverse.key, &mut |it| journal.note(it));
         }
         self.place((hash, inverse.key), (&mut draft.collection, None), inverse.meta);

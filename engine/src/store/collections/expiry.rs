@@ -7,10 +7,9 @@
 
 use super::Growth;
 use crate::Millis;
-use crate::backend::BackendDispatch;
 use crate::collection::{CollectionKind, CollectionView};
 use crate::hash::{KeyHash, ShardId};
-use crate::store::expiry::lives;
+use crate::store::entries::{FieldDeadlines, lives};
 use crate::store::{Store, StoreError, Swept};
 
 /// Most fields that one edit removes.
@@ -18,35 +17,7 @@ const REMOVED_AT_ONCE: usize = 256;
 /// Reading so many packed fields costs the sweep as much as one entry.
 const FIELDS_PER_ENTRY: usize = 16;
 
-/// When the fields of a shard's hashes expire.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::store) struct FieldDeadlines {
-    /// No field expires before this.
-    pub(in crate::store) earliest: Millis,
-    /// The walk in progress: its position, and the earliest deadline that it has passed or that was written since.
-    round: Option<(KeyHash, Millis)>,
-}
-
-impl FieldDeadlines {
-    pub(in crate::store) const NONE: FieldDeadlines = FieldDeadlines { earliest: Millis::MAX, round: None };
-
-    fn note(&mut self, deadline: Millis) {
-        self.earliest = self.earliest.min(deadline);
-        if let Some((_, earliest)) = &mut self.round {
-            *earliest = deadline.min(*earliest);
-        }
-    }
-}
-
 impl Store {
-    /// Call it for each new state of a collection.
-    #[inline]
-    pub(super) fn note_deadlines(&mut self, hash: KeyHash, collection: CollectionView<'_>) {
-        if collection.may_have_deadlines() {
-            self.shard(self.shard_of(hash)).fields.note(collection.earliest_deadline());
-        }
-    }
-
     /// The live hash under a key, if it has expired fields. A hash with deadlines is never only on disk.
     pub(in crate::store) fn with_expired_fields(
         &self,
@@ -54,8 +25,9 @@ impl Store {
         key: &[u8],
         now: Millis,
     ) -> Option<CollectionView<'_>> {
-        let shard = Some(self.shard_of(hash)).filter(|&shard| self.state(shard).fields.earliest <= now)?;
-        let BackendDispatch::InMemory(tables) = &self.backend else { return None };
+        let shard =
+            Some(self.entries.shard_of(hash)).filter(|&shard| self.entries.books(shard).fields.earliest <= now)?;
+        let Some(tables) = self.entries.in_memory() else { return None };
         let record = tables.record(hash, key).filter(|record| lives(record.meta(), now))?;
         tables.view(shard, record).filter(|view| view.may_have_deadlines() && view.earliest_deadline() <= now)
     }
@@ -71,7 +43,7 @@ impl Store {
         let names = view.expired_names(now, REMOVED_AT_ONCE);
         let is_emptied = names.len() == view.len();
         if is_emptied {
-            self.expire(self.shard_of(hash), hash, key, now)?;
+            self.expire(self.entries.shard_of(hash), hash, key, now)?;
         } else {
             let mut fields = self.write_collection(key, CollectionKind::Hash, Growth::NONE, now)?;
             names.iter().for_each(|name| _ = fields.remove(name));
@@ -88,12 +60,12 @@ impl Store {
         budget: usize,
         swept: &mut Swept,
     ) -> bool {
-        let FieldDeadlines { earliest, round } = self.state(shard).fields;
+        let FieldDeadlines { earliest, round } = self.entries.books(shard).fields;
         if earliest > now || earliest == Millis::MAX {
             return false;
         }
         let ((from, mut passed), mut due) = (round.unwrap_or((KeyHash::MIN, Millis::MAX)), Vec::new());
-        let mut next = self.tables().walk_collections(shard, from, &mut |hash, key, view| {
+        let mut next = self.entries.tables().walk_collections(shard, from, &mut |hash, key, view| {
             swept.looked += 1;
             if let Some(view) = view.filter(CollectionView::may_have_deadlines) {
                 swept.looked += if view.is_packed() { view.len() / FIELDS_PER_ENTRY } else { 0 };
@@ -104,10 +76,10 @@ impl Store {
             }
             due.is_empty() && swept.looked < budget
         });
-        self.shard(shard).fields.round = Some((from, passed));
+        self.entries.field_deadlines(shard).round = Some((from, passed));
         for (hash, key) in due {
             let Ok(removed) = self.remove_expired(hash, &key, now) else {
-                self.shard(shard).fields.note(now);
+                self.entries.field_deadlines(shard).note(now);
                 continue;
             };
             swept.looked += removed;
@@ -116,7 +88,7 @@ impl Store {
                 next = Some(hash);
             }
         }
-        let fields = &mut self.shard(shard).fields;
+        let fields = self.entries.field_deadlines(shard);
         let (_, passed) = fields.round.take().expect("set above");
         match next {
             Some(next) => fields.round = Some((next, passed)),
@@ -169,13 +141,13 @@ mod tests {
         assert_eq!((swept(&mut store, 150), store.len()), (5, 101));
         assert_eq!((swept(&mut store, 200), store.len()), (0, 100));
         assert_eq!((swept(&mut store, 250), store.len(), store.stats().expired), (0, 0, 201));
-        assert!(!store.has_expiring(store.shard_of(store.locate(KEY))));
+        assert!(!store.has_expiring(store.entries.shard_of(store.locate(KEY))));
     }
 
     #[test]
     fn only_a_primary_removes_fields_also_after_an_undo_a_promotion_or_a_start() {
         let (mut primary, mut replica, mut started) = (plain(), plain(), plain());
-        let (hash, shard) = (primary.locate(KEY), primary.shard_of(primary.locate(KEY)));
+        let (hash, shard) = (primary.locate(KEY), primary.entries.shard_of(primary.locate(KEY)));
         primary.set_role(shard, ShardRole::Open);
         replica.set_role(shard, ShardRole::Closed);
         [100, 200, 0].into_iter().for_each(|deadline| add(&mut primary, KEY, 1, deadline));

@@ -53,9 +53,11 @@ impl Store {
             return Ok(LentEntry { key, value: LentValue::String(Vec::new()), meta, events: Vec::new() });
         }
         self.bring(hash, &key)?;
-        let value = match self.raw_collection(hash, &key) {
+        let value = match self.entries.raw_collection(hash, &key) {
             Some((view, _)) => LentValue::Whole(view.freeze()),
-            None => self.raw(hash, &key).map_or(LentValue::Absent, |entry| LentValue::String(entry.value.to_vec())),
+            None => {
+                self.entries.raw(hash, &key).map_or(LentValue::Absent, |entry| LentValue::String(entry.value.to_vec()))
+            }
         };
         Ok(LentEntry { key, value, meta, events: Vec::new() })
     }
@@ -66,7 +68,7 @@ impl Store {
         let mut lengths = BTreeMap::new();
         for LentEntry { key, value, meta, .. } in lent {
             let (hash, mut len) = (self.locate(&key), 0);
-            self.clock.resume(meta.version.hlc);
+            self.entries.resume_clock(meta.version.hlc);
             match value {
                 LentValue::String(value) => self.write(hash, &key, &value, meta).expect(IN_MEMORY),
                 LentValue::Whole(mut collection) => {
@@ -102,9 +104,9 @@ impl Store {
         self.reads.doomed = None;
         for key in lengths.keys() {
             let hash = self.locate(key);
-            self.take_out(self.shard_of(hash), hash, key).expect(IN_MEMORY);
+            self.take_out(self.entries.shard_of(hash), hash, key).expect(IN_MEMORY);
         }
-        self.free_dropped_trees();
+        self.entries.free_dropped_trees();
         changed
     }
 

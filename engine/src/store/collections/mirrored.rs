@@ -69,7 +69,7 @@ impl Store {
         } else if !self.writable(hash, key, kind, now).is_ok_and(|known| is_due(known.map(|meta| meta.version))) {
             return Ok(());
         }
-        self.clock.resume(change.version);
+        self.entries.resume_clock(change.version);
         let mut writer = self.write_collection(key, kind, growth, now)?;
         writer.version = kind.is_ordered().then_some(Version { hlc: change.version, node: 0 });
         writer.expire_at(change.expires_at);

@@ -21,10 +21,10 @@ mod results;
 mod tests;
 mod writer;
 
-use super::expiry::lives;
+use super::entries::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::{BackendDispatch, BackendError, InMemory, WalkedValue};
+use crate::backend::{BackendError, WalkedValue};
 use crate::collection::{
     Collection, CollectionChange, CollectionDraft, CollectionKind, CollectionPages, CollectionView, MAX_ELEMENTS,
 };
@@ -33,7 +33,6 @@ use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::record::Meta;
 
-pub(super) use expiry::FieldDeadlines;
 pub use lent::LentEntry;
 pub use mirrored::MirroredChange;
 pub use pending::PendingCollections;
@@ -110,8 +109,8 @@ impl Store {
     /// The reason, and the way out.
     #[inline]
     pub fn allows_collections(&self) -> Result<(), StoreError> {
-        match self.backend {
-            BackendDispatch::Other(_) => Err(refusal(STRINGS_ONLY)),
+        match self.entries.in_memory() {
+            None => Err(refusal(STRINGS_ONLY)),
             _ if self.config.keep_tombstones | self.is_leaderless => Err(refusal(LEADERLESS)),
             _ => Ok(()),
         }
@@ -121,8 +120,9 @@ impl Store {
     /// a node that joins would get them as empty strings. Returns false, and changes nothing, if it has one already.
     /// If it has had one, it walks all entries to find that out.
     pub fn set_leaderless(&mut self, is_leaderless: bool) -> bool {
-        let (mut has_none, may_have) = (true, self.journal().is_none_or(|journal| journal.has_collections.get()));
-        if let BackendDispatch::InMemory(tables) = &mut self.backend
+        let (mut has_none, may_have) =
+            (true, self.entries.journal().is_none_or(|journal| journal.has_collections.get()));
+        if let Some(tables) = self.entries.in_memory_mut()
             && may_have
             && is_leaderless
             && !self.is_leaderless
@@ -138,63 +138,25 @@ impl Store {
         has_none
     }
 
-    #[inline]
-    fn tables(&mut self) -> &mut InMemory {
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("only these have collections") };
-        tables
-    }
-
-    /// The metadata of the entry under a key, expired or not, and its kind if it is a collection.
-    #[inline]
-    pub(super) fn typed_meta(&self, hash: KeyHash, key: &[u8]) -> Option<(Meta, Option<CollectionKind>)> {
-        let BackendDispatch::InMemory(tables) = &self.backend else { return None };
-        tables.record(hash, key).map(|record| (record.meta(), record.collection_kind()))
-    }
-
     /// The kind of the live collection under a key; `None` for a string, too. Counts nothing, and reads no disk.
     #[inline]
     pub fn kind_of(&self, hash: KeyHash, key: &[u8], now: Millis) -> Option<CollectionKind> {
-        self.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now))?.1
-    }
-
-    /// The collection under a key, even if it has expired. Counts nothing. Like [`Store::raw`] it waits for the disk.
-    pub fn raw_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<(CollectionView<'_>, Meta)> {
-        if self.is_tiered() {
-            self.typed_meta(hash, key)?.1?;
-            self.tables().bring(hash, key);
-        }
-        let BackendDispatch::InMemory(tables) = &self.backend else { return None };
-        let record = tables.record(hash, key)?;
-        Some((tables.view(self.shard_of(hash), record)?, record.meta()))
-    }
-
-    /// The number of elements of a key, if it is a tree of this store; otherwise 0.
-    pub(crate) fn large_len(&mut self, hash: KeyHash, key: &[u8]) -> usize {
-        if !self.owns(hash) || self.is_cold(hash, key) {
-            return 0;
-        }
-        self.raw_collection(hash, key).filter(|(view, _)| !view.is_packed()).map_or(0, |(view, _)| view.len())
+        self.entries.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now))?.1
     }
 
     /// What a log or the feed would get of a key if it were written whole. 0 unless it is a tree.
     #[doc(hidden)]
     pub fn logged_bytes(&mut self, hash: KeyHash, key: &[u8]) -> usize {
-        if self.large_len(hash, key) == 0 || !self.needs_edits(self.shard_of(hash)) {
+        if self.entries.large_len(hash, key) == 0 || !self.needs_edits(self.entries.shard_of(hash)) {
             return 0;
         }
-        self.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes())
+        self.entries.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes())
     }
 
-    /// Whether any collection is a tree.
-    #[inline]
-    pub fn has_large_collections(&self) -> bool {
-        matches!(&self.backend, BackendDispatch::InMemory(tables) if tables.large.bytes > 0)
-    }
-
-    /// A frozen copy of [`Store::raw_collection`]. One that is only on disk stays out of memory, as a walk needs.
+    /// A frozen copy of [`StoredEntries::raw_collection`]. One that is only on disk stays out of memory, as a walk needs.
     pub fn frozen_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<Collection> {
-        let was_cold = self.is_cold(hash, key);
-        let frozen = self.raw_collection(hash, key)?.0.freeze();
+        let was_cold = self.entries.is_cold(hash, key);
+        let frozen = self.entries.raw_collection(hash, key)?.0.freeze();
         if was_cold {
             self.cool(hash, key);
         }
@@ -216,8 +178,8 @@ impl Store {
         self.settle(now);
         let hash = self.locate(key);
         self.bring_collection(hash, key)?;
-        let shard = self.shard_of(hash);
-        let BackendDispatch::InMemory(tables) = &mut self.backend else { unreachable!("checked above") };
+        let shard = self.entries.shard_of(hash);
+        let Some(tables) = self.entries.in_memory_mut() else { unreachable!("checked above") };
         if tables.counts_uses {
             tables.read(hash, key);
         }
@@ -231,7 +193,8 @@ impl Store {
     /// Brings the value of a key into memory, if it is a collection on disk.
     #[inline]
     fn bring_collection(&mut self, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
-        let is_needed = self.is_tiered() && self.is_cold(hash, key) && self.kind_of(hash, key, 0).is_some();
+        let is_needed =
+            self.entries.is_tiered() && self.entries.is_cold(hash, key) && self.kind_of(hash, key, 0).is_some();
         if is_needed { self.bring(hash, key) } else { Ok(()) }
     }
 
@@ -244,7 +207,7 @@ impl Store {
         kind: CollectionKind,
         now: Millis,
     ) -> Result<Option<Meta>, StoreError> {
-        match self.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now)) {
+        match self.entries.typed_meta(hash, key).filter(|(meta, _)| lives(*meta, now)) {
             Some((_, known)) if known != Some(kind) => Err(StoreError::wrong_type()),
             found => Ok(found.map(|(meta, _)| meta)),
         }
@@ -253,13 +216,13 @@ impl Store {
     /// Whether anybody needs the edits of a shard's collections.
     #[inline]
     fn needs_edits(&mut self, shard: ShardId) -> bool {
-        self.is_recorded(shard) || self.journal().is_some_and(|journal| journal.is_on())
+        self.is_recorded(shard) || self.entries.journal().is_some_and(|journal| journal.is_on())
     }
 
     /// An empty collection that will replace whatever a key has when it is [installed](Store::install).
     pub fn new_draft(&mut self, key: &[u8], kind: CollectionKind) -> CollectionDraft {
         let mut draft = CollectionDraft::new(Collection::new(kind, self.config.keyspace.seed));
-        draft.begin(kind, Version::ZERO, self.needs_edits(self.shard_of(self.locate(key))), false);
+        draft.begin(kind, Version::ZERO, self.needs_edits(self.entries.shard_of(self.locate(key))), false);
         draft
     }
 
@@ -276,11 +239,13 @@ impl Store {
         self.allows_collections()?;
         let hash = self.locate(key);
         self.bring_collection(hash, key)?;
-        Ok(self.writable(hash, key, kind, now)?.and_then(|_| self.raw_collection(hash, key)).map(|(view, meta)| {
-            let mut draft = CollectionDraft::new(view.freeze());
-            draft.begin(kind, meta.version, true, false);
-            draft
-        }))
+        Ok(self.writable(hash, key, kind, now)?.and_then(|_| self.entries.raw_collection(hash, key)).map(
+            |(view, meta)| {
+                let mut draft = CollectionDraft::new(view.freeze());
+                draft.begin(kind, meta.version, true, false);
+                draft
+            },
+        ))
     }
 
     /// Stores a draft under a key. One of [`Store::draft_of`] keeps its expiry; any other gets `expires_at`.
@@ -297,8 +262,8 @@ impl Store {
         self.allows_collections()?;
         self.settle(now);
         let installed = self.admit_and_install((self.locate(key), key), &mut draft, expires_at, now);
-        self.tables().large.dropped.append(&mut draft.dropped);
-        self.free_later(draft.into_collection());
+        self.entries.tables().large.dropped.append(&mut draft.dropped);
+        self.entries.free_later(draft.into_collection());
         installed
     }
 
@@ -314,7 +279,7 @@ impl Store {
             if !draft.is_changed() {
                 return Ok(());
             }
-            let known = self.raw_collection(hash, key).filter(|(_, meta)| meta.version == draft.base());
+            let known = self.entries.raw_collection(hash, key).filter(|(_, meta)| meta.version == draft.base());
             let (view, meta) = known.ok_or_else(|| refusal(CHANGED))?;
             grows = if draft.view().len() < view.len() { 0 } else { grows.saturating_sub(view.memory_bytes()) };
             expires_at = meta.expires_at;
@@ -341,8 +306,8 @@ impl Store {
         expires_at: Millis,
         now: Millis,
     ) -> Result<(), StoreError> {
-        let shard = self.shard_of(hash);
-        let meta = Meta { version: self.clock.tick(now), expires_at, tombstone: false };
+        let shard = self.entries.shard_of(hash);
+        let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if self.needs_edits(shard) {
             if draft.change().map_or(draft.view().memory_bytes(), <[u8]>::len) > MAX_CHANGE {
                 return Err(refusal(TOO_MUCH));
@@ -367,34 +332,26 @@ impl Store {
         now: Millis,
     ) -> Result<bool, StoreError> {
         self.bring_collection(from.0, from.1)?;
-        let Some((view, meta)) = self.raw_collection(from.0, from.1) else { return Ok(false) };
+        let Some((view, meta)) = self.entries.raw_collection(from.0, from.1) else { return Ok(false) };
         let mut draft = CollectionDraft::new(view.freeze());
         self.admit_exchange(to.1.len(), from.1.len(), now)?;
         self.install_admitted(to, &mut draft, meta.expires_at, now)?;
         self.delete(from.0, from.1, now).map(|_| true)
     }
 
-    /// Has [`Store::reclaim`] free a frozen collection, which may be the last owner of many nodes.
-    pub fn free_later(&mut self, collection: Collection) {
-        if let BackendDispatch::InMemory(tables) = &mut self.backend {
-            tables.large.dropped.add(collection);
-        }
-    }
-
     /// Notes a change for the log on disk, and for replicas or the feed.
     #[inline]
     fn note_edits(&mut self, shard: ShardId, change: JournalChange<'_>) {
-        self.journal().into_iter().for_each(|journal| journal.note_edits(change));
+        self.entries.journal().into_iter().for_each(|journal| journal.note_edits(change));
         if self.is_recorded(shard) {
             self.note_change(shard, change);
         }
     }
 
-    /// [`InMemory::put_collection`], with the books. Every new state of a collection passes here, but at a start.
+    /// Stores a new state of a collection.
     #[inline]
     fn place(&mut self, (hash, key): (KeyHash, &[u8]), collection: (&mut Collection, Option<Collection>), meta: Meta) {
-        self.note_deadlines(hash, collection.0.view());
-        let old = self.tables().put_collection((hash, key), collection, meta);
-        self.account_write(self.shard_of(hash), hash, key, old, meta);
+        let old = self.entries.put_collection((hash, key), collection, meta);
+        self.after_write(self.entries.shard_of(hash), hash, key, old.is_none(), meta);
     }
 }

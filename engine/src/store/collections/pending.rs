@@ -4,7 +4,6 @@
 //! Their receiver holds a *part* until the last page comes. No client may see a part, so a start and a full sync that
 //! is given up remove it.
 
-use crate::backend::{Backend, BackendDispatch};
 use crate::collection::{CollectionPages, CollectionView};
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::JournalChange;
@@ -40,18 +39,18 @@ impl PendingCollections {
         let Some((key, pages)) = self.0.last_mut() else { return };
         pages.next_page(key, bytes).into_iter().for_each(look);
         if let Some((_, pages)) = self.0.pop_if(|(_, pages)| pages.is_done()) {
-            store.free_later(pages.into_collection());
+            store.entries.free_later(pages.into_collection());
         }
     }
 
     /// Gives all up. Dropping them instead may free a million elements at once.
     pub fn release(&mut self, store: &mut Store) {
-        self.0.drain(..).for_each(|(_, pages)| store.free_later(pages.into_collection()));
+        self.0.drain(..).for_each(|(_, pages)| store.entries.free_later(pages.into_collection()));
     }
 }
 
 impl Store {
-    /// As [`Store::changes`], but it stops behind a collection of more than so many `bytes`, and leaves that pending.
+    /// As [`StoredEntries::changes`], but it stops behind a collection of more than so many `bytes`, and leaves that pending.
     pub fn changes_in_slices(
         &mut self,
         (shard, from): (ShardId, KeyHash),
@@ -59,8 +58,8 @@ impl Store {
         pending: &mut PendingCollections,
         look: &mut dyn FnMut(JournalChange<'_>),
     ) -> Option<KeyHash> {
-        let BackendDispatch::InMemory(tables) = &self.backend else {
-            return self.backend.changes(shard, from, limit, look);
+        let Some(tables) = self.entries.in_memory() else {
+            return self.entries.changes(shard, from, limit, look);
         };
         tables.changes_with(shard, from, limit, look, |collection, look| {
             pending.show_or_keep(collection, bytes, look);
@@ -74,7 +73,7 @@ impl Store {
     /// [`StoreError::Backend`].
     pub fn drop_parts(&mut self, shard: ShardId, hash: KeyHash) -> Result<(), StoreError> {
         let mut parts = Vec::new();
-        self.versions(shard, hash, 1, &mut |_, version| parts.push(version));
+        self.entries.versions(shard, hash, 1, &mut |_, version| parts.push(version));
         parts.retain(|version| CollectionPages::is_partial(*version));
         parts.into_iter().try_for_each(|version| self.drop_version(shard, hash, version))
     }

@@ -7,7 +7,6 @@
 //! reader treats pieces like all other changes (`mirrored.rs`).
 
 use crate::Millis;
-use crate::backend::Backend;
 use crate::collection::{Collection, CollectionChange, CollectionEdit, CollectionKind, MAX_ELEMENTS, change_head};
 use crate::hash::KeyHash;
 use crate::hlc::{Hlc, Version};
@@ -108,28 +107,28 @@ impl Store {
         let outcome = view.piece(from, room, to);
         // Also after the last piece: its batch may be read again, and others may copy the same view.
         self.recordings.copied.push(CopiedCollection { read_at: now, ..view });
-        if self.recordings.copied.len() > VIEWS_PER_SHARD * self.shards.len() {
+        if self.recordings.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
             let oldest = self.recordings.copied.remove(0);
-            self.free_later(oldest.collection);
+            self.entries.free_later(oldest.collection);
         }
         outcome
     }
 
     fn freeze_version(&mut self, name @ (hash, version): (KeyHash, u64)) -> Option<CopiedCollection> {
-        let (shard, mut key) = (self.shard_of(hash), None);
-        self.backend.list(shard, hash, 1, &mut |found, entry| {
+        let (shard, mut key) = (self.entries.shard_of(hash), None);
+        self.entries.list(shard, hash, 1, &mut |found, entry| {
             if found == hash && entry.version.hlc.0 == version {
                 key = Some(entry.key.to_vec());
             }
         });
         let key = key?;
-        let (view, meta) = self.raw_collection(hash, &key)?;
+        let (view, meta) = self.entries.raw_collection(hash, &key)?;
         Some(CopiedCollection { name, collection: view.freeze(), key, meta, read_at: 0 })
     }
 
     /// Frees the views of [`Store::copy_piece`], but those that were read at that time or later.
     pub fn end_pieces(&mut self, unless_read_since: Millis) {
         let ended: Vec<_> = self.recordings.copied.extract_if(.., |view| view.read_at < unless_read_since).collect();
-        ended.into_iter().for_each(|view| self.free_later(view.collection));
+        ended.into_iter().for_each(|view| self.entries.free_later(view.collection));
     }
 }

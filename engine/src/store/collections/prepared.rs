@@ -65,7 +65,7 @@ impl Drop for DryRun<'_> {
 impl Store {
     /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command.
     pub(crate) fn prepare(&mut self, name: u128, keys: Vec<KeyHash>, run_dry: impl FnOnce(&mut Store)) -> bool {
-        let shard = self.shard_of(keys[0]);
+        let shard = self.entries.shard_of(keys[0]);
         match self.prepared.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
             Some(true) => return true,
             Some(false) => {}
@@ -112,7 +112,7 @@ impl Store {
     pub fn waits_for_prepared(&mut self, hash: KeyHash) -> bool {
         let waits = self.is_prepared_for(hash);
         if waits {
-            self.note_waiting(self.shard_of(hash));
+            self.note_waiting(self.entries.shard_of(hash));
         }
         waits
     }

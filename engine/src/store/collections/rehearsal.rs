@@ -42,7 +42,7 @@ impl Store {
                         rehearsal.present = Some((draft.into_collection(), done + len));
                         return false;
                     }
-                    Err(_) => self.free_later(draft.into_collection()),
+                    Err(_) => self.entries.free_later(draft.into_collection()),
                 }
             }
             rehearsal.at = changes.len() - rest.rest().len();
@@ -55,15 +55,18 @@ impl Store {
         if change.base == Version::ZERO {
             return Some(Collection::new(change.kind, self.config.keyspace.seed));
         }
-        let hash = Some(self.locate(change.key)).filter(|&hash| self.owns(hash) && !self.is_cold(hash, change.key))?;
-        let (view, meta) = self.raw_collection(hash, change.key)?;
+        let hash = Some(self.locate(change.key))
+            .filter(|&hash| self.entries.owns(hash) && !self.entries.is_cold(hash, change.key))?;
+        let (view, meta) = self.entries.raw_collection(hash, change.key)?;
         (meta.version == change.base && view.kind() == change.kind).then(|| view.freeze())
     }
 
     /// Gives [`Store::replay`] the results of a rehearsal, in the place of any others. Pass an empty one afterwards.
     pub fn offer_rehearsal(&mut self, rehearsal: ChangeRehearsal) {
         let unused = std::mem::replace(&mut self.rehearsed, rehearsal.results).into_iter().map(|(_, result)| result);
-        unused.chain(rehearsal.present.map(|(part, _)| part)).for_each(|collection| self.free_later(collection));
+        unused
+            .chain(rehearsal.present.map(|(part, _)| part))
+            .for_each(|collection| self.entries.free_later(collection));
     }
 
     /// The result of a change, if it was rehearsed.

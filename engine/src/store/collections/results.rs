@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use super::{NO_ROOM_FOR_RESULT, refusal};
-use crate::backend::BackendDispatch;
 use crate::store::{MemoryPool, Store, StoreError};
 
 /// How far results may pass the memory limit, as its divisor.
@@ -87,18 +86,11 @@ impl Store {
     pub(crate) fn room_for_edits(&mut self, key: &[u8], edits: usize) -> Option<ResultRoom> {
         let (hash, mut room) = (self.locate(key), self.result_room());
         // The first has its room already. The second needs the copy for an undo.
-        if self.is_prepared_for(hash) || self.is_open(self.shard_of(hash)) || self.is_cold(hash, key) {
+        if self.is_prepared_for(hash) || self.is_open(self.entries.shard_of(hash)) || self.entries.is_cold(hash, key) {
             return Some(room);
         }
-        let whole = self.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes());
+        let whole = self.entries.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes());
         room.hold(whole.min(edits.saturating_mul(COPIED_BY_EDIT))).ok().map(|()| room)
-    }
-
-    /// Frees the trees that count as free already. For work that builds one after the other without a pause.
-    pub(crate) fn free_dropped_trees(&mut self) {
-        if let BackendDispatch::InMemory(tables) = &mut self.backend {
-            tables.large.dropped.free(usize::MAX);
-        }
     }
 }
 

@@ -48,7 +48,7 @@ fn assert_equal(a: &mut Store, b: &mut Store) {
 #[test]
 fn replicas_undo_and_a_snapshot_within_the_log_agree_with_the_primary() {
     let (mut dice, mut primary, mut replica) = (EditDice(0), store(), store());
-    let shard = primary.shard_of(primary.locate(KEYS[0]));
+    let shard = primary.entries.shard_of(primary.locate(KEYS[0]));
     primary.set_role(shard, ShardRole::Open);
     primary.journal().unwrap().keep_with(|_| panic!("a round is short"));
     for round in 0..100 {
@@ -94,7 +94,7 @@ fn synced_from(primary: &mut Store, shard: ShardId) -> Store {
 #[test]
 fn pages_undo_and_rehearsals_give_the_committed_collections_also_from_disk() {
     let (mut dice, mut primary, mut replica) = (EditDice(0), store(), store());
-    let (shard, mut cooled, mut slices) = (primary.shard_of(primary.locate(KEYS[0])), 0, 0);
+    let (shard, mut cooled, mut slices) = (primary.entries.shard_of(primary.locate(KEYS[0])), 0, 0);
     primary.set_role(shard, ShardRole::Open);
     let mut cool = |store: &mut Store, key| cooled += usize::from(store.cool(store.locate(key), key));
     for index in 1..200 {

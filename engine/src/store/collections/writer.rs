@@ -4,7 +4,6 @@ use std::ops::{Deref, DerefMut};
 
 use super::{Growth, MAX_CHANGE, TOO_MANY, TOO_MUCH, refusal};
 use crate::Millis;
-use crate::backend::Backend;
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionKind, LeafView, MAX_ELEMENTS};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
@@ -67,7 +66,7 @@ impl Store {
         let hash = self.locate(key);
         self.admit_growth(hash, key, growth, now)?;
         self.bring_collection(hash, key)?;
-        let (old, shard) = (self.writable(hash, key, kind, now)?, self.shard_of(hash));
+        let (old, shard) = (self.writable(hash, key, kind, now)?, self.entries.shard_of(hash));
         let Meta { version, expires_at, .. } = old.unwrap_or_default();
         let mut lent = self.lend_draft((hash, key), kind, old.is_some());
         lent.draft.begin(kind, version, self.needs_edits(shard), old.is_some() && self.is_open(shard));
@@ -89,7 +88,7 @@ impl Store {
             self.draft.take().unwrap_or_else(|| Box::new(CollectionDraft::new(Collection::new(kind, seed))));
         let mut spare = None;
         match exists {
-            true => spare = self.tables().lend_collection(hash, key, &mut draft.collection),
+            true => spare = self.entries.tables().lend_collection(hash, key, &mut draft.collection),
             false => draft.collection.load(LeafView::new(&LeafView::empty(kind))),
         }
         LentDraft { draft, spare }
@@ -98,7 +97,7 @@ impl Store {
     #[inline]
     pub(super) fn return_draft(&mut self, mut draft: Box<CollectionDraft>) {
         draft.end();
-        self.tables().large.dropped.append(&mut draft.dropped);
+        self.entries.tables().large.dropped.append(&mut draft.dropped);
         self.draft = Some(draft);
     }
 }
@@ -113,8 +112,8 @@ impl CollectionWriter<'_> {
     #[inline]
     fn store_edits(&mut self, draft: &mut CollectionDraft, spare: Option<Collection>) {
         let (store, (hash, key)) = (&mut *self.store, self.key);
-        let shard = store.shard_of(hash);
-        let version = self.version.unwrap_or_else(|| store.clock.tick(self.now));
+        let shard = store.entries.shard_of(hash);
+        let version = self.version.unwrap_or_else(|| store.entries.mint(self.now));
         let mut meta = Meta { version, expires_at: self.expires_at, tombstone: false };
         if !draft.view().is_empty() {
             if self.old.is_none() && store.is_recorded(shard) {
@@ -125,9 +124,8 @@ impl CollectionWriter<'_> {
             }
             store.place(self.key, (&mut draft.collection, spare), meta);
         } else if self.old.is_some() {
-            store.tables().remove(shard, hash, key).expect("memory does not fail");
-            store.account(shard, hash, self.old, None);
-            store.account_key(shard, key, self.old, None);
+            store.take_out(shard, hash, key).expect("memory does not fail");
+            store.stats.writes += 1;
             if store.is_recorded(shard) {
                 store.note_removal(shard, key, RemovalCause::Deleted);
             }
@@ -146,7 +144,7 @@ impl Drop for CollectionWriter<'_> {
         if draft.is_changed() {
             self.store_edits(&mut draft, spare);
         } else if let Some(old) = self.old.filter(|_| spare.is_some()) {
-            self.store.tables().put_collection(self.key, (&mut draft.collection, spare), old);
+            self.store.entries.tables().put_collection(self.key, (&mut draft.collection, spare), old);
         }
         self.store.return_draft(draft);
     }

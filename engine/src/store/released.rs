@@ -1,0 +1,364 @@
+//! The methods that `Store` had in the release `a327891`, and that one of its owners has now. They only forward.
+//!
+//! Programs may call them through `gridkv::engine` (`docs/COMPATIBILITY.md`). The product calls the owners.
+
+use super::{Digested, Store};
+use crate::Millis;
+use crate::backend::WantedEntries;
+use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
+use crate::collection::{Collection, CollectionView};
+use crate::digest::Digest;
+use crate::hash::{KeyHash, ShardId};
+use crate::hlc::{Hlc, TooFarAhead, Version};
+use crate::journal::{Journal, JournalChange};
+use crate::record::{Entry, Meta};
+
+#[doc(hidden)]
+impl Store {
+    /// See [`StoredEntries::owns`].
+    #[deprecated(note = "use `entries().owns`")]
+    pub fn owns(&self, hash: KeyHash) -> bool {
+        self.entries.owns(hash)
+    }
+
+    /// See [`StoredEntries::journal`].
+    #[deprecated(note = "use `entries_mut().journal`")]
+    pub fn journal(&mut self) -> Option<&mut Journal> {
+        self.entries.journal()
+    }
+
+    /// See [`StoredEntries::last_hlc`].
+    #[deprecated(note = "use `entries().last_hlc`")]
+    pub fn last_hlc(&self) -> Hlc {
+        self.entries.last_hlc()
+    }
+
+    /// See [`StoredEntries::mint`].
+    #[deprecated(note = "use `entries_mut().mint`")]
+    pub fn mint(&mut self, now: Millis) -> Version {
+        self.entries.mint(now)
+    }
+
+    /// See [`StoredEntries::observe`].
+    #[deprecated(note = "use `entries_mut().observe`")]
+    pub fn observe(&mut self, version: Version, now: Millis) -> Result<(), TooFarAhead> {
+        self.entries.observe(version, now)
+    }
+
+    /// See [`StoredEntries::settle_clock`].
+    #[deprecated(note = "use `entries_mut().settle_clock`")]
+    pub fn settle_clock(&mut self, now: Millis) {
+        self.entries.settle_clock(now)
+    }
+
+    /// See [`StoredEntries::set_behind`].
+    #[deprecated(note = "use `entries_mut().set_behind`")]
+    pub fn set_behind(&mut self, ms: Millis) {
+        self.entries.set_behind(ms)
+    }
+
+    /// See [`StoredEntries::prefetch_place`].
+    #[deprecated(note = "use `entries().prefetch_place`")]
+    pub fn prefetch_place(&self, hash: KeyHash) {
+        self.entries.prefetch_place(hash)
+    }
+
+    /// See [`StoredEntries::prefetch_entry`].
+    #[deprecated(note = "use `entries().prefetch_entry`")]
+    pub fn prefetch_entry(&self, hash: KeyHash) {
+        self.entries.prefetch_entry(hash)
+    }
+
+    /// See [`StoredEntries::raw`].
+    #[deprecated(note = "use `entries_mut().raw`")]
+    pub fn raw(&mut self, hash: KeyHash, key: &[u8]) -> Option<Entry<'_>> {
+        self.entries.raw(hash, key)
+    }
+
+    /// See [`StoredEntries::raw_used`].
+    #[deprecated(note = "use `entries_mut().raw_used`")]
+    pub fn raw_used(&mut self, hash: KeyHash, key: &[u8]) -> Option<Entry<'_>> {
+        self.entries.raw_used(hash, key)
+    }
+
+    /// See [`StoredEntries::by_hash`].
+    #[deprecated(note = "use `entries_mut().by_hash`")]
+    pub fn by_hash(&mut self, shard: ShardId, hash: KeyHash, look: &mut dyn FnMut(Entry<'_>)) {
+        self.entries.by_hash(shard, hash, look)
+    }
+
+    /// See [`StoredEntries::newest`].
+    #[deprecated(note = "use `entries_mut().newest`")]
+    pub fn newest(&mut self, hash: KeyHash, key: &[u8]) -> Version {
+        self.entries.newest(hash, key)
+    }
+
+    /// See [`StoredEntries::uses`].
+    #[deprecated(note = "use `entries().uses`")]
+    pub(crate) fn uses(&self, hash: KeyHash, key: &[u8]) -> u8 {
+        self.entries.uses(hash, key)
+    }
+
+    /// See [`StoredEntries::raw_collection`].
+    #[deprecated(note = "use `entries_mut().raw_collection`")]
+    pub fn raw_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<(CollectionView<'_>, Meta)> {
+        self.entries.raw_collection(hash, key)
+    }
+
+    /// See [`StoredEntries::large_len`].
+    #[deprecated(note = "use `entries_mut().large_len`")]
+    pub(crate) fn large_len(&mut self, hash: KeyHash, key: &[u8]) -> usize {
+        self.entries.large_len(hash, key)
+    }
+
+    /// See [`StoredEntries::tree_bytes`].
+    #[deprecated(note = "use `entries().tree_bytes`")]
+    pub(crate) fn tree_bytes(&self, hash: KeyHash, key: &[u8]) -> usize {
+        self.entries.tree_bytes(hash, key)
+    }
+
+    /// See [`StoredEntries::take_read_samples`].
+    #[deprecated(note = "use `entries_mut().take_read_samples`")]
+    pub fn take_read_samples(&mut self) -> Vec<KeyHash> {
+        self.entries.take_read_samples()
+    }
+
+    /// See [`StoredEntries::count_use`].
+    #[deprecated(note = "use `entries_mut().count_use`")]
+    pub fn count_use(&mut self, hash: KeyHash) {
+        self.entries.count_use(hash)
+    }
+
+    /// See [`StoredEntries::table_bytes`].
+    #[deprecated(note = "use `entries().table_bytes`")]
+    pub fn table_bytes(&self) -> usize {
+        self.entries.table_bytes()
+    }
+
+    /// See [`StoredEntries::held_bytes`].
+    #[deprecated(note = "use `entries().held_bytes`")]
+    pub fn held_bytes(&self) -> usize {
+        self.entries.held_bytes()
+    }
+
+    /// See [`StoredEntries::reclaim`].
+    #[deprecated(note = "use `entries_mut().reclaim`")]
+    pub fn reclaim(&mut self, entries: usize) -> bool {
+        self.entries.reclaim(entries)
+    }
+
+    /// See [`StoredEntries::tidy`].
+    #[deprecated(note = "use `entries_mut().tidy`")]
+    pub fn tidy(&mut self, entries: usize) -> bool {
+        self.entries.tidy(entries)
+    }
+
+    /// See [`StoredEntries::expect`].
+    #[deprecated(note = "use `entries_mut().expect`")]
+    pub fn expect(&mut self, shard: ShardId, entries: u64) {
+        self.entries.expect(shard, entries)
+    }
+
+    /// See [`StoredEntries::has_large_collections`].
+    #[deprecated(note = "use `entries().has_large_collections`")]
+    pub fn has_large_collections(&self) -> bool {
+        self.entries.has_large_collections()
+    }
+
+    /// See [`StoredEntries::free_later`].
+    #[deprecated(note = "use `entries_mut().free_later`")]
+    pub fn free_later(&mut self, collection: Collection) {
+        self.entries.free_later(collection)
+    }
+
+    /// See [`StoredEntries::free_dropped_trees`].
+    #[deprecated(note = "use `entries_mut().free_dropped_trees`")]
+    pub(crate) fn free_dropped_trees(&mut self) {
+        self.entries.free_dropped_trees()
+    }
+
+    /// See [`StoredEntries::digest`].
+    #[deprecated(note = "use `entries().digest`")]
+    pub fn digest(&self, shard: ShardId) -> Digest {
+        self.entries.digest(shard)
+    }
+
+    /// See [`StoredEntries::has_expiring`].
+    #[deprecated(note = "use `entries().has_expiring`")]
+    pub fn has_expiring(&self, shard: ShardId) -> bool {
+        self.entries.has_expiring(shard)
+    }
+
+    /// See [`StoredEntries::tombstone_floor`].
+    #[deprecated(note = "use `entries().tombstone_floor`")]
+    pub fn tombstone_floor(&self, shard: ShardId) -> Version {
+        self.entries.tombstone_floor(shard)
+    }
+
+    /// See [`StoredEntries::raise_floor`].
+    #[deprecated(note = "use `entries_mut().raise_floor`")]
+    pub fn raise_floor(&mut self, shard: ShardId, floor: Version) {
+        self.entries.raise_floor(shard, floor)
+    }
+
+    /// See [`StoredEntries::below_floor`].
+    #[deprecated(note = "use `entries().below_floor`")]
+    pub fn below_floor(&self, shard: ShardId) -> u64 {
+        self.entries.below_floor(shard)
+    }
+
+    /// See [`StoredEntries::tombstones`].
+    #[deprecated(note = "use `entries().tombstones`")]
+    pub fn tombstones(&self, shard: ShardId) -> u64 {
+        self.entries.tombstones(shard)
+    }
+
+    /// See [`StoredEntries::oldest_tombstone`].
+    #[deprecated(note = "use `entries().oldest_tombstone`")]
+    pub fn oldest_tombstone(&self, shard: ShardId) -> Option<Version> {
+        self.entries.oldest_tombstone(shard)
+    }
+
+    /// See [`StoredEntries::expired_until`].
+    #[deprecated(note = "use `entries().expired_until`")]
+    pub fn expired_until(&self) -> Millis {
+        self.entries.expired_until()
+    }
+
+    /// See [`StoredEntries::shed_below`].
+    #[deprecated(note = "use `entries_mut().shed_below`")]
+    pub fn shed_below(&mut self, shard: ShardId, floor: Version) {
+        self.entries.shed_below(shard, floor)
+    }
+
+    /// See [`StoredEntries::is_shedding`].
+    #[deprecated(note = "use `entries().is_shedding`")]
+    pub fn is_shedding(&self, shard: ShardId) -> bool {
+        self.entries.is_shedding(shard)
+    }
+
+    /// See [`StoredEntries::is_tiered`].
+    #[deprecated(note = "use `entries().is_tiered`")]
+    pub fn is_tiered(&self) -> bool {
+        self.entries.is_tiered()
+    }
+
+    /// See [`StoredEntries::keep_cold_in`].
+    #[deprecated(note = "use `entries_mut().keep_cold_in`")]
+    pub fn keep_cold_in(&mut self, cold: Box<dyn ColdValues>) {
+        self.entries.keep_cold_in(cold)
+    }
+
+    /// See [`StoredEntries::is_cold`].
+    #[deprecated(note = "use `entries().is_cold`")]
+    pub fn is_cold(&self, hash: KeyHash, key: &[u8]) -> bool {
+        self.entries.is_cold(hash, key)
+    }
+
+    /// See [`StoredEntries::cold_len`].
+    #[deprecated(note = "use `entries_mut().cold_len`")]
+    pub fn cold_len(&mut self, hash: KeyHash, key: &[u8]) -> Option<usize> {
+        self.entries.cold_len(hash, key)
+    }
+
+    /// See [`StoredEntries::ask`].
+    #[deprecated(note = "use `entries_mut().ask`")]
+    pub fn ask(&mut self, hash: KeyHash, key: &[u8], ticket: u64) -> Option<usize> {
+        self.entries.ask(hash, key, ticket)
+    }
+
+    /// See [`StoredEntries::ask_for_entries`].
+    #[deprecated(note = "use `entries_mut().ask_for_entries`")]
+    pub fn ask_for_entries(
+        &mut self,
+        wanted: WantedEntries<'_>,
+        bytes: usize,
+        ticket: u64,
+    ) -> Result<AwaitedValues, ColdError> {
+        self.entries.ask_for_entries(wanted, bytes, ticket)
+    }
+
+    /// See [`StoredEntries::arrived`].
+    #[deprecated(note = "use `entries_mut().arrived`")]
+    pub fn arrived(&mut self, look: &mut dyn FnMut(u64)) {
+        self.entries.arrived(look)
+    }
+
+    /// See [`StoredEntries::cold_bytes`].
+    #[deprecated(note = "use `entries().cold_bytes`")]
+    pub fn cold_bytes(&self) -> u64 {
+        self.entries.cold_bytes()
+    }
+
+    /// See [`StoredEntries::cold_place`].
+    #[deprecated(note = "use `entries_mut().cold_place`")]
+    pub(crate) fn cold_place(&mut self, hash: KeyHash, key: &[u8]) -> Option<ColdPlace> {
+        self.entries.cold_place(hash, key)
+    }
+
+    /// See [`StoredEntries::move_cold`].
+    #[deprecated(note = "use `entries_mut().move_cold`")]
+    pub(crate) fn move_cold(&mut self, hash: KeyHash, key: &[u8], to: ColdPlace) {
+        self.entries.move_cold(hash, key, to)
+    }
+
+    /// See [`StoredEntries::snapshot`].
+    #[deprecated(note = "use `entries_mut().snapshot`")]
+    pub fn snapshot(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        limit: usize,
+        look: &mut dyn FnMut(Entry<'_>),
+    ) -> Option<KeyHash> {
+        self.entries.snapshot(shard, from, limit, look)
+    }
+
+    /// See [`StoredEntries::versions`].
+    #[deprecated(note = "use `entries_mut().versions`")]
+    pub fn versions(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        limit: usize,
+        look: &mut dyn FnMut(KeyHash, Version),
+    ) -> Option<KeyHash> {
+        self.entries.versions(shard, from, limit, look)
+    }
+
+    /// See [`StoredEntries::stream`].
+    #[deprecated(note = "use `entries_mut().stream`")]
+    pub fn stream(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        look: &mut dyn FnMut(KeyHash, Entry<'_>) -> bool,
+    ) -> Option<KeyHash> {
+        self.entries.stream(shard, from, look)
+    }
+
+    /// See [`StoredEntries::changes`].
+    #[deprecated(note = "use `entries_mut().changes`")]
+    pub fn changes(
+        &mut self,
+        shard: ShardId,
+        from: KeyHash,
+        limit: usize,
+        look: &mut dyn FnMut(JournalChange<'_>),
+    ) -> Option<KeyHash> {
+        self.entries.changes(shard, from, limit, look)
+    }
+
+    /// See [`StoredEntries::digest_until`].
+    #[deprecated(note = "use `entries_mut().digest_until`")]
+    pub fn digest_until(
+        &mut self,
+        shard: ShardId,
+        until: Version,
+        from: KeyHash,
+        budget: usize,
+        digest: &mut Digest,
+    ) -> Digested {
+        self.entries.digest_until(shard, until, from, budget, digest)
+    }
+}
