@@ -6,7 +6,8 @@
 //!
 //! Of a long value, and of a change to a part of one, it keeps only a `Meta`: the reader looks the value up.
 //!
-//! Not here: what a reader gets (the crate `gridkv`), and the backlog of a replicated log (`gridkv-cluster`).
+//! Not here: when it begins and ends, and its limit (`recorder/feed.rs`); what a reader gets (the crate `gridkv`);
+//! the backlog of a replicated log (`gridkv-cluster`).
 
 use std::collections::VecDeque;
 
@@ -17,9 +18,6 @@ use crate::journal::JournalChange;
 
 /// The longest value that is copied, and the most bytes of a record that takes further changes.
 const LONG: usize = 64 << 10;
-/// A backlog takes at most this part of a core's memory limit, as a divisor, or so many bytes.
-const MEMORY_PART: u64 = 32;
-const LEAST_BYTES: u64 = 1 << 20;
 /// What a record costs besides its changes.
 const RECORD_OVERHEAD: usize = 56;
 
@@ -62,7 +60,25 @@ pub(super) struct SoloBacklog {
 }
 
 impl SoloBacklog {
-    fn note(&mut self, at: usize, change: JournalChange<'_>, cause: RemovalCause, limit: usize) {
+    pub(super) fn new(term: u64, shards: usize) -> SoloBacklog {
+        let shards = std::iter::repeat_with(ShardBacklog::default).take(shards).collect();
+        SoloBacklog { term, shards, bytes: 0, written: 0, hand: 0, read_at: 0 }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn read_at(&self) -> Millis {
+        self.read_at
+    }
+
+    /// Closes the last record of a shard, which is read now.
+    pub(super) fn on_read(&mut self, at: usize, now: Millis) {
+        (self.read_at, self.shards[at].is_open) = (now, false);
+    }
+
+    pub(super) fn note(&mut self, at: usize, change: JournalChange<'_>, cause: RemovalCause, limit: usize) {
         // Records are dropped whole, so each is a small part of its shard's share.
         let full = (limit / self.shards.len() / 4).min(LONG);
         let change = match change {
@@ -114,32 +130,6 @@ impl SoloBacklog {
 }
 
 impl Store {
-    /// Notes a change of a shard that has no replicated log, if there is a backlog.
-    pub(super) fn note_in_backlog(&mut self, shard: ShardId, change: JournalChange<'_>, cause: RemovalCause) {
-        let limit = self.backlog_within(self.recordings.backlog_limit);
-        if let Some(backlog) = &mut self.recordings.backlog {
-            backlog.note(usize::from(shard.0 - self.config.owned.start), change, cause, limit);
-        }
-    }
-
-    /// Sets the most bytes of the backlog.
-    pub fn limit_backlog(&mut self, bytes: usize) {
-        self.recordings.backlog_limit = bytes;
-    }
-
-    /// The bytes that a backlog of either kind may have. Under a small memory limit a whole one would take the room of
-    /// the data.
-    #[inline]
-    pub fn backlog_within(&self, wanted: usize) -> usize {
-        let allowed = Some(self.max_memory() / MEMORY_PART).filter(|&part| part > 0).unwrap_or(u64::MAX);
-        (wanted as u64).min(allowed.max(LEAST_BYTES)) as usize
-    }
-
-    /// Bytes of the backlog.
-    pub fn backlog_bytes(&self) -> usize {
-        self.recordings.backlog.as_ref().map_or(0, |backlog| backlog.bytes)
-    }
-
     /// Lets `read` look at the records of a shard, and at their term. Begins a backlog with the term `fresh` if there
     /// is none. `read` must change no entry.
     pub fn read_backlog<T>(
@@ -148,22 +138,10 @@ impl Store {
         (now, fresh): (Millis, u64),
         read: impl FnOnce(&mut Store, u64, &ShardBacklog) -> T,
     ) -> T {
-        let (at, shards) = (usize::from(shard.0 - self.config.owned.start), self.config.owned.len());
-        self.recordings.logged += usize::from(self.recordings.backlog.is_none());
-        let mut backlog = self.recordings.backlog.take().unwrap_or_else(|| {
-            let shards = std::iter::repeat_with(ShardBacklog::default).take(shards).collect();
-            Box::new(SoloBacklog { term: fresh, shards, bytes: 0, written: 0, hand: 0, read_at: now })
-        });
-        (backlog.read_at, backlog.shards[at].is_open) = (now, false);
-        let found = read(self, backlog.term, &backlog.shards[at]);
-        self.recordings.backlog = Some(backlog);
+        let backlog = self.recorder.take_backlog(shard, now, fresh);
+        let found = read(self, backlog.term, &backlog.shards[usize::from(shard.0 - self.config.owned.start)]);
+        self.recorder.return_backlog(backlog);
         found
-    }
-
-    /// Ends the backlog, unless it was read at that time or later.
-    pub fn end_backlog(&mut self, unless_read_since: Millis) {
-        let ended = self.recordings.backlog.take_if(|backlog| backlog.read_at < unless_read_since);
-        self.recordings.logged -= usize::from(ended.is_some());
     }
 }
 
@@ -198,7 +176,7 @@ mod tests {
         let mut store = plain();
         store.limit_backlog(16 << 20);
         store.put("k", "before", 0, 1);
-        assert!(!store.may_record());
+        assert!(!store.recorder.may_record());
         assert_eq!(read(&mut store, "k", 7), (7, (0, 0), vec![]));
         let hash = store.locate(b"k");
         store.put("k", "after!", 0, 8);
@@ -212,7 +190,7 @@ mod tests {
         store.end_backlog(10);
         assert_eq!(read(&mut store, "k", 11).0, 7);
         store.end_backlog(12);
-        assert!(!store.may_record());
+        assert!(!store.recorder.may_record());
         assert_eq!(read(&mut store, "k", 13), (13, (0, 0), vec![]));
     }
 

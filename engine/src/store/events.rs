@@ -78,13 +78,12 @@ impl NotedEvents {
 impl Store {
     /// Notes events from now on, while they take less than `most_bytes`. `None` ends that.
     pub fn note_events(&mut self, most_bytes: Option<usize>) {
-        // SET looks for events only where it looks for a log.
-        self.recordings.logged -= usize::from(self.events.is_some());
+        let were_noted = self.events.is_some();
         match most_bytes.filter(|_| !self.is_leaderless) {
             Some(most_bytes) => self.events.get_or_insert_default().most_bytes = most_bytes,
             None => self.events = None,
         }
-        self.recordings.logged += usize::from(self.events.is_some());
+        self.recorder.count_events(were_noted, self.events.is_some());
     }
 
     /// Whether it notes events.
@@ -113,7 +112,7 @@ impl Store {
 
     /// Adds an event about one of this store's keys, which a scratch store may have noted.
     pub fn add_event(&mut self, event: KeyEvent) {
-        let is_recorded = self.is_open(event.shard);
+        let is_recorded = self.recorder.is_open(event.shard);
         let Some(noted) = &mut self.events else { return };
         if noted.bytes >= noted.most_bytes {
             noted.safe.dropped += 1;
@@ -153,7 +152,7 @@ impl Store {
     }
 
     fn is_final(&self, fresh: &KeyEvent) -> bool {
-        !fresh.is_recorded || self.role(fresh.shard) == ShardRole::Unlogged
+        !fresh.is_recorded || self.recorder.role(fresh.shard) == ShardRole::Unlogged
     }
 
     /// Notes a change, still without a name.
@@ -166,7 +165,7 @@ impl Store {
 
     #[cold]
     fn note_unnamed(&mut self, shard: ShardId, key: &[u8], is_new: bool, expires_at: Option<Millis>) {
-        if self.role(shard) != ShardRole::Closed {
+        if self.recorder.role(shard) != ShardRole::Closed {
             let (is_gone, expires) = (expires_at.is_none(), expires_at.is_some_and(|at| at != 0));
             let (key, writer, names) = (key.into(), None, [""; 2]);
             self.add_event(KeyEvent {
@@ -203,7 +202,7 @@ impl Store {
     #[cold]
     pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
         if !self.keeps_expired
-            && self.role(self.entries.shard_of(hash)) != ShardRole::Closed
+            && self.recorder.role(self.entries.shard_of(hash)) != ShardRole::Closed
             && !self.exists(hash, key, now)
         {
             // If that fails, so does the write.

@@ -419,7 +419,7 @@ impl Store {
             if spared == Some(hash) || self.eviction.is_shared[usize::from(shard.0 - self.config.owned.start)] {
                 continue;
             }
-            gone &= match has_expired && self.role(shard) != ShardRole::Closed {
+            gone &= match has_expired && self.recorder.role(shard) != ShardRole::Closed {
                 true => self.expire(shard, hash, key, now).is_ok(),
                 false if self.entries.is_tiered() => self.cool(hash, key),
                 false => self.drop_entry(shard, hash, key),

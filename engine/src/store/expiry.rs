@@ -65,7 +65,7 @@ impl Store {
             return;
         };
         let shard = self.entries.shard_of(hash);
-        if self.role(shard) != ShardRole::Closed
+        if self.recorder.role(shard) != ShardRole::Closed
             && self.entries.facts(hash, &key).is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
         {
             // If the backend fails, the next read or sweep tries again. Readers never see the entry.
@@ -107,7 +107,7 @@ impl Store {
             }
             let shard = ShardId(self.config.owned.start + at as u16);
             let fresh = from == KeyHash(0);
-            if self.role(shard) == ShardRole::Closed {
+            if self.recorder.role(shard) == ShardRole::Closed {
                 if !fresh {
                     // The part that is left out may have entries that expire at any time.
                     self.entries.set_next_expiry(shard, 0);
@@ -155,6 +155,13 @@ impl Store {
         }
         swept.more = true;
         swept
+    }
+
+    /// Whether the entry under a key, or a field of it, has expired, and is still there.
+    pub fn has_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> bool {
+        let known = self.entries.facts(hash, key);
+        known.is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
+            || self.with_expired_fields(hash, key, now).is_some()
     }
 }
 

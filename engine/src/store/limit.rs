@@ -119,6 +119,7 @@ impl Store {
         (self.config.max_memory, self.bounds.taken, self.bounds.pooled) = (bytes, 0, None);
         self.derive_limits();
         self.largest_entry = largest_entry(bytes);
+        self.recorder.on_max_memory(bytes);
         self.look_for_room();
     }
 

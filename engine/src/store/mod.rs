@@ -38,7 +38,6 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
-mod attempts;
 mod awaited;
 mod backlog;
 mod collections;
@@ -54,11 +53,13 @@ mod merge;
 mod pages;
 mod pool;
 mod present;
+mod recorder;
 mod recording;
 mod released;
 mod replay;
 mod replicas;
 mod restore;
+mod roles;
 mod stamps;
 #[cfg(test)]
 mod testing;
@@ -86,7 +87,6 @@ use entries::{grave_bytes, is_live, lives};
 use eviction::Eviction;
 use limit::MemoryBounds;
 use pool::PoolMember;
-use recording::Recordings;
 
 pub(crate) use collections::ResultRoom;
 
@@ -105,8 +105,9 @@ pub use merge::Merged;
 pub use pages::{CommittedPage, HashRange, PageObstacle};
 pub use pool::MemoryPool;
 pub use present::{CopyEnd, CopyRoom};
-pub use recording::{RemovalCause, ShardRole};
+pub use recorder::ChangeRecorder;
 pub use replay::key_of;
+pub use roles::{RemovalCause, ShardRole};
 pub use stamps::KeyStamp;
 pub use tombstones::Shed;
 pub use types::ValueType;
@@ -283,7 +284,11 @@ pub struct Store {
     /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
     sweep_at: (usize, KeyHash, Millis),
     stats: StoreStats,
-    recordings: Recordings,
+    recorder: ChangeRecorder,
+    /// The collections that readers of the feed are copying; the one that was read last is last.
+    copied: Vec<collections::CopiedCollection>,
+    /// Where the events were when each attempt began; the innermost is last.
+    attempt_marks: Vec<EventMark>,
     /// Set while somebody listens to changes of keys.
     events: Option<Box<events::NotedEvents>>,
     /// Its memory serves one edit of a collection after the other.
@@ -309,6 +314,7 @@ impl Store {
         let (keyspace, shards) = (config.keyspace, config.owned.len());
         let mut store = Store {
             entries: StoredEntries::new(&config, backend),
+            recorder: ChangeRecorder::new(&config),
             longest_write: config.max_value,
             largest_entry: limit::largest_entry(limit),
             config,
@@ -332,7 +338,8 @@ impl Store {
             log_behind: false,
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
-            recordings: Recordings::default(),
+            copied: Vec::new(),
+            attempt_marks: Vec::new(),
             events: None,
             draft: None,
             is_leaderless: false,
@@ -355,6 +362,18 @@ impl Store {
         &mut self.entries
     }
 
+    /// The changes that are noted for replicas, for an undo and for the change feed.
+    #[inline(always)]
+    pub fn recorder(&self) -> &ChangeRecorder {
+        &self.recorder
+    }
+
+    /// The same, to take changes and to set the backlog.
+    #[inline(always)]
+    pub fn recorder_mut(&mut self) -> &mut ChangeRecorder {
+        &mut self.recorder
+    }
+
     /// How keys map to shards.
     #[inline]
     pub fn keyspace(&self) -> Keyspace {
@@ -371,7 +390,7 @@ impl Store {
         self.config.keep_tombstones = keep;
         if keep {
             // Replicas merge entries, and the backlog would not have those.
-            self.end_backlog(Millis::MAX);
+            self.recorder.end_backlog(Millis::MAX);
         }
     }
 
@@ -497,7 +516,7 @@ impl Store {
         self.settle(now);
         self.admit(hash, key, value.len(), now)?;
         let version = self.entries.mint(now);
-        if self.may_record() {
+        if self.recorder.may_record() {
             if self.notes_events() {
                 self.expire_before_write(hash, key, now);
             }
@@ -515,9 +534,9 @@ impl Store {
     #[inline(never)]
     fn set_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<Version, StoreError> {
         let shard = self.entries.shard_of(hash);
-        let is_recorded = self.is_recorded(shard);
+        let is_recorded = self.recorder.is_recorded(shard);
         if is_recorded {
-            self.save_entry(shard, hash, key);
+            self.recorder.save_entry(&mut self.entries, shard, hash, key);
         }
         if meta.expires_at == 0 && self.entries.overwrite(hash, key, value, meta.version) {
             self.count_write(hash);
@@ -526,7 +545,7 @@ impl Store {
             self.write(hash, key, value, meta)?;
         }
         if is_recorded {
-            self.note_change(shard, JournalChange::Put { key, value, meta });
+            self.recorder.note_change(shard, JournalChange::Put { key, value, meta });
         }
         self.name_event(key, ["set", if meta.expires_at == 0 { "" } else { "expire" }]);
         Ok(meta.version)
@@ -553,12 +572,12 @@ impl Store {
         }
         let shard = self.entries.shard_of(hash);
         let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
-        if self.is_recorded(shard) {
-            self.save_part(shard, hash, key, 0..0);
+        if self.recorder.is_recorded(shard) {
+            self.recorder.save_part(&mut self.entries, shard, hash, key, 0..0);
         }
         self.entries.set_meta(shard, hash, key, meta)?;
-        if self.is_recorded(shard) {
-            self.note_change(shard, JournalChange::Meta { key, meta });
+        if self.recorder.is_recorded(shard) {
+            self.recorder.note_change(shard, JournalChange::Meta { key, meta });
         }
         self.after_write(shard, hash, key, false, meta);
         Ok(true)
@@ -589,14 +608,14 @@ impl Store {
         self.admit(hash, key, whole, now)?;
         let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if len.is_some() {
-            if self.is_recorded(shard) {
-                self.save_part(shard, hash, key, part.clone());
+            if self.recorder.is_recorded(shard) {
+                self.recorder.save_part(&mut self.entries, shard, hash, key, part.clone());
             }
             let edited = ValuePart { whole, from: part.start, to: part.end };
             if self.entries.edit(hash, key, edited, meta, change) {
                 self.after_write(shard, hash, key, false, meta);
-                if self.is_recorded(shard) {
-                    self.note_part(shard, hash, key, part);
+                if self.recorder.is_recorded(shard) {
+                    self.recorder.note_part(&mut self.entries, shard, hash, key, part);
                 }
                 return Ok(whole);
             }
@@ -667,7 +686,7 @@ impl Store {
     /// [`Store::write`] of a live entry that a command has made.
     #[inline]
     fn write_recorded(&mut self, hash: KeyHash, key: &[u8], value: &[u8], meta: Meta) -> Result<(), StoreError> {
-        match self.may_record() {
+        match self.recorder.may_record() {
             true => self.set_recorded(hash, key, value, meta).map(drop),
             false => self.write(hash, key, value, meta),
         }
@@ -739,12 +758,12 @@ impl Store {
         hash: KeyHash,
         key: &[u8],
     ) -> Result<bool, BackendError> {
-        if !self.is_recorded(shard) {
+        if !self.recorder.is_recorded(shard) {
             return Ok(self.take_out(shard, hash, key)?.is_some());
         }
-        self.save_entry(shard, hash, key);
+        self.recorder.save_entry(&mut self.entries, shard, hash, key);
         let old = self.take_out(shard, hash, key)?;
-        self.note_removal(shard, key, cause);
+        self.recorder.note_removal(shard, key, cause);
         Ok(old.is_some())
     }
 
@@ -770,7 +789,7 @@ impl Store {
             self.changed_all();
             self.note_clearing();
             self.entries.clear_shard(shard)?;
-            self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
+            self.recorder.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
         }
         Ok(self.entries.reclaim(budget))
     }
@@ -808,7 +827,7 @@ impl Store {
             if !all_at_once {
                 self.entries.clear_shard(shard)?;
             }
-            self.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
+            self.recorder.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
             let version = self.entries.mint(now);
             self.entries.raise_floor(shard, version);
         }

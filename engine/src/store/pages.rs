@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entries::with_loaded;
-use super::recording::UndoEntry;
+use super::recorder::UndoEntry;
 use super::replay::{key_of, undone};
 use super::{PendingCollections, Store, StoreError};
 use crate::backend::{UnloadedValue, WalkedValue};
@@ -130,8 +130,13 @@ impl Store {
         draft: &mut PageDraft<'_>,
     ) -> Option<KeyHash> {
         let is_inside = |hash: &KeyHash| *hash >= from && until.is_none_or(|until| *hash < until);
-        let uncommitted: BTreeSet<KeyHash> =
-            self.recording(shard).into_iter().flat_map(|recording| recording.hashes()).filter(is_inside).collect();
+        let uncommitted: BTreeSet<KeyHash> = self
+            .recorder
+            .recording(shard)
+            .into_iter()
+            .flat_map(|recording| recording.hashes())
+            .filter(is_inside)
+            .collect();
         for stop in uncommitted.into_iter().map(Some).chain([None]) {
             let (end, mut has_room) = (stop.or(until), true);
             let is_before = |hash: KeyHash| end.is_none_or(|end| hash < end);
@@ -174,7 +179,7 @@ impl Store {
                 *entry = EntryCopy::Collection(view.freeze(), meta);
             }
         }
-        let all = self.recording(shard).into_iter().flat_map(|recording| recording.inverses());
+        let all = self.recorder.recording(shard).into_iter().flat_map(|recording| recording.inverses());
         let mut undos: Vec<UndoEntry> = Vec::new();
         for (entry, inverse) in all.filter(|(entry, _)| entry.hash == hash) {
             inverse.write(&mut inverses);
@@ -200,8 +205,8 @@ impl Store {
             let after = if let Some(EntryCopy::String(value, meta)) = after { Some((value, meta)) } else { None };
             return undone(after, entry, inverse).map(|(value, meta)| EntryCopy::String(value, meta));
         };
-        let mut draft = CollectionDraft::new(match (entry.frozen(), after) {
-            (Some(place), _) => self.recordings.frozen[place].clone(),
+        let mut draft = CollectionDraft::new(match (self.recorder.frozen(entry), after) {
+            (Some(frozen), _) => frozen.clone(),
             (None, Some(EntryCopy::Collection(after, _))) if change.base != Version::ZERO => after,
             _ => Collection::new(change.kind, self.config.keyspace.seed),
         });

@@ -2,7 +2,7 @@
 //!
 //! Programs may call them through `gridkv::engine` (`docs/COMPATIBILITY.md`). The product calls the owners.
 
-use super::{Digested, Store};
+use super::{Digested, ShardRole, Store};
 use crate::Millis;
 use crate::backend::WantedEntries;
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
@@ -360,5 +360,95 @@ impl Store {
         digest: &mut Digest,
     ) -> Digested {
         self.entries.digest_until(shard, until, from, budget, digest)
+    }
+
+    /// See [`ChangeRecorder::has_backlog`].
+    #[deprecated(note = "use `recorder().has_backlog`")]
+    pub fn has_backlog(&self) -> bool {
+        self.recorder.has_backlog()
+    }
+
+    /// See [`ChangeRecorder::role`].
+    #[deprecated(note = "use `recorder().role`")]
+    pub fn role(&self, shard: ShardId) -> ShardRole {
+        self.recorder.role(shard)
+    }
+
+    /// See [`ChangeRecorder::prefetch_recording`].
+    #[deprecated(note = "use `recorder().prefetch_recording`")]
+    pub fn prefetch_recording(&self, shard: ShardId) {
+        self.recorder.prefetch_recording(shard)
+    }
+
+    /// See [`ChangeRecorder::has_changes`].
+    #[deprecated(note = "use `recorder().has_changes`")]
+    pub fn has_changes(&self) -> bool {
+        self.recorder.has_changes()
+    }
+
+    /// See [`ChangeRecorder::next_changed`].
+    #[deprecated(note = "use `recorder_mut().next_changed`")]
+    pub fn next_changed(&mut self) -> Option<ShardId> {
+        self.recorder.next_changed()
+    }
+
+    /// See [`ChangeRecorder::untaken_changes`].
+    #[deprecated(note = "use `recorder().untaken_changes`")]
+    pub fn untaken_changes(&self, shard: ShardId) -> &[u8] {
+        self.recorder.untaken_changes(shard)
+    }
+
+    /// See [`ChangeRecorder::undo_bytes`].
+    #[deprecated(note = "use `recorder().undo_bytes`")]
+    pub fn undo_bytes(&self, shard: ShardId) -> usize {
+        self.recorder.undo_bytes(shard)
+    }
+
+    /// See [`ChangeRecorder::is_uncommitted`].
+    #[deprecated(note = "use `recorder().is_uncommitted`")]
+    pub fn is_uncommitted(&self, hash: KeyHash) -> bool {
+        self.recorder.is_uncommitted(hash)
+    }
+
+    /// See [`ChangeRecorder::is_attempting`].
+    #[deprecated(note = "use `recorder().is_attempting`")]
+    pub fn is_attempting(&self) -> bool {
+        self.recorder.is_attempting()
+    }
+
+    /// See [`ChangeRecorder::attempt_on`].
+    #[deprecated(note = "use `recorder_mut().attempt_on`")]
+    pub fn attempt_on(&mut self, hash: KeyHash) {
+        self.recorder.attempt_on(hash)
+    }
+
+    /// See [`ChangeRecorder::attempted_bytes`].
+    #[deprecated(note = "use `recorder().attempted_bytes`")]
+    pub fn attempted_bytes(&self) -> usize {
+        self.recorder.attempted_bytes()
+    }
+
+    /// See [`ChangeRecorder::limit_backlog`].
+    #[deprecated(note = "use `recorder_mut().limit_backlog`")]
+    pub fn limit_backlog(&mut self, bytes: usize) {
+        self.recorder.limit_backlog(bytes)
+    }
+
+    /// See [`ChangeRecorder::backlog_within`].
+    #[deprecated(note = "use `recorder().backlog_within`")]
+    pub fn backlog_within(&self, wanted: usize) -> usize {
+        self.recorder.backlog_within(wanted)
+    }
+
+    /// See [`ChangeRecorder::backlog_bytes`].
+    #[deprecated(note = "use `recorder().backlog_bytes`")]
+    pub fn backlog_bytes(&self) -> usize {
+        self.recorder.backlog_bytes()
+    }
+
+    /// See [`ChangeRecorder::end_backlog`].
+    #[deprecated(note = "use `recorder_mut().end_backlog`")]
+    pub fn end_backlog(&mut self, unless_read_since: Millis) {
+        self.recorder.end_backlog(unless_read_since)
     }
 }

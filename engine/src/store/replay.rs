@@ -1,11 +1,11 @@
-//! Replay: applies the changes that a primary has [recorded](super::recording), or their inverses.
+//! Replay: applies the changes that a primary has [recorded](super::recorder), or their inverses.
 //!
 //! The primary has decided, so nothing is refused for the memory limit or for a clock, and no new version is made.
 //! Unlike [`Store::restore`], replay keeps the books.
 //!
 //! Not here: which changes are committed (the crate `gridkv-cluster`).
 
-use super::recording::UndoEntry;
+use super::recorder::UndoEntry;
 use super::{Store, StoreError};
 use crate::backend::{BackendError, ValuePart};
 use crate::hash::{KeyHash, ShardId};
@@ -54,7 +54,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Backend`], also for changes that are malformed or do not fit. The earlier ones are applied.
     pub fn replay(&mut self, shard: ShardId, changes: &[u8], below: Option<KeyHash>) -> Result<usize, StoreError> {
-        debug_assert!(!self.is_open(shard), "an open shard would record them again");
+        debug_assert!(!self.recorder.is_open(shard), "an open shard would record them again");
         self.reads.doomed = None;
         let mut count = 0;
         for change in Changes::new(changes) {

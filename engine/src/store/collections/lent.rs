@@ -80,7 +80,7 @@ impl Store {
             lengths.insert(key, len);
         }
         self.begin_attempt(now);
-        lengths.keys().for_each(|key| self.attempt_on(self.locate(key)));
+        lengths.keys().for_each(|key| self.recorder.attempt_on(self.locate(key)));
         self.note_events(Some(usize::MAX));
         run(self);
         let events = self.remove_events_since(Default::default());
@@ -113,8 +113,8 @@ impl Store {
     /// The changed keys; with their edits, if they have had no other change.
     fn edits_by_key(&mut self) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
         let mut found = BTreeMap::new();
-        while let Some(shard) = self.next_changed() {
-            for change in Changes::new(self.untaken_changes(shard)).flatten() {
+        while let Some(shard) = self.recorder.next_changed() {
+            for change in Changes::new(self.recorder.untaken_changes(shard)).flatten() {
                 let Some(key) = key_of(&change) else { continue };
                 let known: &mut Option<Vec<u8>> = found.entry(key.to_vec()).or_insert(Some(Vec::new()));
                 match (CollectionChange::of(&change).filter(|it| it.base != Version::ZERO), known) {

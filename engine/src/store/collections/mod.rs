@@ -216,7 +216,7 @@ impl Store {
     /// Whether anybody needs the edits of a shard's collections.
     #[inline]
     fn needs_edits(&mut self, shard: ShardId) -> bool {
-        self.is_recorded(shard) || self.entries.journal().is_some_and(|journal| journal.is_on())
+        self.recorder.is_recorded(shard) || self.entries.journal().is_some_and(|journal| journal.is_on())
     }
 
     /// An empty collection that will replace whatever a key has when it is [installed](Store::install).
@@ -312,8 +312,8 @@ impl Store {
             if draft.change().map_or(draft.view().memory_bytes(), <[u8]>::len) > MAX_CHANGE {
                 return Err(refusal(TOO_MUCH));
             }
-            if self.is_recorded(shard) {
-                self.save_entry(shard, hash, key);
+            if self.recorder.is_recorded(shard) {
+                self.recorder.save_entry(&mut self.entries, shard, hash, key);
             }
             // One record, so that a crash leaves all of it or nothing.
             let mut pages = CollectionPages::new(draft.view().freeze(), meta);
@@ -343,8 +343,8 @@ impl Store {
     #[inline]
     fn note_edits(&mut self, shard: ShardId, change: JournalChange<'_>) {
         self.entries.journal().into_iter().for_each(|journal| journal.note_edits(change));
-        if self.is_recorded(shard) {
-            self.note_change(shard, change);
+        if self.recorder.is_recorded(shard) {
+            self.recorder.note_change(shard, change);
         }
     }
 

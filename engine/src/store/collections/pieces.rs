@@ -101,14 +101,14 @@ impl Store {
         (room, now): (usize, Millis),
         to: &mut Vec<u8>,
     ) -> PieceOutcome {
-        let (name, views) = ((hash, from.version), &mut self.recordings.copied);
+        let (name, views) = ((hash, from.version), &mut self.copied);
         let kept = views.iter().position(|view| view.name == name).map(|at| views.remove(at));
         let Some(view) = kept.or_else(|| self.freeze_version(name)) else { return PieceOutcome::Gone };
         let outcome = view.piece(from, room, to);
         // Also after the last piece: its batch may be read again, and others may copy the same view.
-        self.recordings.copied.push(CopiedCollection { read_at: now, ..view });
-        if self.recordings.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
-            let oldest = self.recordings.copied.remove(0);
+        self.copied.push(CopiedCollection { read_at: now, ..view });
+        if self.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
+            let oldest = self.copied.remove(0);
             self.entries.free_later(oldest.collection);
         }
         outcome
@@ -128,7 +128,7 @@ impl Store {
 
     /// Frees the views of [`Store::copy_piece`], but those that were read at that time or later.
     pub fn end_pieces(&mut self, unless_read_since: Millis) {
-        let ended: Vec<_> = self.recordings.copied.extract_if(.., |view| view.read_at < unless_read_since).collect();
+        let ended: Vec<_> = self.copied.extract_if(.., |view| view.read_at < unless_read_since).collect();
         ended.into_iter().for_each(|view| self.entries.free_later(view.collection));
     }
 }

@@ -86,7 +86,10 @@ impl Store {
     pub(crate) fn room_for_edits(&mut self, key: &[u8], edits: usize) -> Option<ResultRoom> {
         let (hash, mut room) = (self.locate(key), self.result_room());
         // The first has its room already. The second needs the copy for an undo.
-        if self.is_prepared_for(hash) || self.is_open(self.entries.shard_of(hash)) || self.entries.is_cold(hash, key) {
+        if self.is_prepared_for(hash)
+            || self.recorder.is_open(self.entries.shard_of(hash))
+            || self.entries.is_cold(hash, key)
+        {
             return Some(room);
         }
         let whole = self.entries.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes());

@@ -69,7 +69,7 @@ impl Store {
         let (old, shard) = (self.writable(hash, key, kind, now)?, self.entries.shard_of(hash));
         let Meta { version, expires_at, .. } = old.unwrap_or_default();
         let mut lent = self.lend_draft((hash, key), kind, old.is_some());
-        lent.draft.begin(kind, version, self.needs_edits(shard), old.is_some() && self.is_open(shard));
+        lent.draft.begin(kind, version, self.needs_edits(shard), old.is_some() && self.recorder.is_open(shard));
         let writer =
             CollectionWriter { store: self, key: (hash, key), now, old, expires_at, version: None, lent: Some(lent) };
         if writer.view().len() + growth.elements > MAX_ELEMENTS { Err(refusal(TOO_MANY)) } else { Ok(writer) }
@@ -116,8 +116,8 @@ impl CollectionWriter<'_> {
         let version = self.version.unwrap_or_else(|| store.entries.mint(self.now));
         let mut meta = Meta { version, expires_at: self.expires_at, tombstone: false };
         if !draft.view().is_empty() {
-            if self.old.is_none() && store.is_recorded(shard) {
-                store.save_entry(shard, hash, key);
+            if self.old.is_none() && store.recorder.is_recorded(shard) {
+                store.recorder.save_entry(&mut store.entries, shard, hash, key);
             }
             if let Some(change) = draft.change() {
                 store.note_edits(shard, CollectionChange::record(key, change, meta));
@@ -126,14 +126,14 @@ impl CollectionWriter<'_> {
         } else if self.old.is_some() {
             store.take_out(shard, hash, key).expect("memory does not fail");
             store.stats.writes += 1;
-            if store.is_recorded(shard) {
-                store.note_removal(shard, key, RemovalCause::Deleted);
+            if store.recorder.is_recorded(shard) {
+                store.recorder.note_removal(shard, key, RemovalCause::Deleted);
             }
             meta.version = Version::ZERO;
         }
-        if let Some(old) = self.old.filter(|_| store.is_open(shard)) {
+        if let Some(old) = self.old.filter(|_| store.recorder.is_open(shard)) {
             let (inverse, frozen) = draft.invert(meta.version);
-            store.save_edits(shard, hash, CollectionChange::record(key, inverse, old), frozen);
+            store.recorder.save_edits(shard, hash, CollectionChange::record(key, inverse, old), frozen);
         }
     }
 }
