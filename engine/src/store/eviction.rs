@@ -436,7 +436,7 @@ impl Store {
         }
         let Ok(was_there) = self.remove_recorded(RemovalCause::Evicted, shard, hash, key) else { return false };
         if was_there {
-            self.name_event(key, ["evicted", ""]);
+            self.observers.name_event(key, ["evicted", ""]);
         }
         if self.config.eviction.counts_reads() {
             if self.stats.evicted.is_multiple_of(FITTED_EVERY) {
@@ -445,7 +445,7 @@ impl Store {
             self.eviction.ghosts.came(hash);
         }
         self.stats.evicted += 1;
-        self.note_eviction();
+        self.observers.note_eviction(&self.entries);
         true
     }
 

@@ -83,10 +83,10 @@ impl Store {
             // The expiry time stays: it tells all replicas alike when the tombstone may be purged.
             let grave = Meta { tombstone: true, ..known.meta };
             self.entries.put(shard, hash, key, &[], grave)?;
-            self.changed(hash);
-            self.note_event(shard, key, false, Some(grave));
+            self.observers.changed(hash);
+            self.observers.note_event(&self.recorder, shard, key, false, Some(grave));
         }
-        self.name_event(key, ["expired", ""]);
+        self.observers.name_event(key, ["expired", ""]);
         self.stats.expired += 1;
         Ok(())
     }
@@ -162,6 +162,18 @@ impl Store {
         let known = self.entries.facts(hash, key);
         known.is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
             || self.with_expired_fields(hash, key, now).is_some()
+    }
+
+    /// Removes an expired entry that a write would replace, so that its end is an event.
+    #[cold]
+    pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
+        if !self.keeps_expired
+            && self.recorder.role(self.entries.shard_of(hash)) != ShardRole::Closed
+            && !self.exists(hash, key, now)
+        {
+            // If that fails, so does the write.
+            let _ = self.delete(hash, key, now);
+        }
     }
 }
 

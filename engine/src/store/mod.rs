@@ -38,18 +38,17 @@
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
-mod awaited;
 mod backlog;
 mod collections;
 mod counters;
 mod databases;
 mod entries;
-mod events;
 mod eviction;
 mod expiry;
 mod groups;
 mod limit;
 mod merge;
+mod observers;
 mod pages;
 mod pool;
 mod present;
@@ -73,7 +72,6 @@ use std::ops::Range;
 
 use crate::Millis;
 use crate::backend::{Backend, BackendConfig, BackendError, EntryFacts, InMemory, ValuePart};
-use crate::changes::ChangeTracker;
 use crate::collection::CollectionDraft;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
@@ -90,7 +88,6 @@ use pool::PoolMember;
 
 pub(crate) use collections::ResultRoom;
 
-pub use awaited::KeyListener;
 pub use backlog::ShardBacklog;
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, LentEntry, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
@@ -98,10 +95,10 @@ pub use collections::{
 pub use counters::StoreStats;
 pub(crate) use entries::with_loaded;
 pub use entries::{Digested, KeyCount, Purged, StoredEntries};
-pub use events::{EventMark, TakenEvents};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
 pub use merge::Merged;
+pub use observers::{EventMark, KeyListener, KeyObservers, TakenEvents};
 pub use pages::{CommittedPage, HashRange, PageObstacle};
 pub use pool::MemoryPool;
 pub use present::{CopyEnd, CopyRoom};
@@ -273,10 +270,7 @@ pub struct Store {
     /// See [`Store::allow_overdraft`].
     overdraft: usize,
     log_behind: bool,
-    /// Counts changes for the read caches of other threads, if there are any.
-    changes: Option<ChangeTracker>,
-    /// By [`KeyListener`]; `None` while nobody waits.
-    awaited: Option<Box<[awaited::AwaitedKeys; 2]>>,
+    observers: KeyObservers,
     is_expiry_paused: bool,
     /// Expired entries stay until they are deleted.
     keeps_expired: bool,
@@ -287,10 +281,7 @@ pub struct Store {
     recorder: ChangeRecorder,
     /// The collections that readers of the feed are copying; the one that was read last is last.
     copied: Vec<collections::CopiedCollection>,
-    /// Where the events were when each attempt began; the innermost is last.
-    attempt_marks: Vec<EventMark>,
-    /// Set while somebody listens to changes of keys.
-    events: Option<Box<events::NotedEvents>>,
+
     /// Its memory serves one edit of a collection after the other.
     draft: Option<Box<CollectionDraft>>,
     /// See [`Store::set_leaderless`].
@@ -319,8 +310,7 @@ impl Store {
             largest_entry: limit::largest_entry(limit),
             config,
 
-            changes: None,
-            awaited: None,
+            observers: KeyObservers::default(),
             is_expiry_paused: false,
             keeps_expired: false,
             together: TogetherRules::NONE,
@@ -339,8 +329,7 @@ impl Store {
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
             copied: Vec::new(),
-            attempt_marks: Vec::new(),
-            events: None,
+
             draft: None,
             is_leaderless: false,
             rehearsed: Vec::new(),
@@ -372,6 +361,18 @@ impl Store {
     #[inline(always)]
     pub fn recorder_mut(&mut self) -> &mut ChangeRecorder {
         &mut self.recorder
+    }
+
+    /// What is noted for those who must learn that a key has changed.
+    #[inline(always)]
+    pub fn observers(&self) -> &KeyObservers {
+        &self.observers
+    }
+
+    /// The same, to say which keys are awaited, and to take the notes.
+    #[inline(always)]
+    pub fn observers_mut(&mut self) -> &mut KeyObservers {
+        &mut self.observers
     }
 
     /// How keys map to shards.
@@ -517,7 +518,7 @@ impl Store {
         self.admit(hash, key, value.len(), now)?;
         let version = self.entries.mint(now);
         if self.recorder.may_record() {
-            if self.notes_events() {
+            if self.observers.notes_events() {
                 self.expire_before_write(hash, key, now);
             }
             return self.set_recorded(hash, key, value, Meta { version, expires_at, tombstone: false });
@@ -540,14 +541,14 @@ impl Store {
         }
         if meta.expires_at == 0 && self.entries.overwrite(hash, key, value, meta.version) {
             self.count_write(hash);
-            self.note_event(shard, key, false, Some(meta));
+            self.observers.note_event(&self.recorder, shard, key, false, Some(meta));
         } else {
             self.write(hash, key, value, meta)?;
         }
         if is_recorded {
             self.recorder.note_change(shard, JournalChange::Put { key, value, meta });
         }
-        self.name_event(key, ["set", if meta.expires_at == 0 { "" } else { "expire" }]);
+        self.observers.name_event(key, ["set", if meta.expires_at == 0 { "" } else { "expire" }]);
         Ok(meta.version)
     }
 
@@ -640,7 +641,7 @@ impl Store {
         };
         if lives(entry.meta, now) {
             self.bury(shard, hash, key, now)?;
-            self.name_event(key, ["del", ""]);
+            self.observers.name_event(key, ["del", ""]);
             return Ok(true);
         }
         self.expire(shard, hash, key, now)?;
@@ -710,14 +711,14 @@ impl Store {
     #[inline(always)]
     fn count_write(&mut self, hash: KeyHash) {
         self.stats.writes += 1;
-        self.changed(hash);
+        self.observers.changed(hash);
     }
 
     /// Tells all who must know that an entry was written.
     #[inline(always)]
     fn after_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], is_new: bool, meta: Meta) {
         self.count_write(hash);
-        self.note_event(shard, key, is_new, Some(meta));
+        self.observers.note_event(&self.recorder, shard, key, is_new, Some(meta));
         if is_new && self.eviction.is_on {
             self.welcome(hash, key);
         }
@@ -743,7 +744,7 @@ impl Store {
         }
         if !self.remove_recorded(cause, shard, hash, key)? {
             // Eviction has taken the source of a rename, which still needs its event.
-            self.note_event(shard, key, true, None);
+            self.observers.note_event(&self.recorder, shard, key, true, None);
         }
         self.stats.writes += 1;
         Ok(())
@@ -771,8 +772,8 @@ impl Store {
     fn take_out(&mut self, shard: ShardId, hash: KeyHash, key: &[u8]) -> Result<Option<Meta>, BackendError> {
         let old = self.entries.remove(shard, hash, key)?;
         if old.is_some() {
-            self.changed(hash);
-            self.note_event(shard, key, false, None);
+            self.observers.changed(hash);
+            self.observers.note_event(&self.recorder, shard, key, false, None);
         }
         Ok(old)
     }
@@ -786,8 +787,8 @@ impl Store {
         self.reads.doomed = None;
         let books = self.entries.books(shard);
         if books.digest.count > 0 || books.floor > Version::ZERO {
-            self.changed_all();
-            self.note_clearing();
+            self.observers.changed_all();
+            self.observers.note_clearing();
             self.entries.clear_shard(shard)?;
             self.recorder.note_in_backlog(shard, JournalChange::Clear { shard }, RemovalCause::Deleted);
         }
@@ -804,8 +805,8 @@ impl Store {
     pub fn clear(&mut self, now: Millis) -> Result<(), StoreError> {
         self.admit_clearing()?;
         self.reads.doomed = None;
-        self.changed_all();
-        self.note_clearing();
+        self.observers.changed_all();
+        self.observers.note_clearing();
         let all_at_once = !self.config.keep_tombstones && self.entries.clear_all()?;
         for shard in self.config.owned.clone().map(ShardId) {
             if self.config.keep_tombstones {

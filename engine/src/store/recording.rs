@@ -3,10 +3,11 @@
 //!
 //! Not here: how changes and their inverses are kept (`recorder/`), and applying them (`replay.rs`).
 
-use super::{ShardRole, Store, StoreError};
+use super::{ShardRole, Store, StoreError, TakenEvents};
 use crate::Millis;
 use crate::collection::CollectionChange;
 use crate::digest::Digest;
+use crate::events::KeyEvent;
 use crate::hash::ShardId;
 use crate::record::prefetch_to_write;
 
@@ -27,14 +28,14 @@ impl Store {
     /// Says that [`ChangeRecorder::untaken_changes`] are now in the record with this index.
     #[inline]
     pub fn seal_changes(&mut self, shard: ShardId, index: u64) {
-        self.events.iter_mut().for_each(|events| events.on_seal(shard, index));
+        self.observers.on_seal(shard, index);
         self.recorder.seal(shard, index);
     }
 
     /// Drops the undo of the records up to this index.
     #[inline]
     pub fn commit(&mut self, shard: ShardId, index: u64) {
-        self.events.iter_mut().for_each(|events| events.on_commit(shard, index));
+        self.observers.on_commit(shard, index);
         self.recorder.commit(&mut self.entries, shard, index);
     }
 
@@ -43,14 +44,14 @@ impl Store {
     /// # Errors
     /// [`StoreError::Backend`]: the shard is in no state that it ever had.
     pub fn roll_back(&mut self, shard: ShardId, index: u64) -> Result<(), StoreError> {
-        self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
+        self.observers.on_roll_back(shard, index);
         self.roll_back_to(shard, self.recorder.changes_up_to(shard, index), 0)
     }
 
     /// Takes back all but so many changes of a shard. So many bytes of its untaken changes stay.
     fn roll_back_to(&mut self, shard: ShardId, changes: usize, redo: usize) -> Result<(), StoreError> {
         let Some(recording) = self.recorder.suspend(shard) else { return Ok(()) };
-        let events = self.events.take();
+        let events = self.observers.suspend_events();
         let mut result = Ok(());
         for (entry, inverse) in recording.inverses_after(changes) {
             match self.recorder.take_frozen(entry).zip(CollectionChange::of(&inverse)) {
@@ -59,7 +60,7 @@ impl Store {
             }
         }
         self.recorder.resume(shard, recording, changes, redo);
-        self.events = events;
+        self.observers.resume_events(events);
         result
     }
 
@@ -68,7 +69,7 @@ impl Store {
     pub fn begin_attempt(&mut self, now: Millis) {
         self.settle(now);
         self.recorder.begin_attempt();
-        self.attempt_marks.push(self.event_mark());
+        self.observers.begin_attempt();
     }
 
     /// Ends the innermost attempt.
@@ -82,9 +83,7 @@ impl Store {
         for (shard, changes, redo) in attempt.savepoints().filter(|_| !is_kept) {
             result = result.and(self.roll_back_to(shard, changes, redo));
         }
-        if let Some(mark) = self.attempt_marks.pop().filter(|_| !is_kept) {
-            self.remove_events_since(mark);
-        }
+        self.observers.end_attempt(is_kept);
         self.recorder.close_attempt(&mut self.entries, attempt);
         result
     }
@@ -97,5 +96,29 @@ impl Store {
             self.overdraft = 0;
         }
         self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
+    }
+}
+
+/// An event is final when its change is, so these ask the recorder.
+impl Store {
+    /// Notes events from now on, while they take less than `most_bytes`. `None` ends that.
+    pub fn note_events(&mut self, most_bytes: Option<usize>) {
+        self.observers.note_events(&mut self.recorder, most_bytes.filter(|_| !self.is_leaderless));
+    }
+
+    /// Adds an event about one of this store's keys, which a scratch store may have noted.
+    pub fn add_event(&mut self, event: KeyEvent) {
+        self.observers.add_event(&self.recorder, event);
+    }
+
+    /// Whether [`Store::take_events`] would find anything.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        self.observers.has_events(&self.recorder)
+    }
+
+    /// Takes the events whose changes stay.
+    pub fn take_events(&mut self) -> TakenEvents {
+        self.observers.take_events(&self.recorder)
     }
 }

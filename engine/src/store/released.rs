@@ -2,12 +2,13 @@
 //!
 //! Programs may call them through `gridkv::engine` (`docs/COMPATIBILITY.md`). The product calls the owners.
 
-use super::{Digested, ShardRole, Store};
+use super::{Digested, EventMark, KeyListener, ShardRole, Store};
 use crate::Millis;
 use crate::backend::WantedEntries;
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
 use crate::collection::{Collection, CollectionView};
 use crate::digest::Digest;
+use crate::events::KeyEvent;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::{Hlc, TooFarAhead, Version};
 use crate::journal::{Journal, JournalChange};
@@ -450,5 +451,71 @@ impl Store {
     #[deprecated(note = "use `recorder_mut().end_backlog`")]
     pub fn end_backlog(&mut self, unless_read_since: Millis) {
         self.recorder.end_backlog(unless_read_since)
+    }
+
+    /// See [`KeyObservers::notes_events`].
+    #[deprecated(note = "use `observers().notes_events`")]
+    pub fn notes_events(&self) -> bool {
+        self.observers.notes_events()
+    }
+
+    /// See [`KeyObservers::event_bytes`].
+    #[deprecated(note = "use `observers().event_bytes`")]
+    pub fn event_bytes(&self) -> usize {
+        self.observers.event_bytes()
+    }
+
+    /// See [`KeyObservers::event_mark`].
+    #[deprecated(note = "use `observers().event_mark`")]
+    pub fn event_mark(&self) -> EventMark {
+        self.observers.event_mark()
+    }
+
+    /// See [`KeyObservers::remove_events_since`].
+    #[deprecated(note = "use `observers_mut().remove_events_since`")]
+    pub fn remove_events_since(&mut self, mark: EventMark) -> Vec<KeyEvent> {
+        self.observers.remove_events_since(mark)
+    }
+
+    /// See [`KeyObservers::credit_events`].
+    #[deprecated(note = "use `observers_mut().credit_events`")]
+    pub fn credit_events(&mut self, mark: EventMark, writer: (u16, u64)) {
+        self.observers.credit_events(mark, writer)
+    }
+
+    /// See [`KeyObservers::await_key`].
+    #[deprecated(note = "use `observers_mut().await_key`")]
+    pub fn await_key(&mut self, listener: KeyListener, hash: KeyHash) {
+        self.observers.await_key(listener, hash)
+    }
+
+    /// See [`KeyObservers::unawait_key`].
+    #[deprecated(note = "use `observers_mut().unawait_key`")]
+    pub fn unawait_key(&mut self, listener: KeyListener, hash: KeyHash) {
+        self.observers.unawait_key(listener, hash)
+    }
+
+    /// See [`KeyObservers::has_awaited_changes`].
+    #[deprecated(note = "use `observers().has_awaited_changes`")]
+    pub fn has_awaited_changes(&self, listener: KeyListener) -> bool {
+        self.observers.has_awaited_changes(listener)
+    }
+
+    /// See [`KeyObservers::take_awaited_changes`].
+    #[deprecated(note = "use `observers_mut().take_awaited_changes`")]
+    pub fn take_awaited_changes(&mut self, listener: KeyListener) -> Vec<KeyHash> {
+        self.observers.take_awaited_changes(listener)
+    }
+
+    /// See [`KeyObservers::has_stamps`].
+    #[deprecated(note = "use `observers().has_stamps`")]
+    pub fn has_stamps(&self) -> bool {
+        self.observers.has_stamps()
+    }
+
+    /// See [`KeyObservers::outdate`].
+    #[deprecated(note = "use `observers_mut().outdate`")]
+    pub fn outdate(&mut self, hash: Option<KeyHash>) {
+        self.observers.outdate(hash)
     }
 }

@@ -1,12 +1,12 @@
 //! Stamps: lets other threads keep what they have read, until it changes ([`crate::changes`]).
 //!
-//! Whatever changes an entry or removes it goes through the books, and they call [`Store::changed`]: writes, new
-//! expiries, deletes, expiry, eviction, merges. What drops whole shards calls [`Store::changed_all`]. A value that
-//! moves between memory and disk does not change. The end of an entry's time is no event here: its reader knows it.
+//! Whenever the store changes an entry or removes it, it tells its [`KeyObservers`](super::KeyObservers): writes, new
+//! expiries, deletes, expiry, eviction, merges, and dropped shards. A value that moves between memory and disk does not
+//! change. The end of an entry's time is no event here: its reader knows it.
 
 use super::Store;
 use crate::Millis;
-use crate::changes::{ChangeStamp, ChangeTable, ChangeTracker};
+use crate::changes::{ChangeStamp, ChangeTable};
 use crate::hash::KeyHash;
 
 /// How long what is read of a key stays true.
@@ -23,59 +23,17 @@ impl Store {
     /// Counts changes in `table` from now on, if the backend allows that; `None` ends it and outdates all stamps.
     /// Returns whether changes are counted.
     pub fn track_changes(&mut self, table: Option<&ChangeTable>) -> bool {
-        match table.filter(|_| self.entries.allows_read_cache()) {
-            Some(table) => _ = self.changes.get_or_insert_with(|| ChangeTracker::new(table.clone())),
-            None => self.changes = None,
-        }
-        self.changes.is_some()
+        self.observers.track_changes(table.filter(|_| self.entries.allows_read_cache()))
     }
 
     /// A stamp for whatever is read of a key from now on, also that it is absent; `None` if changes are not counted.
     #[inline]
     pub fn stamp(&mut self, hash: KeyHash, key: &[u8]) -> Option<KeyStamp> {
-        let change = self.changes.as_mut()?.stamp(hash)?;
+        let change = self.observers.stamp(hash)?;
         let shard = self.entries.shard_of(hash);
         let entry = (self.entries.books(shard).expiring > 0).then(|| self.entries.facts(hash, key)).flatten();
         let expires_at = entry.filter(|entry| !entry.meta.tombstone).map_or(0, |entry| entry.meta.expires_at);
         Some(KeyStamp { change, expires_at })
-    }
-
-    /// Whether any stamp may be current.
-    #[inline(always)]
-    pub fn has_stamps(&self) -> bool {
-        self.changes.as_ref().is_some_and(ChangeTracker::has_stamps)
-    }
-
-    /// Outdates the stamps of a key, or all stamps, for a change that this store does not show.
-    pub fn outdate(&mut self, hash: Option<KeyHash>) {
-        match hash {
-            Some(hash) => self.changed(hash),
-            None => self.changed_all(),
-        }
-    }
-
-    #[inline(always)]
-    pub(super) fn changed(&mut self, hash: KeyHash) {
-        if let Some(changes) = &mut self.changes {
-            changes.on_change(hash);
-        }
-        if self.awaited.is_some() {
-            self.note_awaited(Some(hash));
-        }
-    }
-
-    pub(super) fn changed_all(&mut self) {
-        if let Some(changes) = &mut self.changes {
-            changes.on_change_of_all();
-        }
-        self.note_awaited(None);
-    }
-
-    #[inline]
-    pub(super) fn note_eviction(&mut self) {
-        if let Some(changes) = &mut self.changes {
-            changes.on_eviction(|| self.entries.stored());
-        }
     }
 }
 

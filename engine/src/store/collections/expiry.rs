@@ -48,7 +48,7 @@ impl Store {
             let mut fields = self.write_collection(key, CollectionKind::Hash, Growth::NONE, now)?;
             names.iter().for_each(|name| _ = fields.remove(name));
         }
-        self.name_event(key, ["hexpired", if is_emptied { "del" } else { "" }]);
+        self.observers.name_event(key, ["hexpired", if is_emptied { "del" } else { "" }]);
         Ok(names.len())
     }
 

@@ -83,7 +83,7 @@ impl Store {
         lengths.keys().for_each(|key| self.recorder.attempt_on(self.locate(key)));
         self.note_events(Some(usize::MAX));
         run(self);
-        let events = self.remove_events_since(Default::default());
+        let events = self.observers.remove_events_since(Default::default());
         self.note_events(None);
 
         let mut changed = Vec::new();
@@ -135,7 +135,7 @@ impl Store {
         LentEntry { key, value, meta, events }: LentEntry,
         now: Millis,
     ) -> Result<(), StoreError> {
-        let (hash, mark) = (self.locate(&key), self.event_mark());
+        let (hash, mark) = (self.locate(&key), self.observers.event_mark());
         match value {
             LentValue::Absent => self.delete(hash, &key, now).map(drop),
             LentValue::String(value) => self.set(hash, &key, &value, meta.expires_at, now).map(drop),
@@ -148,7 +148,7 @@ impl Store {
             }
         }?;
         // The scratch store knows what the command has done.
-        self.remove_events_since(mark);
+        self.observers.remove_events_since(mark);
         events.into_iter().for_each(|event| self.add_event(event));
         Ok(())
     }

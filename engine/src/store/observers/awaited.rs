@@ -2,12 +2,12 @@
 //!
 //! The store only takes notes, so nobody is served in the middle of a command, a transaction or a record.
 //!
-//! Not here: what counts as a change (`stamps.rs`), and who waits.
+//! Not here: what counts as a change (`store/stamps.rs`), and who waits.
 
 use std::collections::BTreeMap;
 
-use super::Store;
 use crate::hash::KeyHash;
+use crate::store::KeyObservers;
 
 /// Who wants to hear of changes. Each has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) struct AwaitedKeys {
 }
 
 #[doc(hidden)]
-impl Store {
+impl KeyObservers {
     /// Notes the changes of a key from now on.
     pub fn await_key(&mut self, listener: KeyListener, hash: KeyHash) {
         self.awaited.get_or_insert_default()[listener as usize].keys.entry(hash).or_default();
@@ -42,7 +42,7 @@ impl Store {
         });
     }
 
-    /// Whether [`Store::take_awaited_changes`] has any.
+    /// Whether [`KeyObservers::take_awaited_changes`] has any.
     #[inline]
     pub fn has_awaited_changes(&self, listener: KeyListener) -> bool {
         self.awaited.as_ref().is_some_and(|all| !all[listener as usize].changed.is_empty())

@@ -12,17 +12,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{ShardRole, Store};
 use crate::Millis;
 use crate::events::KeyEvent;
-use crate::hash::{KeyHash, ShardId};
+use crate::hash::ShardId;
 use crate::record::Meta;
+use crate::store::{ChangeRecorder, KeyObservers, ShardRole};
 
 /// A moment among the events of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventMark(u64);
 
-/// What [`Store::take_events`] finds.
+/// What [`Store::take_events`](crate::store::Store::take_events) finds.
 #[derive(Debug, Default)]
 pub struct TakenEvents {
     /// In order for each shard.
@@ -34,7 +34,7 @@ pub struct TakenEvents {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct NotedEvents {
+pub(in crate::store) struct NotedEvents {
     fresh: Vec<KeyEvent>,
     /// Each with the index of its record.
     sealed: BTreeMap<ShardId, VecDeque<(u64, KeyEvent)>>,
@@ -51,13 +51,13 @@ impl NotedEvents {
     }
 
     #[inline(never)]
-    pub(super) fn on_seal(&mut self, shard: ShardId, index: u64) {
+    fn on_seal(&mut self, shard: ShardId, index: u64) {
         let events = self.fresh.extract_if(.., |event| event.shard == shard);
         self.sealed.entry(shard).or_default().extend(events.map(|event| (index, event)));
     }
 
     #[inline(never)]
-    pub(super) fn on_commit(&mut self, shard: ShardId, index: u64) {
+    fn on_commit(&mut self, shard: ShardId, index: u64) {
         let Some(sealed) = self.sealed.get_mut(&shard) else { return };
         let committed = sealed.partition_point(|(at, _)| *at <= index);
         self.safe.events.extend(sealed.drain(..committed).map(|(_, event)| event));
@@ -66,7 +66,7 @@ impl NotedEvents {
         }
     }
 
-    pub(super) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
+    fn on_roll_back(&mut self, shard: ShardId, index: u64) {
         let undone = self.fresh.extract_if(.., |event| event.shard == shard && event.is_recorded);
         self.bytes -= undone.map(|event| event.bytes()).sum::<usize>();
         let Some(sealed) = self.sealed.get_mut(&shard) else { return };
@@ -75,15 +75,18 @@ impl NotedEvents {
     }
 }
 
-impl Store {
+fn is_final(recorder: &ChangeRecorder, fresh: &KeyEvent) -> bool {
+    !fresh.is_recorded || recorder.role(fresh.shard) == ShardRole::Unlogged
+}
+
+impl KeyObservers {
     /// Notes events from now on, while they take less than `most_bytes`. `None` ends that.
-    pub fn note_events(&mut self, most_bytes: Option<usize>) {
-        let were_noted = self.events.is_some();
-        match most_bytes.filter(|_| !self.is_leaderless) {
+    pub(in crate::store) fn note_events(&mut self, recorder: &mut ChangeRecorder, most_bytes: Option<usize>) {
+        recorder.count_events(self.events.is_some(), most_bytes.is_some());
+        match most_bytes {
             Some(most_bytes) => self.events.get_or_insert_default().most_bytes = most_bytes,
             None => self.events = None,
         }
-        self.recorder.count_events(were_noted, self.events.is_some());
     }
 
     /// Whether it notes events.
@@ -111,8 +114,8 @@ impl Store {
     }
 
     /// Adds an event about one of this store's keys, which a scratch store may have noted.
-    pub fn add_event(&mut self, event: KeyEvent) {
-        let is_recorded = self.recorder.is_open(event.shard);
+    pub(in crate::store) fn add_event(&mut self, recorder: &ChangeRecorder, event: KeyEvent) {
+        let is_recorded = recorder.is_open(event.shard);
         let Some(noted) = &mut self.events else { return };
         if noted.bytes >= noted.most_bytes {
             noted.safe.dropped += 1;
@@ -130,61 +133,67 @@ impl Store {
         noted.fresh[first..].iter_mut().filter(|event| !event.is_upkeep()).for_each(|it| it.writer = Some(writer));
     }
 
-    /// Whether [`Store::take_events`] would find anything.
+    /// Whether [`KeyObservers::take_events`] would find anything.
     #[inline]
-    pub fn has_events(&self) -> bool {
+    pub(in crate::store) fn has_events(&self, recorder: &ChangeRecorder) -> bool {
         self.events.as_ref().is_some_and(|noted| {
             let TakenEvents { events, is_cleared, dropped } = &noted.safe;
-            !events.is_empty() || *is_cleared || *dropped > 0 || noted.fresh.iter().any(|event| self.is_final(event))
+            !events.is_empty()
+                || *is_cleared
+                || *dropped > 0
+                || noted.fresh.iter().any(|event| is_final(recorder, event))
         })
     }
 
     /// Takes the events whose changes stay.
-    pub fn take_events(&mut self) -> TakenEvents {
+    pub(in crate::store) fn take_events(&mut self, recorder: &ChangeRecorder) -> TakenEvents {
         let Some(mut noted) = self.events.take() else { return TakenEvents::default() };
         let mut taken = std::mem::take(&mut noted.safe);
         for event in std::mem::take(&mut noted.fresh) {
-            if self.is_final(&event) { &mut taken.events } else { &mut noted.fresh }.push(event);
+            if is_final(recorder, &event) { &mut taken.events } else { &mut noted.fresh }.push(event);
         }
         noted.bytes -= taken.events.iter().map(KeyEvent::bytes).sum::<usize>();
         self.events = Some(noted);
         taken
     }
 
-    fn is_final(&self, fresh: &KeyEvent) -> bool {
-        !fresh.is_recorded || self.recorder.role(fresh.shard) == ShardRole::Unlogged
-    }
-
     /// Notes a change, still without a name.
     #[inline(always)]
-    pub(super) fn note_event(&mut self, shard: ShardId, key: &[u8], is_new: bool, new: Option<Meta>) {
+    pub(in crate::store) fn note_event(
+        &mut self,
+        recorder: &ChangeRecorder,
+        shard: ShardId,
+        key: &[u8],
+        is_new: bool,
+        new: Option<Meta>,
+    ) {
         if self.notes_events() {
-            self.note_unnamed(shard, key, is_new, new.map(|meta| meta.expires_at));
+            self.note_unnamed(recorder, shard, key, is_new, new.map(|meta| meta.expires_at));
         }
     }
 
     #[cold]
-    fn note_unnamed(&mut self, shard: ShardId, key: &[u8], is_new: bool, expires_at: Option<Millis>) {
-        if self.recorder.role(shard) != ShardRole::Closed {
+    fn note_unnamed(
+        &mut self,
+        recorder: &ChangeRecorder,
+        shard: ShardId,
+        key: &[u8],
+        is_new: bool,
+        expires_at: Option<Millis>,
+    ) {
+        if recorder.role(shard) != ShardRole::Closed {
             let (is_gone, expires) = (expires_at.is_none(), expires_at.is_some_and(|at| at != 0));
             let (key, writer, names) = (key.into(), None, [""; 2]);
-            self.add_event(KeyEvent {
-                key,
-                writer,
-                names,
-                is_new,
-                is_gone,
-                expires,
-                shard,
-                is_recorded: false,
-                serial: 0,
-            });
+            self.add_event(
+                recorder,
+                KeyEvent { key, writer, names, is_new, is_gone, expires, shard, is_recorded: false, serial: 0 },
+            );
         }
     }
 
     /// Names the change that was just made to a key.
     #[inline]
-    pub(super) fn name_event(&mut self, key: &[u8], names: [&'static str; 2]) {
+    pub(in crate::store) fn name_event(&mut self, key: &[u8], names: [&'static str; 2]) {
         if let Some(noted) = &mut self.events
             && let Some(last) = noted.fresh.last_mut()
             && last.serial + 1 == noted.next_serial
@@ -194,19 +203,44 @@ impl Store {
         }
     }
 
-    pub(super) fn note_clearing(&mut self) {
+    pub(in crate::store) fn note_clearing(&mut self) {
         self.events.iter_mut().for_each(|noted| noted.safe.is_cleared = true);
     }
+}
 
-    /// Removes an expired entry that a write would replace, so that its end is an event.
-    #[cold]
-    pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
-        if !self.keeps_expired
-            && self.recorder.role(self.entries.shard_of(hash)) != ShardRole::Closed
-            && !self.exists(hash, key, now)
-        {
-            // If that fails, so does the write.
-            let _ = self.delete(hash, key, now);
+/// What becomes of the changes that have events.
+impl KeyObservers {
+    #[inline]
+    pub(in crate::store) fn on_seal(&mut self, shard: ShardId, index: u64) {
+        self.events.iter_mut().for_each(|events| events.on_seal(shard, index));
+    }
+
+    #[inline]
+    pub(in crate::store) fn on_commit(&mut self, shard: ShardId, index: u64) {
+        self.events.iter_mut().for_each(|events| events.on_commit(shard, index));
+    }
+
+    pub(in crate::store) fn on_roll_back(&mut self, shard: ShardId, index: u64) {
+        self.events.iter_mut().for_each(|events| events.on_roll_back(shard, index));
+    }
+
+    pub(in crate::store) fn begin_attempt(&mut self) {
+        self.attempts.push(self.event_mark());
+    }
+
+    /// The events of an attempt that is kept stay in their order.
+    pub(in crate::store) fn end_attempt(&mut self, is_kept: bool) {
+        if let Some(mark) = self.attempts.pop().filter(|_| !is_kept) {
+            self.remove_events_since(mark);
         }
+    }
+
+    /// Notes no event until [`KeyObservers::resume_events`]: an undo is none.
+    pub(in crate::store) fn suspend_events(&mut self) -> Option<Box<NotedEvents>> {
+        self.events.take()
+    }
+
+    pub(in crate::store) fn resume_events(&mut self, suspended: Option<Box<NotedEvents>>) {
+        self.events = suspended;
     }
 }
