@@ -23,9 +23,8 @@
 //!
 //! Not here: which entries of a sample are evicted ([`crate::evict`]).
 
-use std::collections::VecDeque;
-
 use super::entries::ShardBooks;
+use super::tiers::has_values_to_move;
 use super::{RemovalCause, ShardRole, Store};
 use crate::Millis;
 use crate::backend::{Backend, TableHand, can_leave};
@@ -73,10 +72,6 @@ pub(super) struct Eviction {
     is_held: bool,
     /// Whether the limit is exceeded, or a write was refused for lack of room.
     pub(super) is_owing: bool,
-    /// Keys whose values were brought from disk lately, the latest last.
-    pub(super) brought: VecDeque<(KeyHash, Vec<u8>)>,
-    /// A value could not be written to disk. Until the next write tries again, only values that are there leave.
-    pub(super) is_stuck: bool,
     /// The latest time in the entries that were read from disk, if there were any.
     pub(super) restored: Option<Hlc>,
     spares_restored: bool,
@@ -291,13 +286,16 @@ impl Store {
         let must = !fits(self);
         let (mut search, mut samples, mut fruitless) =
             if must { (SEARCH_FOR_VALUES, usize::MAX, 0) } else { (SEARCH_OF_WRITE, VICTIMS_OF_WRITE / LEAVING, 0) };
-        self.eviction.is_stuck &= takes == 0;
+        if takes > 0 {
+            self.tiers.retry_writing();
+        }
         while !self.has_room(takes) && fruitless < FRUITLESS && samples > 0 {
-            let (before, was_stuck) = (self.used_bytes(), self.eviction.is_stuck);
+            let (before, was_stuck) = (self.used_bytes(), self.tiers.is_stuck());
             if !self.free_idle() {
                 samples -= 1;
-                if (!self.has_values_to_move() || !self.evict_some(written, &mut search, now))
-                    && was_stuck == self.eviction.is_stuck
+                if (!has_values_to_move(&self.entries, self.max_memory())
+                    || !self.evict_some(written, &mut search, now))
+                    && was_stuck == self.tiers.is_stuck()
                 {
                     break;
                 }
@@ -344,7 +342,7 @@ impl Store {
 
     fn evict_some(&mut self, spared: Option<KeyHash>, search: &mut usize, now: Millis) -> bool {
         let random = self.eviction.draw();
-        let (policy, kind) = match (self.entries.is_tiered(), self.disk_full || self.eviction.is_stuck) {
+        let (policy, kind) = match (self.entries.is_tiered(), self.disk_full || self.tiers.is_stuck()) {
             (false, _) => {
                 let spared = self.eviction.restored.filter(|_| self.eviction.spares_restored);
                 (self.config.eviction, spared.map_or(Leaving::Entries, Leaving::EntriesAfter))
@@ -421,7 +419,7 @@ impl Store {
             }
             gone &= match has_expired && self.recorder.role(shard) != ShardRole::Closed {
                 true => self.expire(shard, hash, key, now).is_ok(),
-                false if self.entries.is_tiered() => self.cool(hash, key),
+                false if self.entries.is_tiered() => self.tiers.cool(&mut self.entries, hash, key),
                 false => self.drop_entry(shard, hash, key),
             };
         }

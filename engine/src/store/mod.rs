@@ -39,6 +39,7 @@
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 
 mod backlog;
+mod bring;
 mod collections;
 mod counters;
 mod databases;
@@ -106,6 +107,7 @@ pub use recorder::ChangeRecorder;
 pub use replay::key_of;
 pub use roles::{RemovalCause, ShardRole};
 pub use stamps::KeyStamp;
+pub use tiers::Tiers;
 pub use tombstones::Shed;
 pub use types::ValueType;
 
@@ -259,7 +261,7 @@ pub struct Store {
     longest_write: usize,
     /// Most bytes of a key and its value: more would not fit an empty store.
     largest_entry: usize,
-    most_brought: usize,
+    tiers: Tiers,
     eviction: Eviction,
     heat: KeyHeat,
     reads: ReadCounts,
@@ -269,7 +271,7 @@ pub struct Store {
     removal_room: u64,
     /// See [`Store::allow_overdraft`].
     overdraft: usize,
-    log_behind: bool,
+
     observers: KeyObservers,
     is_expiry_paused: bool,
     /// Expired entries stay until they are deleted.
@@ -318,14 +320,14 @@ impl Store {
             bounds: MemoryBounds::default(),
             pool: None,
             lent_results: None,
-            most_brought: usize::MAX,
+            tiers: Tiers::new(),
             eviction: Eviction::new(shards),
             heat: KeyHeat::new(keyspace.seed),
             reads: ReadCounts::default(),
             disk_full: false,
             removal_room: u64::MAX,
             overdraft: 0,
-            log_behind: false,
+
             sweep_at: (0, KeyHash(0), Millis::MAX),
             stats: StoreStats::default(),
             copied: Vec::new(),
@@ -373,6 +375,18 @@ impl Store {
     #[inline(always)]
     pub fn observers_mut(&mut self) -> &mut KeyObservers {
         &mut self.observers
+    }
+
+    /// The traffic between memory and disk.
+    #[inline(always)]
+    pub fn tiers(&self) -> &Tiers {
+        &self.tiers
+    }
+
+    /// The same, for its settings.
+    #[inline(always)]
+    pub fn tiers_mut(&mut self) -> &mut Tiers {
+        &mut self.tiers
     }
 
     /// How keys map to shards.

@@ -518,4 +518,22 @@ impl Store {
     pub fn outdate(&mut self, hash: Option<KeyHash>) {
         self.observers.outdate(hash)
     }
+
+    /// See [`Tiers::most_brought`].
+    #[deprecated(note = "use `tiers().most_brought`")]
+    pub fn most_brought(&self) -> usize {
+        self.tiers.most_brought()
+    }
+
+    /// See [`Tiers::set_most_brought`].
+    #[deprecated(note = "use `tiers_mut().set_most_brought`")]
+    pub fn set_most_brought(&mut self, bytes: usize) {
+        self.tiers.set_most_brought(bytes)
+    }
+
+    /// See [`Tiers::set_log_behind`].
+    #[deprecated(note = "use `tiers_mut().set_log_behind`")]
+    pub fn set_log_behind(&mut self, is_behind: bool) {
+        self.tiers.set_log_behind(is_behind)
+    }
 }

@@ -4,6 +4,7 @@
 
 use super::Store;
 use super::limit::RECLAIMED_AT_ONCE;
+use super::tiers::has_values_to_move;
 use crate::evict::EvictionPolicy;
 use crate::hash::ShardId;
 
@@ -15,7 +16,7 @@ impl Store {
         // With a policy only data counts, as for any eviction.
         let taken = if self.config.eviction == EvictionPolicy::NoEviction { self.bounds.taken } else { 0 };
         // Values that can go to disk leave room for any write.
-        (max != 0 && !self.has_values_to_move()).then(|| max.saturating_sub(taken).max(1))
+        (max != 0 && !has_values_to_move(&self.entries, self.max_memory())).then(|| max.saturating_sub(taken).max(1))
     }
 
     /// Bytes in use, without those that [`StoredEntries::tidy`] can free.

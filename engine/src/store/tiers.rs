@@ -1,16 +1,14 @@
 //! Tiers: which values are in memory, and which only on disk. Only the backend `tiered` has both.
 //!
 //! When memory is full, eviction moves values to disk instead of removing entries. It chooses them as the policy
-//! `allkeys-lfu` does. A value that is needed comes back into memory before its command runs: the driver asks with
-//! [`Store::is_at_hand`], and if the disk must be waited for, [`StoredEntries::ask`] has it read. Whoever reads a value
-//! without that waits for the disk.
+//! `allkeys-lfu` does. But values that were brought from disk lately, and seldom read, leave first.
 //!
-//! Not here: the files ([`crate::disk`]), and commands that wait (the driver).
+//! Not here: where a value is (`entries/cold.rs`), bringing it back (`bring.rs`), and the files ([`crate::disk`]).
 
-use super::entries::unreadable;
-use super::{Store, StoreError};
-use crate::backend::{InMemory, Warmed};
-use crate::cold::ColdError;
+use std::collections::VecDeque;
+
+use super::StoredEntries;
+use crate::backend::InMemory;
 use crate::hash::KeyHash;
 
 /// At least this part of the memory limit (a 64th) is for values. Keys that need more are refused, so that the values
@@ -21,15 +19,20 @@ const READS_TO_STAY: u8 = 3;
 /// Most values that are known to have come from disk lately.
 const MOST_BROUGHT: usize = 256;
 
-impl Store {
-    /// Whether the value of a key can be read without waiting for the disk. If it is not in memory, it is brought
-    /// there. A key without an entry is at hand, too.
-    ///
-    /// # Errors
-    /// [`ColdError`]: the value cannot be read at all.
-    #[inline]
-    pub fn is_at_hand(&mut self, hash: KeyHash, key: &[u8]) -> Result<bool, ColdError> {
-        self.warm(hash, key, false)
+/// What a store knows of the traffic between its memory and its disk; see the file's head.
+#[derive(Debug)]
+pub struct Tiers {
+    /// Keys whose values were brought from disk lately, the latest last.
+    brought: VecDeque<(KeyHash, Vec<u8>)>,
+    /// A value could not be written to disk. Until the next write tries again, only values that are there leave.
+    is_stuck: bool,
+    most_brought: usize,
+    log_behind: bool,
+}
+
+impl Tiers {
+    pub(super) fn new() -> Tiers {
+        Tiers { brought: VecDeque::new(), is_stuck: false, most_brought: usize::MAX, log_behind: false }
     }
 
     /// Most bytes of values that requests should have brought from disk at once.
@@ -37,71 +40,9 @@ impl Store {
         self.most_brought
     }
 
-    /// Sets [`Store::most_brought`].
+    /// Sets [`Tiers::most_brought`].
     pub fn set_most_brought(&mut self, bytes: usize) {
         self.most_brought = bytes;
-    }
-
-    /// Brings the value of a key into memory, if it is only on disk. Waits for the disk if it must.
-    ///
-    /// # Errors
-    /// [`StoreError::Backend`]: the value cannot be read.
-    #[inline]
-    pub fn bring(&mut self, hash: KeyHash, key: &[u8]) -> Result<(), StoreError> {
-        self.warm(hash, key, true).map(drop).map_err(unreadable)
-    }
-
-    fn warm(&mut self, hash: KeyHash, key: &[u8], waits: bool) -> Result<bool, ColdError> {
-        let Some(tables) = self.entries.tiered() else { return Ok(true) };
-        let warmed = tables.warm(hash, key, waits)?;
-        if warmed == Warmed::Now {
-            self.note_brought(hash, key);
-        }
-        Ok(warmed != Warmed::No)
-    }
-
-    /// Called when a value was brought from disk. Room is made when its request has run, because that may need other
-    /// values which are in memory now. Only beyond the headroom it is made at once.
-    fn note_brought(&mut self, hash: KeyHash, key: &[u8]) {
-        if self.eviction.brought.len() == MOST_BROUGHT {
-            self.eviction.brought.pop_front();
-        }
-        self.eviction.brought.push_back((hash, key.to_vec()));
-        self.look_for_room();
-        if self.memory_bytes() as u64 > self.limit_and_headroom() {
-            self.make_room_for_brought();
-        }
-    }
-
-    /// Values that came from disk and were seldom read leave first: they need no search, and no writing. The last
-    /// one stays.
-    fn make_room_for_brought(&mut self) {
-        let spared = self.eviction.brought.back().map(|(hash, _)| *hash);
-        let cannot_write = self.is_disk_full() || self.eviction.is_stuck;
-        while !self.has_room(0)
-            && self.eviction.brought.len() > 1
-            && let Some((other, name)) = self.eviction.brought.pop_front()
-        {
-            let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
-            if Some(other) != spared && self.entries.tiered().is_some_and(|tables| tables.is_idle(other, &name, reads))
-            {
-                self.cool(other, &name);
-            }
-        }
-        if !cannot_write && !self.has_room(0) {
-            // Expired ones are left to the sweep, because this is a read.
-            self.evict_for(0, spared, 0);
-        }
-    }
-
-    /// Takes over the log and the cold files of an empty store that this one replaces.
-    pub fn take_files_of(&mut self, old: &mut Store) {
-        if let (Some(ours), Some(theirs)) = (self.entries.journal(), old.entries.journal()) {
-            std::mem::swap(ours, theirs);
-        }
-        if let Some(keeper) = old.entries.tiered().and_then(InMemory::take_keeper) {
-            self.entries.keep_cold_in(keeper);
-        }
     }
 
     /// Sets whether changes come faster than the log takes them.
@@ -109,55 +50,68 @@ impl Store {
         self.log_behind = is_behind;
     }
 
-    /// Forgets what was read for a request, which has run, and makes room for the values that it has brought.
-    pub fn release(&mut self, ticket: u64) {
-        if let Some(keeper) = self.entries.tiered().and_then(InMemory::keeper) {
-            keeper.release(ticket);
-            self.make_room_for_brought();
-        }
+    #[inline]
+    pub(super) fn is_disk_behind(&self, entries: &mut StoredEntries) -> bool {
+        self.log_behind || entries.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
     }
 
-    /// Whether writes should wait, because the disk is behind with the log or with the values that leave memory.
-    #[inline]
-    pub fn is_disk_behind(&mut self) -> bool {
-        self.log_behind || self.entries.tiered().and_then(InMemory::keeper).is_some_and(|keeper| keeper.is_behind())
+    /// Whether the last value that was to leave memory could not be written.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.is_stuck
+    }
+
+    /// Lets values be written to disk again.
+    pub(super) fn retry_writing(&mut self) {
+        self.is_stuck = false;
     }
 
     /// Moves the value of a key to disk. Returns whether that has freed memory.
-    pub(super) fn cool(&mut self, hash: KeyHash, key: &[u8]) -> bool {
-        let cooled = self.entries.tiered().map_or(Ok(false), |tables| tables.cool(hash, key));
+    pub(super) fn cool(&mut self, entries: &mut StoredEntries, hash: KeyHash, key: &[u8]) -> bool {
+        let cooled = entries.tiered().map_or(Ok(false), |tables| tables.cool(hash, key));
         // The value stays in memory. If the disk is broken and not only full, its keeper has stopped the node.
-        self.eviction.is_stuck |= cooled.is_err();
+        self.is_stuck |= cooled.is_err();
         cooled.unwrap_or(false)
     }
 
-    /// Whether enough values are in memory to make room by moving them to disk.
-    pub(super) fn has_values_to_move(&self) -> bool {
-        let Some(tables) = self.entries.in_memory() else { return false };
-        tables.tier_size().held > self.max_memory() >> LEAST_FOR_VALUES
+    /// Called when a value was brought from disk.
+    pub(super) fn note_brought(&mut self, hash: KeyHash, key: &[u8]) {
+        if self.brought.len() == MOST_BROUGHT {
+            self.brought.pop_front();
+        }
+        self.brought.push_back((hash, key.to_vec()));
     }
 
-    /// While a store is restored: moves values to disk when memory is full. Expired entries are not removed yet,
-    /// because the books are not written yet.
-    #[inline]
-    pub(super) fn cool_restored(&mut self) {
-        if self.entries.is_tiered() && self.max_memory() > 0 && self.memory_bytes() as u64 > self.max_memory() {
-            if self.is_disk_full() || self.eviction.is_stuck {
-                // No value from a log can leave, and a search for each record would make the start take hours.
-                self.eviction.is_owing = true;
-            } else {
-                self.evict_for(0, None, 0);
-            }
-        }
+    pub(super) fn last_brought(&self) -> Option<KeyHash> {
+        self.brought.back().map(|(hash, _)| *hash)
     }
+
+    /// Forgets the value that was brought first, and moves it to disk again if it was seldom read, or if no other value
+    /// can be written. False if only the last one is left, which stays.
+    pub(super) fn cool_oldest_brought(&mut self, entries: &mut StoredEntries, cannot_write: bool) -> bool {
+        if self.brought.len() <= 1 {
+            return false;
+        }
+        let (hash, key) = self.brought.pop_front().expect("there are two");
+        let reads = if cannot_write { u8::MAX } else { READS_TO_STAY };
+        if Some(hash) != self.last_brought() && entries.tiered().is_some_and(|it| it.is_idle(hash, &key, reads)) {
+            self.cool(entries, hash, &key);
+        }
+        true
+    }
+}
+
+/// Whether enough values are in memory to make room by moving them to disk.
+pub(super) fn has_values_to_move(entries: &StoredEntries, max_memory: u64) -> bool {
+    entries.in_memory().is_some_and(|tables| tables.tier_size().held > max_memory >> LEAST_FOR_VALUES)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::backend::{Registry, TIERED_BACKEND};
     use crate::cold::testing::HeldValues;
+    use crate::store::Store;
     use crate::store::StoreConfig;
+    use crate::store::StoreError;
     use crate::store::eviction::VICTIMS_OF_WRITE;
 
     const LIMIT: u64 = 1 << 20;

@@ -158,7 +158,7 @@ impl Store {
         let was_cold = self.entries.is_cold(hash, key);
         let frozen = self.entries.raw_collection(hash, key)?.0.freeze();
         if was_cold {
-            self.cool(hash, key);
+            self.tiers.cool(&mut self.entries, hash, key);
         }
         Some(frozen)
     }

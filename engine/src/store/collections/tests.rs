@@ -96,7 +96,9 @@ fn pages_undo_and_rehearsals_give_the_committed_collections_also_from_disk() {
     let (mut dice, mut primary, mut replica) = (EditDice(0), store(), store());
     let (shard, mut cooled, mut slices) = (primary.entries.shard_of(primary.locate(KEYS[0])), 0, 0);
     primary.set_role(shard, ShardRole::Open);
-    let mut cool = |store: &mut Store, key| cooled += usize::from(store.cool(store.locate(key), key));
+    let mut cool = |store: &mut Store, key| {
+        cooled += usize::from(store.tiers.cool(&mut store.entries, store.config.keyspace.locate(key), key))
+    };
     for index in 1..200 {
         for _ in 0..3 {
             cool(&mut primary, KEYS[dice.below(3)]);
@@ -127,13 +129,17 @@ fn a_cold_collection_keeps_its_kind_and_a_hash_with_deadlines_stays_in_memory() 
     let (mut store, key, kind) = (store(), KEYS[0], CollectionKind::Hash);
     let (hash, field) = (store.locate(key), crate::collection::Element::pair(b"field", &[7; 100]));
     store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field);
-    assert!(store.cool(hash, key) && store.kind_of(hash, key, 1) == Some(kind) && store.is_cold(hash, key));
+    assert!(
+        store.tiers.cool(&mut store.entries, hash, key)
+            && store.kind_of(hash, key, 1) == Some(kind)
+            && store.is_cold(hash, key)
+    );
     assert!(store.frozen_collection(hash, key).is_some() && store.is_cold(hash, key));
     assert!(!store.set_leaderless(true));
-    assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.cool(hash, key));
+    assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.tiers.cool(&mut store.entries, hash, key));
     assert_eq!(store.collection(key, kind, 1).unwrap().unwrap().get(b"field"), Some(field));
     store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field.until(9));
-    assert!(!store.cool(hash, key) && store.cold_bytes() == 0);
+    assert!(!store.tiers.cool(&mut store.entries, hash, key) && store.cold_bytes() == 0);
     assert!(store.delete(hash, key, 1).unwrap() && store.set_leaderless(true));
     assert_eq!(store.allows_collections(), Err(refusal(LEADERLESS)));
 }
