@@ -45,8 +45,8 @@ impl Store {
     /// values which are in memory now. Only beyond the headroom it is made at once.
     fn note_brought(&mut self, hash: KeyHash, key: &[u8]) {
         self.tiers.note_brought(hash, key);
-        self.look_for_room();
-        if self.memory_bytes() as u64 > self.limit_and_headroom() {
+        self.budget.look_for_room();
+        if !self.budget.fits_headroom(&self.entries, 0) {
             self.make_room_for_brought();
         }
     }
@@ -54,9 +54,11 @@ impl Store {
     /// Values that came from disk and were seldom read leave first: they need no search, and no writing. The last
     /// one stays.
     fn make_room_for_brought(&mut self) {
-        let (spared, cannot_write) = (self.tiers.last_brought(), self.is_disk_full() || self.tiers.is_stuck());
-        while !self.has_room(0) && self.tiers.cool_oldest_brought(&mut self.entries, cannot_write) {}
-        if !cannot_write && !self.has_room(0) {
+        let (spared, cannot_write) = (self.tiers.last_brought(), self.budget.is_disk_full() || self.tiers.is_stuck());
+        while !self.budget.has_room(&self.entries, 0) && self.tiers.cool_oldest_brought(&mut self.entries, cannot_write)
+        {
+        }
+        if !cannot_write && !self.budget.has_room(&self.entries, 0) {
             // Expired ones are left to the sweep, because this is a read.
             self.evict_for(0, spared, 0);
         }
@@ -90,10 +92,13 @@ impl Store {
     /// because the books are not written yet.
     #[inline]
     pub(super) fn cool_restored(&mut self) {
-        if self.entries.is_tiered() && self.max_memory() > 0 && self.memory_bytes() as u64 > self.max_memory() {
-            if self.is_disk_full() || self.tiers.is_stuck() {
+        if self.entries.is_tiered()
+            && self.budget.max_memory() > 0
+            && self.memory_bytes() as u64 > self.budget.max_memory()
+        {
+            if self.budget.is_disk_full() || self.tiers.is_stuck() {
                 // No value from a log can leave, and a search for each record would make the start take hours.
-                self.eviction.is_owing = true;
+                self.budget.owe_room();
             } else {
                 self.evict_for(0, None, 0);
             }

@@ -4,7 +4,6 @@
 
 use super::{KeyCount, Store};
 use crate::database::Database;
-use crate::hash::KeyHash;
 
 /// Counters of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +49,8 @@ impl Store {
 
     /// Sets hits, misses, expired, evicted, writes and refused to zero, and forgets the hot keys.
     pub fn reset_stats(&mut self) {
-        self.stats = StoreStats::default();
+        (self.writes, self.expired) = (0, 0);
+        self.budget.reset_counts();
         (self.reads.hits, self.reads.misses) = (0, 0);
         self.heat.forget();
         self.heat.take_reads_in_place();
@@ -69,6 +69,7 @@ impl Store {
 
     /// Counters and sizes now.
     pub fn stats(&self) -> StoreStats {
+        let counts = self.budget.counts();
         StoreStats {
             keys: self.len(),
             expiring: self.entries.all_books().iter().map(|s| s.expiring).sum(),
@@ -78,7 +79,11 @@ impl Store {
             memory_bytes: self.memory_bytes() as u64,
             hits: self.reads.hits,
             misses: self.reads.misses,
-            ..self.stats
+            expired: self.expired,
+            evicted: counts.evicted,
+            writes: self.writes,
+            refused: counts.refused,
+            refused_by_disk: counts.refused_by_disk,
         }
     }
 
@@ -88,7 +93,6 @@ impl Store {
     /// If they are wrong.
     pub fn invariants(&mut self) {
         self.reads.doomed = None;
-        let (at, from, _) = self.sweep_at;
-        self.entries.check_books((from != KeyHash(0)).then_some(at));
+        self.entries.check_books(self.expiry.half_swept());
     }
 }

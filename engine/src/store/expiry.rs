@@ -32,21 +32,42 @@ pub struct Swept {
     pub more: bool,
 }
 
+/// Whether a store removes expired entries, and how far it has come.
+#[derive(Debug)]
+pub(super) struct ExpiryState {
+    is_paused: bool,
+    /// Expired entries stay until they are deleted.
+    keeps_expired: bool,
+    /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
+    sweep_at: (usize, KeyHash, Millis),
+}
+
+impl ExpiryState {
+    pub(super) fn new() -> ExpiryState {
+        ExpiryState { is_paused: false, keeps_expired: false, sweep_at: (0, KeyHash(0), Millis::MAX) }
+    }
+
+    pub(super) fn keeps_expired(&self) -> bool {
+        self.keeps_expired
+    }
+
+    /// The index of the shard that the sweep is in the middle of.
+    pub(super) fn half_swept(&self) -> Option<usize> {
+        let (at, from, _) = self.sweep_at;
+        (from != KeyHash(0)).then_some(at)
+    }
+}
+
 impl Store {
     /// Sets whether expired entries stay until they are deleted.
     pub fn keep_expired(&mut self, keeps: bool) {
-        self.keeps_expired = keeps;
+        self.expiry.keeps_expired = keeps;
     }
 
     /// As [`Store::keep_expired`], while clients are paused.
     #[doc(hidden)]
     pub fn pause_expiry(&mut self, is_paused: bool) {
-        self.is_expiry_paused = is_paused;
-    }
-
-    /// Checks whether the expiry of a key or a field may be changed: that needs room on disk.
-    pub(crate) fn admit_deadline(&mut self) -> Result<(), StoreError> {
-        if self.disk_full { Err(self.refuse_for_disk()) } else { Ok(()) }
+        self.expiry.is_paused = is_paused;
     }
 
     /// Removes the expired entry that the last read found. The read itself cannot: its caller still borrows the
@@ -60,7 +81,8 @@ impl Store {
 
     #[cold]
     fn remove_doomed(&mut self, now: Millis) {
-        let Some((hash, key)) = self.reads.doomed.take().filter(|_| !self.keeps_expired && !self.is_expiry_paused)
+        let Some((hash, key)) =
+            self.reads.doomed.take().filter(|_| !self.expiry.keeps_expired && !self.expiry.is_paused)
         else {
             return;
         };
@@ -79,7 +101,7 @@ impl Store {
         if !self.config.keep_tombstones {
             self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;
         } else if let Some(known) = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone) {
-            self.admit_removal(key)?;
+            self.budget.admit_removal(key)?;
             // The expiry time stays: it tells all replicas alike when the tombstone may be purged.
             let grave = Meta { tombstone: true, ..known.meta };
             self.entries.put(shard, hash, key, &[], grave)?;
@@ -87,7 +109,7 @@ impl Store {
             self.observers.note_event(&self.recorder, shard, key, false, Some(grave));
         }
         self.observers.name_event(key, ["expired", ""]);
-        self.stats.expired += 1;
+        self.expired += 1;
         Ok(())
     }
 
@@ -95,14 +117,14 @@ impl Store {
     pub fn sweep(&mut self, now: Millis, budget: usize) -> Swept {
         self.settle(now);
         let mut swept = Swept::default();
-        if self.keeps_expired || self.is_expiry_paused || !self.has_room_for_removals() {
+        if self.expiry.keeps_expired || self.expiry.is_paused || !self.budget.has_room_for_removals() {
             return swept;
         }
         let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();
         while swept.looked < budget {
-            let (at, from, mut earliest) = self.sweep_at;
+            let (at, from, mut earliest) = self.expiry.sweep_at;
             if at >= self.config.owned.len() {
-                self.sweep_at = (0, KeyHash(0), Millis::MAX);
+                self.expiry.sweep_at = (0, KeyHash(0), Millis::MAX);
                 return swept;
             }
             let shard = ShardId(self.config.owned.start + at as u16);
@@ -112,14 +134,14 @@ impl Store {
                     // The part that is left out may have entries that expire at any time.
                     self.entries.set_next_expiry(shard, 0);
                 }
-                self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
+                self.expiry.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
             }
             if fresh && self.sweep_fields(shard, now, budget, &mut swept) {
                 continue;
             }
             if fresh && (self.entries.books(shard).expiring == 0 || self.entries.books(shard).next_expiry > now) {
-                self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
+                self.expiry.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 continue;
             }
             if fresh {
@@ -146,10 +168,10 @@ impl Store {
                 }
             }
             match next {
-                Some(next) => self.sweep_at = (at, next, earliest),
+                Some(next) => self.expiry.sweep_at = (at, next, earliest),
                 None => {
                     self.entries.set_next_expiry(shard, self.entries.books(shard).next_expiry.min(earliest));
-                    self.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
+                    self.expiry.sweep_at = (at + 1, KeyHash(0), Millis::MAX);
                 }
             }
         }
@@ -167,7 +189,7 @@ impl Store {
     /// Removes an expired entry that a write would replace, so that its end is an event.
     #[cold]
     pub(crate) fn expire_before_write(&mut self, hash: KeyHash, key: &[u8], now: Millis) {
-        if !self.keeps_expired
+        if !self.expiry.keeps_expired
             && self.recorder.role(self.entries.shard_of(hash)) != ShardRole::Closed
             && !self.exists(hash, key, now)
         {

@@ -1,233 +1,48 @@
-//! The memory limit: whether there is room for a write.
+//! Lets a write in, or refuses it: asks the [`MemoryBudget`](super::MemoryBudget), and evicts if that says so.
 //!
-//! A local write is refused at the limit. An entry from another replica, and a rename to a longer key, may exceed
-//! it by the headroom: replicas fill unevenly, and one that refused entries that the others have would diverge.
-//! Deletes are accepted at the limit, and on a full disk as long as the log has room for them.
-//! No write ends above the headroom because its value is
-//! large, and a value that is larger than the whole limit is refused before anything is evicted for it.
-//!
-//! Before a write is refused, memory that is waiting to be freed is freed. With an eviction policy, entries are
-//! evicted before that (`eviction.rs`), and all writes may use the headroom.
-//!
-//! The primary of a replicated log may have a lower limit than its own, that of a replica (`replicas.rs`).
-//!
-//! Not here: how memory is allocated and freed (the arena).
+//! Not here: the limit and its headroom (`budget/`), and how much is evicted for a write (`eviction.rs`).
 
-use super::{Store, StoreError};
+use std::sync::Arc;
+
+use super::budget::{RECLAIMED_AT_ONCE, RoomVerdict};
+use super::{MemoryPool, Store, StoreError};
 use crate::Millis;
-use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
-use crate::record::{Entry, MAX_KEY_LEN};
+use crate::record::Entry;
 
-/// Entries freed before a write that found memory full checks again.
-pub(super) const RECLAIMED_AT_ONCE: usize = 512;
-
-/// Most bytes that a record and its place in a table take besides key and value.
-const BESIDES_VALUE: usize = 48;
-
-/// Size of the headroom, as a divisor of the memory limit.
-const HEADROOM: u64 = 16;
-/// A write that begins below the limit may end so far above it, however small the headroom is.
-const LEAST_HEADROOM: u64 = 64 << 10;
-
-/// Bytes of overdraft for each byte of a request, and the most rounds of eviction for an earlier overdraft.
-const OVERDRAFT_FACTOR: usize = 4;
+/// The most rounds of eviction for an earlier overdraft.
 const REPAYING_ROUNDS: usize = 256;
-/// Most bytes that the log takes for a removal besides its key, and for an emptied shard.
-const LOGGED_REMOVAL: u64 = 26;
-const LOGGED_CLEARING: u64 = 4;
-/// Removals of single keys leave so much room in the log, for emptying the whole store and for a shutdown.
-const FOR_CLEARING: u64 = 256 << 10;
-
-/// What the limits of a store come from besides its settings, and what they are. In a limit, 0 means none.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct MemoryBounds {
-    /// See [`Store::set_taken`].
-    pub(super) taken: u64,
-    /// See [`Store::pooled_limit`].
-    pub(super) pooled: Option<u64>,
-    /// See [`Store::share_limit`].
-    pub(super) shared: Option<(u64, u64)>,
-    /// `max_memory`, or the lower limit of a replica.
-    pub(super) most: u64,
-    /// The use at which eviction stops.
-    pub(super) evicts_to: u64,
-}
-
-/// Most bytes of a key and its value under this memory limit.
-pub(super) fn largest_entry(max_memory: u64) -> usize {
-    if max_memory == 0 { usize::MAX } else { usize::try_from(max_memory).unwrap_or(usize::MAX) }
-}
 
 impl Store {
     /// Bytes in use.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.entries.stored_bytes() + self.eviction.memory_bytes()
-    }
-
-    /// Sets whether the disk is full. While it is, writes that need room on it are refused.
-    pub fn set_disk_full(&mut self, full: bool) {
-        self.disk_full = full;
-    }
-
-    /// Whether writes that need room on disk are refused.
-    pub fn is_disk_full(&self) -> bool {
-        self.disk_full
-    }
-
-    /// Sets how many bytes deletes, expiry and eviction may add to the log from now on; at first `u64::MAX`. Beyond
-    /// that, deletes are refused, and expired entries stay unseen until there is room.
-    pub fn set_room_for_removals(&mut self, bytes: u64) {
-        self.removal_room = bytes;
-    }
-
-    /// Whether the log on disk has room for removals, at least.
-    pub fn has_room_for_removals(&self) -> bool {
-        self.removal_room > FOR_CLEARING
-    }
-
-    /// Takes the room in the log for the removal of a key.
-    #[inline]
-    pub(super) fn admit_removal(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        if !self.has_room_for_removals() {
-            return Err(StoreError::DiskFull);
-        }
-        self.removal_room = self.removal_room.saturating_sub(LOGGED_REMOVAL + key.len() as u64);
-        Ok(())
-    }
-
-    /// The same for emptying all shards.
-    pub(super) fn admit_clearing(&mut self) -> Result<(), StoreError> {
-        let left = self.removal_room.saturating_sub(LOGGED_CLEARING * self.config.owned.len() as u64);
-        if left < FOR_CLEARING / 2 {
-            return Err(StoreError::DiskFull);
-        }
-        self.removal_room = left;
-        Ok(())
-    }
-
-    #[cold]
-    pub(super) fn refuse_for_disk(&mut self) -> StoreError {
-        self.stats.refused += 1;
-        self.stats.refused_by_disk += 1;
-        StoreError::DiskFull
+        self.budget.memory_bytes(&self.entries)
     }
 
     /// Changes the memory limit; 0 = none.
     pub fn set_max_memory(&mut self, bytes: u64) {
-        (self.config.max_memory, self.bounds.taken, self.bounds.pooled) = (bytes, 0, None);
-        self.derive_limits();
-        self.largest_entry = largest_entry(bytes);
+        self.config.max_memory = bytes;
+        self.budget.set_max_memory(bytes);
         self.recorder.on_max_memory(bytes);
-        self.look_for_room();
-    }
-
-    /// Sets how many bytes of the limit something else uses. Local writes cannot use them. Entries from other
-    /// replicas still can.
-    pub fn set_taken(&mut self, bytes: u64) {
-        self.bounds.taken = bytes;
-        self.derive_limits();
-    }
-
-    /// See [`Store::set_taken`].
-    #[doc(hidden)]
-    pub fn taken_bytes(&self) -> u64 {
-        self.bounds.taken
-    }
-
-    /// Called when one of the things has changed that the limits come from.
-    pub(super) fn derive_limits(&mut self) {
-        let max = self.pooled_limit();
-        // Zero would mean no limit.
-        let limit = if max == 0 { 0 } else { max.saturating_sub(self.bounds.taken).max(1) };
-        let lower = |own: u64, shared: u64| match (own, shared) {
-            (_, u64::MAX) => own,
-            (0, _) => shared.max(1),
-            _ => own.min(shared.max(1)),
-        };
-        (self.limit, self.bounds.most, self.bounds.evicts_to) = match self.bounds.shared {
-            None => (limit, max, max),
-            Some((most, _)) if self.entries.is_tiered() => (lower(limit, most), lower(max, most), lower(max, most)),
-            Some((most, _)) if self.config.eviction == EvictionPolicy::NoEviction => {
-                (lower(limit, most), lower(max, most), 0)
-            }
-            Some((most, evicts_to)) => (lower(limit, most.min(evicts_to)), lower(max, most), lower(0, evicts_to)),
-        };
-    }
-
-    /// The memory limit, or a replica's if that is lower; 0 = none.
-    pub fn limit_in_force(&self) -> u64 {
-        self.bounds.most
-    }
-
-    /// The memory limit; 0 = none.
-    pub fn max_memory(&self) -> u64 {
-        self.config.max_memory
     }
 
     /// Whether the memory limit is reached, even after freeing cleared tables and evicting what may be evicted.
     #[inline]
     pub fn is_full(&mut self, now: Millis) -> bool {
-        self.draw_on_pool(0);
-        self.is_over(self.limit)
-            && if self.eviction.is_on { !self.evict_for(0, None, now) } else { !self.make_room(self.limit) }
-    }
-
-    #[inline]
-    fn is_over(&self, limit: u64) -> bool {
-        limit != 0 && self.memory_bytes() as u64 >= limit
-    }
-
-    #[cold]
-    fn make_room(&mut self, limit: u64) -> bool {
-        while self.is_over(limit) {
-            if !self.entries.reclaim(RECLAIMED_AT_ONCE) && !self.entries.tidy(RECLAIMED_AT_ONCE) {
-                return !self.is_over(limit);
+        self.budget.is_reached(&self.entries)
+            && !if self.budget.evicts() {
+                self.evict_for(0, None, now)
+            } else {
+                self.budget.free_below_limit(&mut self.entries)
             }
-        }
-        true
-    }
-
-    /// Sets the longest value that a local write may make, if that is below [`super::StoreConfig::max_value`]. Entries
-    /// from disk and from other replicas may be longer.
-    pub fn set_longest_write(&mut self, bytes: usize) {
-        self.longest_write = bytes.min(self.config.max_value);
-    }
-
-    /// Makes this store refuse the values that `other` can never hold, without a memory limit of its own.
-    pub fn refuse_as(&mut self, other: &Store) {
-        (self.longest_write, self.largest_entry) = (other.longest_write, other.largest_entry);
-    }
-
-    /// The length above which no value can be written, however empty the store is.
-    pub(crate) fn longest_value(&self) -> usize {
-        self.longest_write.min(self.largest_entry)
-    }
-
-    /// Checks whether a local write of that key and value could succeed in an empty store.
-    #[inline]
-    pub(crate) fn check_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
-        if key.len() > MAX_KEY_LEN || value_len > self.longest_write || key.len() + value_len > self.largest_entry {
-            return self.refuse_write(key, value_len);
-        }
-        Ok(())
-    }
-
-    #[cold]
-    fn refuse_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
-        self.check(key, value_len)?;
-        if value_len > self.longest_write {
-            return Err(StoreError::ValueTooLong);
-        }
-        self.refuse_unless(false)
     }
 
     /// For a command that must build a value before it writes it: refuses now what would be refused then. Evicts
     /// nothing, so the values that the command reads stay.
     pub(crate) fn foresee(&mut self, hash: KeyHash, key: &[u8], len: usize, now: Millis) -> Result<(), StoreError> {
-        self.check_write(key, len)?;
-        if self.eviction.is_on { Ok(()) } else { self.admit(hash, key, len, now) }
+        self.budget.check_write(key, len)?;
+        if self.budget.evicts() { Ok(()) } else { self.admit(hash, key, len, now) }
     }
 
     /// Checks whether a value of that length may be written now.
@@ -236,102 +51,64 @@ impl Store {
     /// [`StoreError::OutOfMemory`], which is also counted.
     #[inline]
     pub fn admit(&mut self, hash: KeyHash, key: &[u8], value_len: usize, now: Millis) -> Result<(), StoreError> {
-        let most = key.len() + value_len + BESIDES_VALUE;
-        if self.disk_full || (self.limit != 0 && (self.memory_bytes() + most) as u64 > self.limit) {
-            return self.admit_when_full(hash, key, most, now);
-        }
-        Ok(())
+        let bytes = key.len() + value_len;
+        if self.budget.fits(&self.entries, bytes) { Ok(()) } else { self.admit_when_full(hash, key, bytes, now) }
     }
 
     #[cold]
     #[inline(never)]
-    fn admit_when_full(&mut self, hash: KeyHash, key: &[u8], most: usize, now: Millis) -> Result<(), StoreError> {
-        if self.disk_full {
-            return self.admit_within(self.limit);
-        }
-        self.draw_on_pool(most);
-        if (self.memory_bytes() + most) as u64 <= self.limit {
-            return Ok(());
-        }
-        self.refuse_unless(most - BESIDES_VALUE <= self.largest_entry)?;
-        let gives = self.entries.facts(hash, key).map_or(0, |replaced| replaced.footprint);
-        let takes = most.saturating_sub(gives) as u64;
-        if self.overdraft > takes as usize {
-            self.overdraft -= takes as usize;
-            self.eviction.is_owing |= self.eviction.is_on;
-            return Ok(());
-        }
-        if !self.eviction.is_on {
-            let end = self.limit_and_headroom().max(self.bounds.most.saturating_add(LEAST_HEADROOM));
-            // Zero would mean no limit.
-            return self.admit_within(self.limit.min(end.saturating_sub(takes)).max(1));
-        }
-        let may = self.evict_for(takes, Some(hash), now);
-        self.refuse_unless(may)
-    }
-
-    /// Lets the transaction or script that begins now exceed the limit, so that it is not refused halfway. Ends with
-    /// [`Store::hold_together`]. It is granted only within the headroom, so overdrafts do not add up.
-    #[doc(hidden)]
-    pub fn allow_overdraft(&mut self, request_bytes: usize, now: Millis) {
-        if self.limit == 0 || self.entries.is_tiered() {
-            return;
-        }
-        let end = self.limit_and_headroom();
-        for _ in 0..REPAYING_ROUNDS {
-            if !self.is_over(end) || !self.evict(now, RECLAIMED_AT_ONCE) {
-                break;
-            }
-        }
-        if !self.is_over(end) {
-            self.overdraft =
-                request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.most / HEADROOM) as usize);
-        }
-    }
-
-    fn refuse_unless(&mut self, may: bool) -> Result<(), StoreError> {
-        self.stats.refused += u64::from(!may);
-        if may { Ok(()) } else { Err(StoreError::OutOfMemory) }
-    }
-
-    fn admit_within(&mut self, limit: u64) -> Result<(), StoreError> {
-        if self.disk_full {
-            return Err(self.refuse_for_disk());
-        }
-        let may = !self.is_over(limit) || self.make_room(limit);
-        self.refuse_unless(may)
+    fn admit_when_full(&mut self, hash: KeyHash, key: &[u8], bytes: usize, now: Millis) -> Result<(), StoreError> {
+        let verdict = self.budget.admit_when_full(&mut self.entries, (hash, key), bytes)?;
+        self.follow(verdict, Some(hash), now)
     }
 
     /// As [`Store::admit`], for an entry from another replica. Replicas fill unevenly: with the same limit for
     /// all, the fullest one would refuse entries that the others have, and diverge. So these entries may use the
     /// headroom.
     pub(super) fn admit_copy(&mut self, hash: KeyHash, entry: &Entry<'_>, now: Millis) -> Result<(), StoreError> {
-        if self.eviction.is_on || !self.config.keep_tombstones {
+        if self.budget.evicts() || !self.config.keep_tombstones {
             return self.admit(hash, entry.key, entry.value.len(), now);
         }
-        self.refuse_unless(entry.key.len() + entry.value.len() <= self.largest_entry)?;
-        self.admit_within(self.limit_and_headroom())
+        self.budget.admit_copy(&mut self.entries, entry.key.len() + entry.value.len())
     }
 
-    /// As [`Store::admit`], for a write whose records take `takes` bytes and free `gives` bytes. It is always
-    /// accepted if it needs no more memory than before. If it needs more, it may use the headroom.
+    /// As [`Store::admit`], for a write whose records take `takes` bytes and free `gives` bytes.
     pub(super) fn admit_exchange(&mut self, takes: usize, gives: usize, now: Millis) -> Result<(), StoreError> {
-        if self.bounds.most == 0 || takes <= gives {
-            // The value is appended to the log again, however much memory it frees.
-            return if self.disk_full { self.admit_within(0) } else { Ok(()) };
-        }
-        let more = (takes - gives) as u64;
-        if self.eviction.is_on && !self.disk_full {
-            let may = self.evict_for(more, None, now);
-            return self.refuse_unless(may);
-        }
-        // Zero would mean no limit.
-        self.admit_within(self.limit_and_headroom().saturating_sub(more).max(1))
+        let verdict = self.budget.admit_exchange(&mut self.entries, takes, gives)?;
+        self.follow(verdict, None, now)
     }
 
-    pub(super) fn limit_and_headroom(&self) -> u64 {
-        let max = self.bounds.most;
-        max.saturating_add(max / HEADROOM)
+    /// Evicts if the budget asks for that, but not the key `written`.
+    fn follow(&mut self, verdict: RoomVerdict, written: Option<KeyHash>, now: Millis) -> Result<(), StoreError> {
+        let RoomVerdict::EvictFor(takes) = verdict else { return Ok(()) };
+        let may = self.evict_for(takes, written, now);
+        self.budget.refuse_unless(may)
+    }
+
+    /// Lets the transaction or script that begins now exceed the limit, so that it is not refused halfway. Ends with
+    /// [`Store::hold_together`]. It is granted only within the headroom, so overdrafts do not add up.
+    #[doc(hidden)]
+    pub fn allow_overdraft(&mut self, request_bytes: usize, now: Millis) {
+        for _ in 0..REPAYING_ROUNDS {
+            if self.budget.grant_overdraft(&self.entries, request_bytes) {
+                return;
+            }
+            if !self.evict(now, RECLAIMED_AT_ONCE) {
+                break;
+            }
+        }
+        self.budget.grant_overdraft(&self.entries, request_bytes);
+    }
+
+    /// Makes the memory limit this store's part of one that so many stores share.
+    pub fn join_pool(&mut self, pool: &Arc<MemoryPool>, cores: usize) {
+        self.budget.join_pool(&self.entries, pool, cores);
+    }
+
+    /// Tells the pool this store's use, and takes over what the others have told. Call it in each turn.
+    #[inline]
+    pub fn attend_pool(&mut self) {
+        self.budget.attend_pool(&self.entries);
     }
 }
 
@@ -339,6 +116,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::hlc::{Hlc, Version};
+    use crate::store::budget::HEADROOM;
     use crate::store::testing::*;
     use crate::store::{Merged, StoreConfig};
 

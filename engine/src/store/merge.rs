@@ -73,7 +73,7 @@ impl Store {
         let mut meta = entry.meta();
         meta.tombstone |= self.config.keep_tombstones && !is_live(&entry, now);
         if meta.tombstone {
-            self.admit_removal(entry.key)?;
+            self.budget.admit_removal(entry.key)?;
             self.write(hash, entry.key, &[], meta)?;
         } else {
             self.admit_copy(hash, &entry, now)?;

@@ -40,6 +40,7 @@
 
 mod backlog;
 mod bring;
+mod budget;
 mod collections;
 mod counters;
 mod databases;
@@ -73,7 +74,6 @@ use std::ops::Range;
 
 use crate::Millis;
 use crate::backend::{Backend, BackendConfig, BackendError, EntryFacts, InMemory, ValuePart};
-use crate::collection::CollectionDraft;
 use crate::evict::EvictionPolicy;
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{TooFarAhead, Version};
@@ -81,15 +81,14 @@ use crate::hot::KeyHeat;
 use crate::journal::JournalChange;
 use crate::record::{Entry, MAX_KEY_LEN, MAX_VALUE_LEN, Meta, Record};
 use crate::together::TogetherRules;
-use collections::PreparedWrites;
+use collections::CollectionsInWork;
 use entries::{grave_bytes, is_live, lives};
-use eviction::Eviction;
-use limit::MemoryBounds;
-use pool::PoolMember;
+use expiry::ExpiryState;
 
 pub(crate) use collections::ResultRoom;
 
 pub use backlog::ShardBacklog;
+pub use budget::MemoryBudget;
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, LentEntry, MirroredChange, PendingCollections, PieceOutcome, PiecePlace,
 };
@@ -248,49 +247,24 @@ impl ReadCounts {
 
 /// The data of one core; see the file's head.
 pub struct Store {
+    /// The settings as they were given last. Each owner has taken what it needs of them.
     config: StoreConfig,
     entries: StoredEntries,
-    /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
-    /// above their share. 0 = no limit.
-    limit: u64,
-    bounds: MemoryBounds,
-    pool: Option<PoolMember>,
-    /// See [`Store::work_for`].
-    lent_results: Option<std::sync::Arc<collections::ResultLimit>>,
-    /// Longest value of a local write; `config.max_value` at most.
-    longest_write: usize,
-    /// Most bytes of a key and its value: more would not fit an empty store.
-    largest_entry: usize,
+    budget: MemoryBudget,
+    recorder: ChangeRecorder,
     tiers: Tiers,
-    eviction: Eviction,
+    observers: KeyObservers,
     heat: KeyHeat,
     reads: ReadCounts,
-    /// Writes that need room on disk are refused.
-    disk_full: bool,
-    /// Bytes that removals may still add to the log.
-    removal_room: u64,
-    /// See [`Store::allow_overdraft`].
-    overdraft: usize,
-
-    observers: KeyObservers,
-    is_expiry_paused: bool,
-    /// Expired entries stay until they are deleted.
-    keeps_expired: bool,
+    /// See [`StoreStats::writes`].
+    writes: u64,
+    /// See [`StoreStats::expired`].
+    expired: u64,
+    expiry: ExpiryState,
+    collections: CollectionsInWork,
     together: TogetherRules,
-    /// State of the sweep: shard, position, and the earliest expiry seen in that shard so far.
-    sweep_at: (usize, KeyHash, Millis),
-    stats: StoreStats,
-    recorder: ChangeRecorder,
-    /// The collections that readers of the feed are copying; the one that was read last is last.
-    copied: Vec<collections::CopiedCollection>,
-
-    /// Its memory serves one edit of a collection after the other.
-    draft: Option<Box<CollectionDraft>>,
     /// See [`Store::set_leaderless`].
     is_leaderless: bool,
-    /// See [`Store::offer_rehearsal`].
-    rehearsed: Vec<collections::RehearsedChange>,
-    prepared: PreparedWrites,
 }
 
 impl std::fmt::Debug for Store {
@@ -303,42 +277,23 @@ impl Store {
     /// Makes a store with an empty backend, which was made with [`StoreConfig::backend`].
     pub fn new(mut config: StoreConfig, backend: Box<dyn Backend>) -> Store {
         config.max_value = config.max_value.min(MAX_VALUE_LEN);
-        let (limit, eviction) = (config.max_memory, config.eviction);
-        let (keyspace, shards) = (config.keyspace, config.owned.len());
-        let mut store = Store {
-            entries: StoredEntries::new(&config, backend),
+        let mut entries = StoredEntries::new(&config, backend);
+        Store {
+            budget: MemoryBudget::new(&config, &mut entries),
+            entries,
             recorder: ChangeRecorder::new(&config),
-            longest_write: config.max_value,
-            largest_entry: limit::largest_entry(limit),
-            config,
-
-            observers: KeyObservers::default(),
-            is_expiry_paused: false,
-            keeps_expired: false,
-            together: TogetherRules::NONE,
-            limit,
-            bounds: MemoryBounds::default(),
-            pool: None,
-            lent_results: None,
             tiers: Tiers::new(),
-            eviction: Eviction::new(shards),
-            heat: KeyHeat::new(keyspace.seed),
+            observers: KeyObservers::default(),
+            heat: KeyHeat::new(config.keyspace.seed),
             reads: ReadCounts::default(),
-            disk_full: false,
-            removal_room: u64::MAX,
-            overdraft: 0,
-
-            sweep_at: (0, KeyHash(0), Millis::MAX),
-            stats: StoreStats::default(),
-            copied: Vec::new(),
-
-            draft: None,
+            writes: 0,
+            expired: 0,
+            expiry: ExpiryState::new(),
+            collections: CollectionsInWork::default(),
+            together: TogetherRules::NONE,
             is_leaderless: false,
-            rehearsed: Vec::new(),
-            prepared: PreparedWrites::default(),
-        };
-        store.set_eviction(eviction);
-        store
+            config,
+        }
     }
 
     /// The entries as they are stored, with their books and their clock.
@@ -351,6 +306,18 @@ impl Store {
     #[inline(always)]
     pub fn entries_mut(&mut self) -> &mut StoredEntries {
         &mut self.entries
+    }
+
+    /// The room in memory and on disk.
+    #[inline(always)]
+    pub fn budget(&self) -> &MemoryBudget {
+        &self.budget
+    }
+
+    /// The same, for its settings and its checks.
+    #[inline(always)]
+    pub fn budget_mut(&mut self) -> &mut MemoryBudget {
+        &mut self.budget
     }
 
     /// The changes that are noted for replicas, for an undo and for the change feed.
@@ -403,6 +370,7 @@ impl Store {
     /// Sets whether deletes leave tombstones. Needed as soon as there are replicas.
     pub fn keep_tombstones(&mut self, keep: bool) {
         self.config.keep_tombstones = keep;
+        self.budget.set_equal_replicas(keep || self.is_leaderless);
         if keep {
             // Replicas merge entries, and the backlog would not have those.
             self.recorder.end_backlog(Millis::MAX);
@@ -527,7 +495,7 @@ impl Store {
         expires_at: Millis,
         now: Millis,
     ) -> Result<Version, StoreError> {
-        self.check_write(key, value.len())?;
+        self.budget.check_write(key, value.len())?;
         self.settle(now);
         self.admit(hash, key, value.len(), now)?;
         let version = self.entries.mint(now);
@@ -580,7 +548,7 @@ impl Store {
         if !self.exists(hash, key, now) {
             return Ok(false);
         }
-        self.admit_deadline()?;
+        self.budget.admit_deadline()?;
         if let Some(kind) = self.kind_of(hash, key, now) {
             self.write_collection(key, kind, Growth::NONE, now)?.expire_at(expires_at);
             return Ok(true);
@@ -619,7 +587,7 @@ impl Store {
         let known = self.describe(hash, key, now);
         let (len, expires_at) = known.map_or((None, 0), |known| (Some(known.value_len), known.meta.expires_at));
         let whole = part.end.max(len.unwrap_or(0));
-        self.check_write(key, whole)?;
+        self.budget.check_write(key, whole)?;
         self.admit(hash, key, whole, now)?;
         let meta = Meta { version: self.entries.mint(now), expires_at, tombstone: false };
         if len.is_some() {
@@ -724,7 +692,7 @@ impl Store {
     /// Counts a write, and outdates what others have read of its key.
     #[inline(always)]
     fn count_write(&mut self, hash: KeyHash) {
-        self.stats.writes += 1;
+        self.writes += 1;
         self.observers.changed(hash);
     }
 
@@ -733,8 +701,8 @@ impl Store {
     fn after_write(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], is_new: bool, meta: Meta) {
         self.count_write(hash);
         self.observers.note_event(&self.recorder, shard, key, is_new, Some(meta));
-        if is_new && self.eviction.is_on {
-            self.welcome(hash, key);
+        if is_new && self.budget.evicts() {
+            self.budget.welcome(&mut self.entries, hash, key);
         }
     }
 
@@ -751,7 +719,7 @@ impl Store {
         key: &[u8],
         now: Millis,
     ) -> Result<(), StoreError> {
-        self.admit_removal(key)?;
+        self.budget.admit_removal(key)?;
         let version = self.entries.mint(now);
         if self.config.keep_tombstones {
             return self.write(hash, key, &[], Meta { version, expires_at: 0, tombstone: true });
@@ -760,7 +728,7 @@ impl Store {
             // Eviction has taken the source of a rename, which still needs its event.
             self.observers.note_event(&self.recorder, shard, key, true, None);
         }
-        self.stats.writes += 1;
+        self.writes += 1;
         Ok(())
     }
 
@@ -817,7 +785,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Backend`].
     pub fn clear(&mut self, now: Millis) -> Result<(), StoreError> {
-        self.admit_clearing()?;
+        self.budget.admit_clearing()?;
         self.reads.doomed = None;
         self.observers.changed_all();
         self.observers.note_clearing();
@@ -846,7 +814,7 @@ impl Store {
             let version = self.entries.mint(now);
             self.entries.raise_floor(shard, version);
         }
-        self.stats.writes += 1;
+        self.writes += 1;
         Ok(())
     }
 }

@@ -14,9 +14,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
-use super::Store;
-use super::collections::ResultLimit;
-use crate::evict::EvictionPolicy;
+use crate::backend::InMemory;
 
 /// A core tells a change of its use from this part of an even share on, as a divisor, or from so many bytes.
 const STEP_PART: i64 = 256;
@@ -33,16 +31,31 @@ pub struct MemoryPool {
     results: AtomicI64,
 }
 
-impl MemoryPool {
-    /// Adds to the bytes of results, unless they and the data would take more than `most`.
-    pub(super) fn grant_to_result(&self, bytes: usize, most: i64) -> bool {
-        let room = most - self.all.load(Relaxed);
-        let add = |sum: i64| sum.checked_add_unsigned(bytes as u64).filter(|sum| *sum <= room);
-        self.results.fetch_update(Relaxed, Relaxed, add).is_ok()
+/// How far results may pass the memory limit, as its divisor.
+const BEYOND_LIMIT: i64 = 8;
+
+/// What data and results may take together. Each store has its own, so that cloning it disturbs no other core.
+#[derive(Debug)]
+pub(super) struct ResultLimit {
+    pool: Arc<MemoryPool>,
+    most: i64,
+}
+
+impl ResultLimit {
+    /// For a node whose data may take so many bytes.
+    fn new(pool: Arc<MemoryPool>, data: i64) -> ResultLimit {
+        ResultLimit { pool, most: data + data / BEYOND_LIMIT }
     }
 
-    pub(super) fn return_from_result(&self, bytes: usize) {
-        self.results.fetch_sub(bytes as i64, Relaxed);
+    /// Adds to the bytes of results, unless they and the data would take too much.
+    pub(super) fn grant(&self, bytes: usize) -> bool {
+        let room = self.most - self.pool.all.load(Relaxed);
+        let add = |sum: i64| sum.checked_add_unsigned(bytes as u64).filter(|sum| *sum <= room);
+        self.pool.results.fetch_update(Relaxed, Relaxed, add).is_ok()
+    }
+
+    pub(super) fn give_back(&self, bytes: usize) {
+        self.pool.results.fetch_sub(bytes as i64, Relaxed);
     }
 }
 
@@ -59,10 +72,40 @@ pub(super) struct PoolMember {
     pool: Arc<MemoryPool>,
     cores: i64,
     told: PoolUse,
-    pub(super) results: Arc<ResultLimit>,
+    results: Arc<ResultLimit>,
 }
 
 impl PoolMember {
+    /// For a store with this even share of what so many cores have. It takes the place of `before`.
+    pub(super) fn new(pool: &Arc<MemoryPool>, cores: usize, even: i64, before: Option<PoolMember>) -> PoolMember {
+        let (cores, told) = (cores as i64, before.map(|mut member| std::mem::take(&mut member.told)));
+        let results = Arc::new(ResultLimit::new(pool.clone(), even * cores));
+        PoolMember { pool: pool.clone(), cores, told: told.unwrap_or_default(), results }
+    }
+
+    pub(super) fn results(&self) -> &Arc<ResultLimit> {
+        &self.results
+    }
+
+    /// Tells the pool that the store uses `all` bytes, and returns its limit before a write of `wanted` bytes. `None`
+    /// if it is alone.
+    pub(super) fn draw(
+        &mut self,
+        tables: &InMemory,
+        (all, even): (i64, i64),
+        wanted: usize,
+        evicts: bool,
+    ) -> Option<u64> {
+        let own = PoolUse { all, trees: tables.large.bytes as i64 };
+        // Only this core can free the tables that it has cleared, and the others must not wait for that.
+        let shown = PoolUse { all: if tables.is_dropping() { all.min(even + own.trees) } else { all }, ..own };
+        let drift = (shown.all - self.told.all).abs().max((shown.trees - self.told.trees).abs());
+        if drift > LONGEST_STEP.min(even / STEP_PART) {
+            self.tell(shown);
+        }
+        (self.cores > 1).then(|| self.limit(own, even, wanted as i64, evicts).max(1) as u64)
+    }
+
     fn tell(&mut self, now: PoolUse) {
         let before = std::mem::replace(&mut self.told, now);
         self.pool.all.fetch_add(now.all - before.all, Relaxed);
@@ -88,61 +131,12 @@ impl Drop for PoolMember {
     }
 }
 
-impl Store {
-    /// Makes [`Store::max_memory`] this store's part of a limit that so many stores share.
-    pub fn join_pool(&mut self, pool: &Arc<MemoryPool>, cores: usize) {
-        let (cores, told) = (cores as i64, self.pool.as_mut().map(|member| std::mem::take(&mut member.told)));
-        let results = Arc::new(ResultLimit::new(pool.clone(), self.even_share() * cores));
-        let member = PoolMember { pool: pool.clone(), cores, told: told.unwrap_or_default(), results };
-        self.pool = (self.config.max_memory > 0).then_some(member);
-        self.draw_on_pool(0);
-    }
-
-    fn even_share(&self) -> i64 {
-        self.config.max_memory.min(1 << 48) as i64
-    }
-
-    /// Tells the pool this store's use, and takes over what the others have told. Call it in each turn.
-    #[inline]
-    pub fn attend_pool(&mut self) {
-        if self.pool.is_some() {
-            self.draw_on_pool(0);
-            self.look_for_room_if_over();
-        }
-    }
-
-    /// The same before a write of so many bytes.
-    pub(super) fn draw_on_pool(&mut self, wanted: usize) {
-        let (all, evicts) = (self.memory_bytes() as i64, self.config.eviction != EvictionPolicy::NoEviction);
-        let even = self.even_share();
-        let (Some(member), Some(tables)) = (&mut self.pool, self.entries.in_memory()) else { return };
-        let own = PoolUse { all, trees: tables.large.bytes as i64 };
-        // Only this core can free the tables that it has cleared, and the others must not wait for that.
-        let shown = PoolUse { all: if tables.is_dropping() { all.min(even + own.trees) } else { all }, ..own };
-        let drift = (shown.all - member.told.all).abs().max((shown.trees - member.told.trees).abs());
-        if drift > LONGEST_STEP.min(even / STEP_PART) {
-            member.tell(shown);
-        }
-        let limit = member.limit(own, even, wanted as i64, evicts || tables.is_tiered());
-        // Leaderless replicas rely on equal limits.
-        let is_pooled = member.cores > 1 && !self.config.keep_tombstones && !self.is_leaderless;
-        let pooled = is_pooled.then_some(limit.max(1) as u64);
-        if std::mem::replace(&mut self.bounds.pooled, pooled) != pooled {
-            self.derive_limits();
-        }
-    }
-
-    /// [`Store::max_memory`], or what the pool makes of it now.
-    #[inline]
-    pub fn pooled_limit(&self) -> u64 {
-        self.bounds.pooled.unwrap_or(self.config.max_memory)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::collection::{CollectionKind, Element};
+    use crate::evict::EvictionPolicy;
+    use crate::store::Store;
     use crate::store::testing::store;
     use crate::store::{Growth, StoreConfig};
 

@@ -15,7 +15,7 @@ impl Store {
     /// Sets that part. It takes the place of [`Store::set_shared`]. A log ends the backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
         self.recorder.set_role(shard, role);
-        self.leave_alone(shard, role == ShardRole::Closed);
+        self.budget.leave_alone(&mut self.entries, shard, role == ShardRole::Closed);
     }
 
     /// Begins to load what each change of a shard updates.
@@ -91,9 +91,9 @@ impl Store {
     /// Sets whether the next commands are one step: nothing is evicted between them, and a crash leaves all or none.
     #[doc(hidden)]
     pub fn hold_together(&mut self, is_held: bool) {
-        self.hold_eviction(is_held);
+        self.budget.hold_eviction(is_held);
         if !is_held {
-            self.overdraft = 0;
+            self.budget.end_overdraft();
         }
         self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
     }

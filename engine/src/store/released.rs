@@ -2,7 +2,7 @@
 //!
 //! Programs may call them through `gridkv::engine` (`docs/COMPATIBILITY.md`). The product calls the owners.
 
-use super::{Digested, EventMark, KeyListener, ShardRole, Store};
+use super::{Digested, EventMark, KeyListener, ShardRole, Store, StoreError};
 use crate::Millis;
 use crate::backend::WantedEntries;
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdValues};
@@ -535,5 +535,113 @@ impl Store {
     #[deprecated(note = "use `tiers_mut().set_log_behind`")]
     pub fn set_log_behind(&mut self, is_behind: bool) {
         self.tiers.set_log_behind(is_behind)
+    }
+
+    /// See [`MemoryBudget::set_disk_full`].
+    #[deprecated(note = "use `budget_mut().set_disk_full`")]
+    pub fn set_disk_full(&mut self, full: bool) {
+        self.budget.set_disk_full(full)
+    }
+
+    /// See [`MemoryBudget::is_disk_full`].
+    #[deprecated(note = "use `budget().is_disk_full`")]
+    pub fn is_disk_full(&self) -> bool {
+        self.budget.is_disk_full()
+    }
+
+    /// See [`MemoryBudget::set_room_for_removals`].
+    #[deprecated(note = "use `budget_mut().set_room_for_removals`")]
+    pub fn set_room_for_removals(&mut self, bytes: u64) {
+        self.budget.set_room_for_removals(bytes)
+    }
+
+    /// See [`MemoryBudget::has_room_for_removals`].
+    #[deprecated(note = "use `budget().has_room_for_removals`")]
+    pub fn has_room_for_removals(&self) -> bool {
+        self.budget.has_room_for_removals()
+    }
+
+    /// See [`MemoryBudget::admit_deadline`].
+    #[deprecated(note = "use `budget_mut().admit_deadline`")]
+    pub(crate) fn admit_deadline(&mut self) -> Result<(), StoreError> {
+        self.budget.admit_deadline()
+    }
+
+    /// See [`MemoryBudget::set_taken`].
+    #[deprecated(note = "use `budget_mut().set_taken`")]
+    pub fn set_taken(&mut self, bytes: u64) {
+        self.budget.set_taken(bytes)
+    }
+
+    /// See [`MemoryBudget::taken_bytes`].
+    #[deprecated(note = "use `budget().taken_bytes`")]
+    pub fn taken_bytes(&self) -> u64 {
+        self.budget.taken_bytes()
+    }
+
+    /// See [`MemoryBudget::limit_in_force`].
+    #[deprecated(note = "use `budget().limit_in_force`")]
+    pub fn limit_in_force(&self) -> u64 {
+        self.budget.limit_in_force()
+    }
+
+    /// See [`MemoryBudget::max_memory`].
+    #[deprecated(note = "use `budget().max_memory`")]
+    pub fn max_memory(&self) -> u64 {
+        self.budget.max_memory()
+    }
+
+    /// See [`MemoryBudget::set_longest_write`].
+    #[deprecated(note = "use `budget_mut().set_longest_write`")]
+    pub fn set_longest_write(&mut self, bytes: usize) {
+        self.budget.set_longest_write(bytes)
+    }
+
+    /// See [`MemoryBudget::refuse_as`].
+    #[deprecated(note = "use `budget_mut().refuse_as`")]
+    pub fn refuse_as(&mut self, other: &Store) {
+        self.budget.refuse_as(&other.budget)
+    }
+
+    /// See [`MemoryBudget::longest_value`].
+    #[deprecated(note = "use `budget().longest_value`")]
+    pub(crate) fn longest_value(&self) -> usize {
+        self.budget.longest_value()
+    }
+
+    /// See [`MemoryBudget::check_write`].
+    #[deprecated(note = "use `budget_mut().check_write`")]
+    pub(crate) fn check_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
+        self.budget.check_write(key, value_len)
+    }
+
+    /// See [`MemoryBudget::pooled_limit`].
+    #[deprecated(note = "use `budget().pooled_limit`")]
+    pub fn pooled_limit(&self) -> u64 {
+        self.budget.pooled_limit()
+    }
+
+    /// See [`MemoryBudget::draw`].
+    #[deprecated(note = "use `budget_mut().draw`")]
+    pub fn draw(&mut self) -> u64 {
+        self.budget.draw()
+    }
+
+    /// See [`MemoryBudget::spare_restored`].
+    #[deprecated(note = "use `budget_mut().spare_restored`")]
+    pub fn spare_restored(&mut self, spares: bool) {
+        self.budget.spare_restored(spares)
+    }
+
+    /// See [`MemoryBudget::hold_eviction`].
+    #[deprecated(note = "use `budget_mut().hold_eviction`")]
+    pub fn hold_eviction(&mut self, is_held: bool) {
+        self.budget.hold_eviction(is_held)
+    }
+
+    /// See [`MemoryBudget::owes_room`].
+    #[deprecated(note = "use `budget().owes_room`")]
+    pub fn owes_room(&self) -> bool {
+        self.budget.owes_room()
     }
 }

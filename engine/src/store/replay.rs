@@ -75,7 +75,7 @@ impl Store {
                 self.replay_one(shard, hash, change)?;
             }
         }
-        self.look_for_room_if_over();
+        self.budget.look_for_room_if_over(&self.entries);
         Ok(count)
     }
 

@@ -1,22 +1,28 @@
 //! Memory with replicas: what a store tells the primaries of its shards, and the limit that it obeys as a primary.
 //!
-//! Not here: what that limit is (the crate `gridkv-cluster`), and how a write meets it (`limit.rs`, `eviction.rs`).
+//! Not here: what that limit is (the crate `gridkv-cluster`), and how a write meets it (`budget/`).
 
 use super::Store;
-use super::limit::RECLAIMED_AT_ONCE;
-use super::tiers::has_values_to_move;
-use crate::evict::EvictionPolicy;
+use super::budget::RECLAIMED_AT_ONCE;
 use crate::hash::ShardId;
 
 impl Store {
     /// The memory limit that this store's own settings give, if any.
     #[inline]
     pub fn own_limit(&self) -> Option<u64> {
-        let max = self.pooled_limit();
-        // With a policy only data counts, as for any eviction.
-        let taken = if self.config.eviction == EvictionPolicy::NoEviction { self.bounds.taken } else { 0 };
-        // Values that can go to disk leave room for any write.
-        (max != 0 && !has_values_to_move(&self.entries, self.max_memory())).then(|| max.saturating_sub(taken).max(1))
+        self.budget.own_limit(&self.entries)
+    }
+
+    /// Sets the two limits of a primary, in bytes: one that takes the place of `max_memory` if it is lower, and the use
+    /// at which eviction stops. `None` ends that.
+    #[inline]
+    pub fn share_limit(&mut self, limits: Option<(u64, u64)>) {
+        self.budget.share_limit(&self.entries, limits);
+    }
+
+    /// Sets whether reads are sampled for [`StoredEntries::take_read_samples`], as long as the policy counts reads.
+    pub fn sample_reads(&mut self, samples: bool) {
+        self.budget.sample_reads(&mut self.entries, samples);
     }
 
     /// Bytes in use, without those that [`StoredEntries::tidy`] can free.
@@ -37,17 +43,6 @@ impl Store {
         Some(limit.min(i64::MAX as u64 - 1) as i64 - self.needed_bytes() as i64)
     }
 
-    /// Sets the two limits of a primary, in bytes: one that takes the place of `max_memory` if it is lower, and the use
-    /// at which eviction stops. The second may be the higher, because other primaries evict, too. `None` ends that.
-    #[inline]
-    pub fn share_limit(&mut self, limits: Option<(u64, u64)>) {
-        if self.bounds.shared != limits {
-            self.bounds.shared = limits;
-            self.derive_limits();
-            self.look_for_room_if_over();
-        }
-    }
-
     /// The keys of a shard that the policy may evict.
     pub fn evictable_keys(&self, shard: ShardId) -> u64 {
         if self.config.eviction.is_volatile() {
@@ -56,18 +51,12 @@ impl Store {
             self.entries.books(shard).live
         }
     }
-
-    /// Sets whether reads are sampled for [`StoredEntries::take_read_samples`], as long as the policy counts reads.
-    pub fn sample_reads(&mut self, samples: bool) {
-        if std::mem::replace(&mut self.eviction.samples_reads, samples) != samples {
-            self.switch_eviction();
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::evict::EvictionPolicy;
     use crate::store::testing::*;
     use crate::store::{StoreConfig, StoreError};
 

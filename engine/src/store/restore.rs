@@ -30,6 +30,6 @@ impl Store {
 
     /// Ends the restoring: drops parts of collections, counts all entries, and sets the clock to `hlc` at least.
     pub fn restored(&mut self, hlc: Hlc) {
-        self.eviction.restored = self.entries.recount(hlc);
+        self.budget.on_restored(self.entries.recount(hlc));
     }
 }

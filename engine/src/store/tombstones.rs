@@ -47,7 +47,7 @@ impl Store {
         let (mut purged, dead, oldest_left) = self.entries.find_purgeable(shard, floor, from, budget);
         for (hash, key) in dead {
             let Some(old) = self.take_out(shard, hash, &key)? else { continue };
-            self.stats.expired += u64::from(!old.tombstone);
+            self.expired += u64::from(!old.tombstone);
             purged.forgotten += 1;
         }
         self.entries.end_purge_slice(shard, purged.next, oldest_left);

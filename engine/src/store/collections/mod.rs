@@ -36,12 +36,11 @@ use crate::record::Meta;
 pub use lent::LentEntry;
 pub use mirrored::MirroredChange;
 pub use pending::PendingCollections;
-pub(super) use pieces::CopiedCollection;
+
 pub use pieces::{PieceOutcome, PiecePlace};
-pub(super) use prepared::PreparedWrites;
+
 pub use rehearsal::ChangeRehearsal;
-pub(super) use rehearsal::RehearsedChange;
-pub(super) use results::ResultLimit;
+
 pub(crate) use results::ResultRoom;
 pub use writer::CollectionWriter;
 
@@ -80,6 +79,18 @@ fn refusal(reply: &str) -> StoreError {
 pub(super) fn reply_to(error: &BackendError) -> String {
     let refusals = [WRONG_TYPE, STRINGS_ONLY, LEADERLESS, TOO_MANY, TOO_MUCH, CHANGED, NO_ROOM_FOR_RESULT];
     if refusals.contains(&&error.0[..]) { error.0.clone() } else { format!("ERR {error}") }
+}
+
+/// The collections that a store works on besides its entries.
+#[derive(Default)]
+pub(super) struct CollectionsInWork {
+    /// Its memory serves one edit of a collection after the other.
+    draft: Option<Box<CollectionDraft>>,
+    /// See [`Store::offer_rehearsal`].
+    rehearsed: Vec<rehearsal::RehearsedChange>,
+    prepared: prepared::PreparedWrites,
+    /// Those that readers of the feed are copying; the one that was read last is last.
+    copied: Vec<pieces::CopiedCollection>,
 }
 
 /// The most that a write adds to a collection.
@@ -135,6 +146,7 @@ impl Store {
             }
         }
         self.is_leaderless = is_leaderless && has_none;
+        self.budget.set_equal_replicas(self.config.keep_tombstones || self.is_leaderless);
         has_none
     }
 
@@ -292,7 +304,7 @@ impl Store {
         }
         self.check(key, 0)?;
         match grows {
-            0 => self.admit_removal(key)?,
+            0 => self.budget.admit_removal(key)?,
             _ => self.admit(hash, key, grows, now)?,
         }
         self.install_admitted((hash, key), draft, expires_at, now)

@@ -46,7 +46,7 @@ pub enum PieceOutcome {
 
 /// A frozen collection that somebody copies.
 #[derive(Debug)]
-pub(in crate::store) struct CopiedCollection {
+pub(super) struct CopiedCollection {
     name: (KeyHash, u64),
     key: Vec<u8>,
     collection: Collection,
@@ -101,14 +101,14 @@ impl Store {
         (room, now): (usize, Millis),
         to: &mut Vec<u8>,
     ) -> PieceOutcome {
-        let (name, views) = ((hash, from.version), &mut self.copied);
+        let (name, views) = ((hash, from.version), &mut self.collections.copied);
         let kept = views.iter().position(|view| view.name == name).map(|at| views.remove(at));
         let Some(view) = kept.or_else(|| self.freeze_version(name)) else { return PieceOutcome::Gone };
         let outcome = view.piece(from, room, to);
         // Also after the last piece: its batch may be read again, and others may copy the same view.
-        self.copied.push(CopiedCollection { read_at: now, ..view });
-        if self.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
-            let oldest = self.copied.remove(0);
+        self.collections.copied.push(CopiedCollection { read_at: now, ..view });
+        if self.collections.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
+            let oldest = self.collections.copied.remove(0);
             self.entries.free_later(oldest.collection);
         }
         outcome
@@ -128,7 +128,7 @@ impl Store {
 
     /// Frees the views of [`Store::copy_piece`], but those that were read at that time or later.
     pub fn end_pieces(&mut self, unless_read_since: Millis) {
-        let ended: Vec<_> = self.copied.extract_if(.., |view| view.read_at < unless_read_since).collect();
+        let ended: Vec<_> = self.collections.copied.extract_if(.., |view| view.read_at < unless_read_since).collect();
         ended.into_iter().for_each(|view| self.entries.free_later(view.collection));
     }
 }

@@ -17,6 +17,7 @@ use crate::collection::CollectionDraft;
 use crate::hash::{KeyHash, ShardId};
 use crate::reply::ReplyParts;
 use crate::store::Store;
+use crate::store::budget::BudgetBeforeDryRun;
 
 /// Most writes of a core that are prepared at once.
 const MOST_PREPARED: usize = 2;
@@ -38,7 +39,7 @@ struct PreparedWrite {
 
 /// See the file's head.
 #[derive(Default)]
-pub(in crate::store) struct PreparedWrites {
+pub(super) struct PreparedWrites {
     writes: Vec<PreparedWrite>,
     /// During a dry run: the computation that the command has left.
     dry_run: Option<Option<WriteComputation>>,
@@ -51,14 +52,16 @@ pub(in crate::store) struct PreparedWrites {
 /// Takes back what a dry run has set and counted, also after a panic.
 struct DryRun<'a> {
     store: &'a mut Store,
-    before: (bool, u64, [u64; 4]),
+    budget: BudgetBeforeDryRun,
+    reads: (u64, u64),
 }
 
 impl Drop for DryRun<'_> {
     fn drop(&mut self) {
-        let Store { disk_full, removal_room, stats, reads, prepared, .. } = &mut *self.store;
-        (*disk_full, *removal_room, [stats.refused, stats.refused_by_disk, reads.hits, reads.misses]) = self.before;
-        prepared.dry_run = None;
+        let Store { budget, reads, collections, .. } = &mut *self.store;
+        budget.end_dry_run(self.budget);
+        (reads.hits, reads.misses) = self.reads;
+        collections.prepared.dry_run = None;
     }
 }
 
@@ -66,20 +69,32 @@ impl Store {
     /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command.
     pub(crate) fn prepare(&mut self, name: u128, keys: Vec<KeyHash>, run_dry: impl FnOnce(&mut Store)) -> bool {
         let shard = self.entries.shard_of(keys[0]);
-        match self.prepared.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
+        match self
+            .collections
+            .prepared
+            .writes
+            .iter()
+            .find(|write| write.name == name)
+            .map(|write| write.computation.is_none())
+        {
             Some(true) => return true,
             Some(false) => {}
             None if keys.iter().any(|hash| self.waits_for_prepared(*hash)) => {}
             None => {
-                let counts = [self.stats.refused, self.stats.refused_by_disk, self.reads.hits, self.reads.misses];
-                let dry_run = DryRun { before: (self.disk_full, self.removal_room, counts), store: self };
+                let reads = (self.reads.hits, self.reads.misses);
+                let dry_run = DryRun { budget: self.budget.begin_dry_run(), reads, store: self };
                 let store = &mut *dry_run.store;
-                // Every write and every removal checks one of these.
-                (store.disk_full, store.removal_room, store.prepared.dry_run) = (true, 0, Some(None));
+                store.collections.prepared.dry_run = Some(None);
                 run_dry(store);
-                let computation @ Some(_) = store.prepared.dry_run.take().flatten() else { return true };
-                if store.prepared.writes.len() < MOST_PREPARED {
-                    store.prepared.writes.push(PreparedWrite { name, keys, computation, result: None, stepped_at: 0 });
+                let computation @ Some(_) = store.collections.prepared.dry_run.take().flatten() else { return true };
+                if store.collections.prepared.writes.len() < MOST_PREPARED {
+                    store.collections.prepared.writes.push(PreparedWrite {
+                        name,
+                        keys,
+                        computation,
+                        result: None,
+                        stepped_at: 0,
+                    });
                 }
             }
         }
@@ -88,24 +103,29 @@ impl Store {
     }
 
     fn note_waiting(&mut self, shard: ShardId) {
-        if !self.prepared.waiting.contains(&shard) {
-            self.prepared.waiting.push(shard);
+        if !self.collections.prepared.waiting.contains(&shard) {
+            self.collections.prepared.waiting.push(shard);
         }
     }
 
     /// During a dry run: where the command leaves its computation.
     pub(crate) fn dry_run(&mut self) -> Option<&mut Option<WriteComputation>> {
-        self.prepared.dry_run.as_mut()
+        self.collections.prepared.dry_run.as_mut()
     }
 
     pub(crate) fn take_prepared(&mut self, name: u128) -> Option<ComputedWrite> {
-        let at = self.prepared.writes.iter().position(|write| write.name == name && write.computation.is_none())?;
-        self.prepared.has_news = true;
-        self.prepared.writes.remove(at).result
+        let at = self
+            .collections
+            .prepared
+            .writes
+            .iter()
+            .position(|write| write.name == name && write.computation.is_none())?;
+        self.collections.prepared.has_news = true;
+        self.collections.prepared.writes.remove(at).result
     }
 
     pub(super) fn is_prepared_for(&self, hash: KeyHash) -> bool {
-        self.prepared.writes.iter().any(|write| write.keys.contains(&hash))
+        self.collections.prepared.writes.iter().any(|write| write.keys.contains(&hash))
     }
 
     /// Whether a write of this key would spoil a prepared one. If so, [`Store::take_unblocked`] will name its shard.
@@ -120,12 +140,12 @@ impl Store {
     /// Whether [`Store::step_prepared`] or [`Store::take_unblocked`] has something to do, now or soon.
     #[inline]
     pub fn is_preparing(&self) -> bool {
-        !self.prepared.writes.is_empty() || self.prepared.has_news
+        !self.collections.prepared.writes.is_empty() || self.collections.prepared.has_news
     }
 
     /// Takes each computation some microseconds further. Returns whether any goes on.
     pub fn step_prepared(&mut self, now: Millis) -> bool {
-        let PreparedWrites { writes, has_news, .. } = &mut self.prepared;
+        let PreparedWrites { writes, has_news, .. } = &mut self.collections.prepared;
         for write in writes.iter_mut() {
             let Some(mut computation) = write.computation.take() else { continue };
             let had_news = std::mem::replace(has_news, true);
@@ -141,7 +161,7 @@ impl Store {
 
     /// The shards whose waiting writes should be tried again.
     pub fn take_unblocked(&mut self) -> Vec<ShardId> {
-        let PreparedWrites { waiting, has_news, .. } = &mut self.prepared;
+        let PreparedWrites { waiting, has_news, .. } = &mut self.collections.prepared;
         if std::mem::take(has_news) { std::mem::take(waiting) } else { Vec::new() }
     }
 }

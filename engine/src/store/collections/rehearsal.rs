@@ -9,7 +9,7 @@ use crate::journal::Changes;
 use crate::store::Store;
 
 /// The result of a change, with the versions before and after it.
-pub(in crate::store) type RehearsedChange = ([Version; 2], Collection);
+pub(super) type RehearsedChange = ([Version; 2], Collection);
 
 /// How far the changes of one record are rehearsed.
 #[derive(Clone, Debug, Default)]
@@ -63,7 +63,8 @@ impl Store {
 
     /// Gives [`Store::replay`] the results of a rehearsal, in the place of any others. Pass an empty one afterwards.
     pub fn offer_rehearsal(&mut self, rehearsal: ChangeRehearsal) {
-        let unused = std::mem::replace(&mut self.rehearsed, rehearsal.results).into_iter().map(|(_, result)| result);
+        let unused =
+            std::mem::replace(&mut self.collections.rehearsed, rehearsal.results).into_iter().map(|(_, result)| result);
         unused
             .chain(rehearsal.present.map(|(part, _)| part))
             .for_each(|collection| self.entries.free_later(collection));
@@ -72,7 +73,11 @@ impl Store {
     /// The result of a change, if it was rehearsed.
     #[inline]
     pub(super) fn take_rehearsed(&mut self, change: &CollectionChange<'_>) -> Option<Collection> {
-        let at = self.rehearsed.iter().position(|(versions, _)| *versions == [change.base, change.meta.version])?;
-        Some(self.rehearsed.swap_remove(at).1)
+        let at = self
+            .collections
+            .rehearsed
+            .iter()
+            .position(|(versions, _)| *versions == [change.base, change.meta.version])?;
+        Some(self.collections.rehearsed.swap_remove(at).1)
     }
 }

@@ -3,33 +3,18 @@
 //! All results of a node together may take what the data leaves of the memory limit, and an eighth of that limit more.
 //! A computation that passes this is refused, and has changed nothing. Nothing is evicted or refused for a result.
 //!
-//! Not here: whether a finished result may be stored (`limit.rs`).
+//! Not here: whether a finished result may be stored (`store/limit.rs`).
 
 use std::sync::Arc;
 
 use super::{NO_ROOM_FOR_RESULT, refusal};
-use crate::store::{MemoryPool, Store, StoreError};
+use crate::store::pool::ResultLimit;
+use crate::store::{Store, StoreError};
 
-/// How far results may pass the memory limit, as its divisor.
-const BEYOND_LIMIT: i64 = 8;
 /// A result is counted in such steps, so a short one writes no shared memory.
 const STEP_BYTES: usize = 128 << 10;
 /// The most that an edit copies of a frozen collection.
 const COPIED_BY_EDIT: usize = 8 << 10;
-
-/// What data and results may take together. Each store has its own, so that cloning it disturbs no other core.
-#[derive(Debug)]
-pub(in crate::store) struct ResultLimit {
-    pool: Arc<MemoryPool>,
-    most: i64,
-}
-
-impl ResultLimit {
-    /// For a node whose data may take so many bytes.
-    pub(in crate::store) fn new(pool: Arc<MemoryPool>, data: i64) -> ResultLimit {
-        ResultLimit { pool, most: data + data / BEYOND_LIMIT }
-    }
-}
 
 /// The memory of one result. It is given back when dropped, on any thread.
 #[derive(Debug, Default)]
@@ -50,7 +35,7 @@ impl ResultRoom {
 
     #[cold]
     fn grow_to(&mut self, bytes: usize) -> Result<(), StoreError> {
-        if self.limit.as_ref().is_some_and(|limit| !limit.pool.grant_to_result(bytes - self.bytes, limit.most)) {
+        if self.limit.as_ref().is_some_and(|limit| !limit.grant(bytes - self.bytes)) {
             return Err(refusal(NO_ROOM_FOR_RESULT));
         }
         self.bytes = bytes;
@@ -61,7 +46,7 @@ impl ResultRoom {
 impl Drop for ResultRoom {
     fn drop(&mut self) {
         if let Some(limit) = self.limit.as_ref().filter(|_| self.bytes > 0) {
-            limit.pool.return_from_result(self.bytes);
+            limit.give_back(self.bytes);
         }
     }
 }
@@ -69,16 +54,14 @@ impl Drop for ResultRoom {
 impl Store {
     /// The room for a result that begins empty.
     pub(crate) fn result_room(&mut self) -> ResultRoom {
-        self.draw_on_pool(0);
-        let own = self.pool.as_ref().map(|member| &member.results);
-        ResultRoom { limit: own.or(self.lent_results.as_ref()).cloned(), bytes: 0 }
+        ResultRoom { limit: self.budget.result_limit(&self.entries), bytes: 0 }
     }
 
     /// Makes this scratch store work for another: under its rules of `together`, and within its limit on results.
     #[doc(hidden)]
     pub fn work_for(&mut self, owner: &mut Store) {
         self.set_together(owner.together().clone());
-        self.lent_results = owner.result_room().limit.take();
+        self.budget.borrow_result_limit(owner.budget.result_limit(&owner.entries));
     }
 
     /// The room for so many edits of a [draft](Store::draft_of), which copies what it changes. Without one, edit the

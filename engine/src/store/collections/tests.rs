@@ -116,7 +116,7 @@ fn pages_undo_and_rehearsals_give_the_committed_collections_also_from_disk() {
         }
         replica.offer_rehearsal(rehearsal);
         replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
-        assert!(replica.rehearsed.is_empty());
+        assert!(replica.collections.rehearsed.is_empty());
         primary.seal_changes(shard, index);
         primary.commit(shard, index);
         assert_equal(&mut primary, &mut replica);

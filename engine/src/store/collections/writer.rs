@@ -42,10 +42,10 @@ impl Store {
     #[inline]
     pub fn admit_growth(&mut self, hash: KeyHash, key: &[u8], growth: Growth, now: Millis) -> Result<(), StoreError> {
         self.allows_collections()?;
-        self.check_write(key, growth.longest)?;
+        self.budget.check_write(key, growth.longest)?;
         self.settle(now);
         match growth.bytes {
-            0 => self.admit_removal(key),
+            0 => self.budget.admit_removal(key),
             1..MAX_CHANGE => self.admit(hash, key, growth.bytes, now),
             _ => Err(refusal(TOO_MUCH)),
         }
@@ -84,8 +84,11 @@ impl Store {
         exists: bool,
     ) -> LentDraft {
         let seed = self.config.keyspace.seed;
-        let mut draft =
-            self.draft.take().unwrap_or_else(|| Box::new(CollectionDraft::new(Collection::new(kind, seed))));
+        let mut draft = self
+            .collections
+            .draft
+            .take()
+            .unwrap_or_else(|| Box::new(CollectionDraft::new(Collection::new(kind, seed))));
         let mut spare = None;
         match exists {
             true => spare = self.entries.tables().lend_collection(hash, key, &mut draft.collection),
@@ -98,7 +101,7 @@ impl Store {
     pub(super) fn return_draft(&mut self, mut draft: Box<CollectionDraft>) {
         draft.end();
         self.entries.tables().large.dropped.append(&mut draft.dropped);
-        self.draft = Some(draft);
+        self.collections.draft = Some(draft);
     }
 }
 
@@ -125,7 +128,7 @@ impl CollectionWriter<'_> {
             store.place(self.key, (&mut draft.collection, spare), meta);
         } else if self.old.is_some() {
             store.take_out(shard, hash, key).expect("memory does not fail");
-            store.stats.writes += 1;
+            store.writes += 1;
             if store.recorder.is_recorded(shard) {
                 store.recorder.note_removal(shard, key, RemovalCause::Deleted);
             }

@@ -41,6 +41,9 @@ pub use floors::Purged;
 pub(super) use floors::is_purged;
 pub use walks::Digested;
 
+/// Entries moved at a time, if memory between entries is idle.
+const MOVED_AT_ONCE: usize = 8;
+
 /// The entries of one core; see the file's head.
 pub struct StoredEntries {
     backend: BackendDispatch,
@@ -286,6 +289,16 @@ impl StoredEntries {
     #[inline]
     pub(super) fn idle_bytes(&self) -> usize {
         self.in_memory().map_or(0, InMemory::idle_bytes)
+    }
+
+    /// Frees some memory that no entry needs. False if there is none.
+    pub(super) fn free_idle(&mut self) -> bool {
+        let Some(tables) = self.in_memory_mut() else { return false };
+        if tables.is_dropping() {
+            tables.reclaim(MOVED_AT_ONCE);
+            return true;
+        }
+        tables.idle_bytes() > 0 && tables.tidy(MOVED_AT_ONCE)
     }
 
     /// The number of entries, tombstones included.

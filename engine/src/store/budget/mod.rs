@@ -1,0 +1,376 @@
+//! The memory budget: whether there is room for a write, and which entries must go for it. It removes none itself.
+//!
+//! A local write is refused at the limit. An entry from another replica, and a rename to a longer key, may exceed
+//! it by the headroom: replicas fill unevenly, and one that refused entries that the others have would diverge.
+//! Deletes are accepted at the limit, and on a full disk as long as the log has room for them.
+//! No write ends above the headroom because its value is
+//! large, and a value that is larger than the whole limit is refused before anything is evicted for it.
+//!
+//! Before a write is refused, memory that is waiting to be freed is freed. With an eviction policy, entries are
+//! evicted before that (`victims.rs`), and all writes may use the headroom.
+//!
+//! The primary of a replicated log may have a lower limit than its own, that of a replica (`shares.rs`).
+//!
+//! Not here: room on disk (`disk.rs`), the removals (`store/eviction.rs`), and how memory is allocated (the arena).
+
+mod disk;
+mod shares;
+mod victims;
+
+use std::sync::Arc;
+
+use crate::evict::EvictionPolicy;
+use crate::hash::KeyHash;
+use crate::record::MAX_KEY_LEN;
+use crate::store::pool::{PoolMember, ResultLimit};
+use crate::store::{StoreConfig, StoreError, StoredEntries};
+use victims::Eviction;
+
+pub(super) use disk::BudgetBeforeDryRun;
+pub(super) use victims::BUCKET;
+
+/// Entries freed before a write that found memory full checks again.
+pub(super) const RECLAIMED_AT_ONCE: usize = 512;
+
+/// Most bytes that a record and its place in a table take besides key and value.
+const BESIDES_VALUE: usize = 48;
+
+/// Size of the headroom, as a divisor of the memory limit.
+pub(super) const HEADROOM: u64 = 16;
+/// A write that begins below the limit may end so far above it, however small the headroom is.
+const LEAST_HEADROOM: u64 = 64 << 10;
+
+/// Bytes of overdraft for each byte of a request.
+const OVERDRAFT_FACTOR: usize = 4;
+
+/// What the limits of a store come from besides its settings, and what they are. In a limit, 0 means none.
+#[derive(Clone, Copy, Debug, Default)]
+struct MemoryBounds {
+    /// See [`MemoryBudget::set_taken`].
+    taken: u64,
+    /// See [`MemoryBudget::pooled_limit`].
+    pooled: Option<u64>,
+    /// See [`MemoryBudget::share_limit`].
+    shared: Option<(u64, u64)>,
+    /// `max_memory`, or the lower limit of a replica.
+    most: u64,
+    /// The use at which eviction stops.
+    evicts_to: u64,
+}
+
+/// Most bytes of a key and its value under this memory limit.
+fn largest_entry(max_memory: u64) -> usize {
+    if max_memory == 0 { usize::MAX } else { usize::try_from(max_memory).unwrap_or(usize::MAX) }
+}
+
+/// What a write that does not simply fit must do, unless it is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RoomVerdict {
+    Granted,
+    /// It may be done if eviction makes room for so many bytes.
+    EvictFor(u64),
+}
+
+/// The part of [`StoreStats`] that a budget counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct BudgetCounts {
+    pub(super) evicted: u64,
+    pub(super) refused: u64,
+    pub(super) refused_by_disk: u64,
+}
+
+/// The room of one store, in memory and on disk; see the file's head.
+#[derive(Debug)]
+pub struct MemoryBudget {
+    /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use
+    /// above their share. 0 = no limit.
+    limit: u64,
+    max_memory: u64,
+    policy: EvictionPolicy,
+    bounds: MemoryBounds,
+    pool: Option<PoolMember>,
+    /// The limit on results of the store that this one works for.
+    lent_results: Option<Arc<ResultLimit>>,
+    /// Leaderless replicas rely on equal limits, so the pool does not change theirs.
+    has_equal_replicas: bool,
+    max_value: usize,
+    /// Longest value of a local write; `max_value` at most.
+    longest_write: usize,
+    /// Most bytes of a key and its value: more would not fit an empty store.
+    largest_entry: usize,
+    /// See [`MemoryBudget::grant_overdraft`].
+    overdraft: usize,
+    /// Writes that need room on disk are refused.
+    disk_full: bool,
+    /// Bytes that removals may still add to the log.
+    removal_room: u64,
+    is_tiered: bool,
+    first_shard: u16,
+    eviction: Eviction,
+    counts: BudgetCounts,
+}
+
+/// The limits.
+impl MemoryBudget {
+    pub(super) fn new(config: &StoreConfig, entries: &mut StoredEntries) -> MemoryBudget {
+        let mut budget = MemoryBudget {
+            limit: config.max_memory,
+            max_memory: config.max_memory,
+            policy: config.eviction,
+            bounds: MemoryBounds::default(),
+            pool: None,
+            lent_results: None,
+            has_equal_replicas: config.keep_tombstones,
+            max_value: config.max_value,
+            longest_write: config.max_value,
+            largest_entry: largest_entry(config.max_memory),
+            overdraft: 0,
+            disk_full: false,
+            removal_room: u64::MAX,
+            is_tiered: entries.is_tiered(),
+            first_shard: config.owned.start,
+            eviction: Eviction::new(config.owned.len()),
+            counts: BudgetCounts::default(),
+        };
+        budget.set_policy(entries, config.eviction, config.keyspace.seed);
+        budget
+    }
+
+    /// Bytes in use: by the entries, and by eviction itself.
+    #[inline]
+    pub(super) fn memory_bytes(&self, entries: &StoredEntries) -> usize {
+        entries.stored_bytes() + self.eviction.memory_bytes()
+    }
+
+    pub(super) fn set_max_memory(&mut self, bytes: u64) {
+        (self.max_memory, self.bounds.taken, self.bounds.pooled) = (bytes, 0, None);
+        self.derive_limits();
+        self.largest_entry = largest_entry(bytes);
+        self.look_for_room();
+    }
+
+    /// Sets how many bytes of the limit something else uses. Local writes cannot use them. Entries from other
+    /// replicas still can.
+    pub fn set_taken(&mut self, bytes: u64) {
+        self.bounds.taken = bytes;
+        self.derive_limits();
+    }
+
+    /// See [`MemoryBudget::set_taken`].
+    #[doc(hidden)]
+    pub fn taken_bytes(&self) -> u64 {
+        self.bounds.taken
+    }
+
+    /// Called when one of the things has changed that the limits come from.
+    fn derive_limits(&mut self) {
+        let max = self.pooled_limit();
+        // Zero would mean no limit.
+        let limit = if max == 0 { 0 } else { max.saturating_sub(self.bounds.taken).max(1) };
+        let lower = |own: u64, shared: u64| match (own, shared) {
+            (_, u64::MAX) => own,
+            (0, _) => shared.max(1),
+            _ => own.min(shared.max(1)),
+        };
+        (self.limit, self.bounds.most, self.bounds.evicts_to) = match self.bounds.shared {
+            None => (limit, max, max),
+            Some((most, _)) if self.is_tiered => (lower(limit, most), lower(max, most), lower(max, most)),
+            Some((most, _)) if self.policy == EvictionPolicy::NoEviction => (lower(limit, most), lower(max, most), 0),
+            Some((most, evicts_to)) => (lower(limit, most.min(evicts_to)), lower(max, most), lower(0, evicts_to)),
+        };
+    }
+
+    /// The memory limit, or a replica's if that is lower; 0 = none.
+    pub fn limit_in_force(&self) -> u64 {
+        self.bounds.most
+    }
+
+    /// The memory limit; 0 = none.
+    pub fn max_memory(&self) -> u64 {
+        self.max_memory
+    }
+
+    #[inline]
+    fn is_over(&self, entries: &StoredEntries, limit: u64) -> bool {
+        limit != 0 && self.memory_bytes(entries) as u64 >= limit
+    }
+
+    #[cold]
+    fn make_room(&mut self, entries: &mut StoredEntries, limit: u64) -> bool {
+        while self.is_over(entries, limit) {
+            if !entries.reclaim(RECLAIMED_AT_ONCE) && !entries.tidy(RECLAIMED_AT_ONCE) {
+                return !self.is_over(entries, limit);
+            }
+        }
+        true
+    }
+
+    /// Whether the limit is reached now, before anything is freed.
+    #[inline]
+    pub(super) fn is_reached(&mut self, entries: &StoredEntries) -> bool {
+        self.draw_on_pool(entries, 0);
+        self.is_over(entries, self.limit)
+    }
+
+    /// Frees memory that no entry needs, until the use is below the limit. Returns whether it is.
+    pub(super) fn free_below_limit(&mut self, entries: &mut StoredEntries) -> bool {
+        self.make_room(entries, self.limit)
+    }
+
+    /// Whether so many bytes more would end within the headroom.
+    pub(super) fn fits_headroom(&self, entries: &StoredEntries, takes: u64) -> bool {
+        self.memory_bytes(entries) as u64 + takes <= self.limit_and_headroom()
+    }
+
+    pub(super) fn counts(&self) -> BudgetCounts {
+        self.counts
+    }
+
+    pub(super) fn reset_counts(&mut self) {
+        self.counts = BudgetCounts::default();
+    }
+}
+
+/// What a write asks.
+impl MemoryBudget {
+    /// Sets the longest value that a local write may make, if that is below [`super::StoreConfig::max_value`]. Entries
+    /// from disk and from other replicas may be longer.
+    pub fn set_longest_write(&mut self, bytes: usize) {
+        self.longest_write = bytes.min(self.max_value);
+    }
+
+    /// Makes this budget refuse the values that `other` can never hold, without a memory limit of its own.
+    pub fn refuse_as(&mut self, other: &MemoryBudget) {
+        (self.longest_write, self.largest_entry) = (other.longest_write, other.largest_entry);
+    }
+
+    /// The length above which no value can be written, however empty the store is.
+    pub(crate) fn longest_value(&self) -> usize {
+        self.longest_write.min(self.largest_entry)
+    }
+
+    /// Checks whether a local write of that key and value could succeed in an empty store.
+    #[inline]
+    pub(crate) fn check_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
+        if key.len() > MAX_KEY_LEN || value_len > self.longest_write || key.len() + value_len > self.largest_entry {
+            return self.refuse_write(key, value_len);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn refuse_write(&mut self, key: &[u8], value_len: usize) -> Result<(), StoreError> {
+        if key.len() > MAX_KEY_LEN {
+            return Err(StoreError::KeyTooLong);
+        }
+        if value_len > self.longest_write {
+            return Err(StoreError::ValueTooLong);
+        }
+        self.refuse_unless(false)
+    }
+
+    /// Whether a key and a value of so many bytes together can be written without further ado.
+    #[inline]
+    pub(super) fn fits(&self, entries: &StoredEntries, bytes: usize) -> bool {
+        !self.disk_full
+            && (self.limit == 0 || (self.memory_bytes(entries) + bytes + BESIDES_VALUE) as u64 <= self.limit)
+    }
+
+    /// Decides on a write of so many bytes that does not [fit](MemoryBudget::fits).
+    pub(super) fn admit_when_full(
+        &mut self,
+        entries: &mut StoredEntries,
+        (hash, key): (KeyHash, &[u8]),
+        bytes: usize,
+    ) -> Result<RoomVerdict, StoreError> {
+        if self.disk_full {
+            return Err(self.refuse_for_disk());
+        }
+        let most = bytes + BESIDES_VALUE;
+        self.draw_on_pool(entries, most);
+        if (self.memory_bytes(entries) + most) as u64 <= self.limit {
+            return Ok(RoomVerdict::Granted);
+        }
+        self.refuse_unless(bytes <= self.largest_entry)?;
+        let gives = entries.facts(hash, key).map_or(0, |replaced| replaced.footprint);
+        let takes = most.saturating_sub(gives) as u64;
+        if self.overdraft > takes as usize {
+            self.overdraft -= takes as usize;
+            if self.evicts() {
+                self.owe_room();
+            }
+            return Ok(RoomVerdict::Granted);
+        }
+        if self.evicts() {
+            return Ok(RoomVerdict::EvictFor(takes));
+        }
+        let end = self.limit_and_headroom().max(self.bounds.most.saturating_add(LEAST_HEADROOM));
+        // Zero would mean no limit.
+        self.admit_within(entries, self.limit.min(end.saturating_sub(takes)).max(1)).map(|()| RoomVerdict::Granted)
+    }
+
+    /// Decides on an entry of so many bytes from another replica, which may use the headroom.
+    pub(super) fn admit_copy(&mut self, entries: &mut StoredEntries, bytes: usize) -> Result<(), StoreError> {
+        self.refuse_unless(bytes <= self.largest_entry)?;
+        self.admit_within(entries, self.limit_and_headroom())
+    }
+
+    /// Decides on a write whose records take `takes` bytes and free `gives` bytes. It is always accepted if it needs no
+    /// more memory than before. If it needs more, it may use the headroom.
+    pub(super) fn admit_exchange(
+        &mut self,
+        entries: &mut StoredEntries,
+        takes: usize,
+        gives: usize,
+    ) -> Result<RoomVerdict, StoreError> {
+        // The value is appended to the log again, however much memory it frees.
+        if self.disk_full {
+            return Err(self.refuse_for_disk());
+        }
+        if self.bounds.most == 0 || takes <= gives {
+            return Ok(RoomVerdict::Granted);
+        }
+        let more = (takes - gives) as u64;
+        if self.evicts() {
+            return Ok(RoomVerdict::EvictFor(more));
+        }
+        // Zero would mean no limit.
+        self.admit_within(entries, self.limit_and_headroom().saturating_sub(more).max(1)).map(|()| RoomVerdict::Granted)
+    }
+
+    /// Lets the transaction or script that begins now exceed the limit, if there is one, and the backend does
+    /// not move values to disk instead. Returns false, and grants nothing, while the use is above the headroom.
+    pub(super) fn grant_overdraft(&mut self, entries: &StoredEntries, request_bytes: usize) -> bool {
+        if self.limit == 0 || self.is_tiered {
+            return true;
+        }
+        let is_within = !self.is_over(entries, self.limit_and_headroom());
+        if is_within {
+            self.overdraft =
+                request_bytes.saturating_mul(OVERDRAFT_FACTOR).saturating_add((self.bounds.most / HEADROOM) as usize);
+        }
+        is_within
+    }
+
+    pub(super) fn end_overdraft(&mut self) {
+        self.overdraft = 0;
+    }
+
+    pub(super) fn refuse_unless(&mut self, may: bool) -> Result<(), StoreError> {
+        self.counts.refused += u64::from(!may);
+        if may { Ok(()) } else { Err(StoreError::OutOfMemory) }
+    }
+
+    fn admit_within(&mut self, entries: &mut StoredEntries, limit: u64) -> Result<(), StoreError> {
+        if self.disk_full {
+            return Err(self.refuse_for_disk());
+        }
+        let may = !self.is_over(entries, limit) || self.make_room(entries, limit);
+        self.refuse_unless(may)
+    }
+
+    fn limit_and_headroom(&self) -> u64 {
+        let max = self.bounds.most;
+        max.saturating_add(max / HEADROOM)
+    }
+}
