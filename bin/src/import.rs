@@ -302,7 +302,7 @@ fn entries_of(
         let (shard, from) = next.or_else(|| Some((shards.next()?, KeyHash::MIN)))?;
         // By database, so that few SELECTs are needed.
         let (mut items, mut bytes, mut found) = (<[Vec<RdbEntry>; Database::COUNT]>::default(), 0, Vec::new());
-        let rest = store.stream(shard, from, &mut |hash, entry| {
+        let rest = store.entries_mut().stream(shard, from, &mut |hash, entry| {
             found
                 .extend((!entry.tombstone).then(|| (hash, entry.key.to_vec(), entry.value.to_vec(), entry.expires_at)));
             bytes += entry.key.len() + entry.value.len();

@@ -215,7 +215,7 @@ impl Planted {
         }
         if self.has(Bug::NoTombstones) && entry.tombstone {
             let hash = store.locate(entry.key);
-            if store.raw(hash, entry.key).is_some_and(|known| known.version < entry.version) {
+            if store.entries_mut().raw(hash, entry.key).is_some_and(|known| known.version < entry.version) {
                 store.delete(hash, entry.key, wall)?;
             }
             return Ok(Merged::Applied);

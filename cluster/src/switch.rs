@@ -32,7 +32,7 @@ pub(crate) fn readiness(shards: &Shards, store: &Store, is_idle: bool) -> Option
         SwitchStage::Pause => is_idle.then_some(0),
         SwitchStage::Seal => shards.equal_at().filter(|_| is_idle),
     }?;
-    let expired_until = store.expired_until().max(clock);
+    let expired_until = store.entries().expired_until().max(clock);
     (view.me != NodeNo(0)).then_some(CoreReady { epoch: view.map.epoch, first_shard: view.owned.start, expired_until })
 }
 

@@ -59,7 +59,8 @@ fn run_all(console: &mut Console, lines: &str) {
 
 /// Checks the key's collection, if it has one, and returns its kind.
 fn checked_kind(console: &mut Console) -> Option<CollectionKind> {
-    let (view, _) = console.store.raw_collection(console.store.locate(KEY), KEY)?;
+    let hash = console.store.locate(KEY);
+    let (view, _) = console.store.entries_mut().raw_collection(hash, KEY)?;
     view.invariants();
     assert!(!view.is_empty(), "the last element takes its key along");
     Some(view.kind())

@@ -11,7 +11,7 @@ use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::hash::{Keyspace, ShardCount};
 use gridkv_engine::store::StoreConfig;
 use gridkv_fuzz::{is_large, split};
-use gridkv_net::resp::{Decoder, DecodeLimits, ParsedInput};
+use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput};
 use libfuzzer_sys::fuzz_target;
 
 fn run(console: &mut Console, args: &[&[u8]]) {

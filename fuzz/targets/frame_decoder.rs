@@ -3,8 +3,8 @@
 //! What was read and is written again is read as the same, and `Exec` payloads are walked as their executor would.
 #![no_main]
 
-use gridkv_net::frame::{Batch, Frame, Frames, HEAD_LEN, FrameKind};
-use gridkv_net::session::transaction::{TransactionStep, Transaction};
+use gridkv_net::frame::{Batch, Frame, FrameKind, Frames, HEAD_LEN};
+use gridkv_net::session::transaction::{Transaction, TransactionStep};
 use libfuzzer_sys::fuzz_target;
 
 /// Steps read from a transaction.

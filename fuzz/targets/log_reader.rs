@@ -25,7 +25,9 @@ fn new_store() -> Store {
 fn snapshot(store: &mut Store) -> Vec<u8> {
     let mut records = Vec::new();
     for shard in 0..SHARDS.get() {
-        let end = store.changes(ShardId(shard), KeyHash(0), usize::MAX, &mut |change| change.write(&mut records));
+        let end = store
+            .entries_mut()
+            .changes(ShardId(shard), KeyHash(0), usize::MAX, &mut |change| change.write(&mut records));
         assert_eq!(end, None);
     }
     records
@@ -58,10 +60,10 @@ fuzz_target!(|input: &[u8]| {
     }
     copy.restored(Hlc::ZERO);
     copy.invariants();
-    assert_eq!((copy.len(), copy.last_hlc()), (store.len(), store.last_hlc()));
+    assert_eq!((copy.len(), copy.entries().last_hlc()), (store.len(), store.entries().last_hlc()));
     for key in Changes::new(&records).flatten().filter_map(|change| key_of(&change)) {
         let hash = store.locate(key);
-        assert_eq!(copy.raw(hash, key), store.raw(hash, key));
-        assert!(copy.raw_collection(hash, key) == store.raw_collection(hash, key));
+        assert_eq!(copy.entries_mut().raw(hash, key), store.entries_mut().raw(hash, key));
+        assert!(copy.entries_mut().raw_collection(hash, key) == store.entries_mut().raw_collection(hash, key));
     }
 });

@@ -5,7 +5,7 @@
 #![no_main]
 
 use gridkv_fuzz::split;
-use gridkv_net::resp::{Decoder, DecodeLimits, ParsedInput, ProtocolError, Short};
+use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput, ProtocolError, Short};
 use libfuzzer_sys::fuzz_target;
 
 const TINY: DecodeLimits = DecodeLimits { max_args: 8, max_bulk: 40, max_line: 24 };

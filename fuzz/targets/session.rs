@@ -8,7 +8,7 @@
 use gridkv_fuzz::{Schedule, is_large, split};
 use gridkv_net::resp::DecodeLimits as WireLimits;
 use gridkv_net::session::testing::Cores;
-use gridkv_net::session::{Backplane, SessionLimits, Session};
+use gridkv_net::session::{Backplane, Session, SessionLimits};
 use libfuzzer_sys::fuzz_target;
 
 const QUERY_BUFFER: usize = 600;

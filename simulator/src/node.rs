@@ -269,7 +269,7 @@ impl Node {
 
     /// The core that owns a hash; `None` if the node is down.
     pub fn core_of_hash(&self, hash: KeyHash) -> Option<usize> {
-        self.cores.iter().position(|core| core.store.owns(hash))
+        self.cores.iter().position(|core| core.store.entries().owns(hash))
     }
 
     /// Registers an operation and returns its number.
@@ -302,7 +302,9 @@ fn ranges(shards: u16, cores: usize) -> impl Iterator<Item = Range<u16>> {
 /// Gives a new store what a log has of the former one: entries and the clock, but no floors.
 fn restore(store: &mut Store, mut former: Store) {
     for shard in former.owned().map(ShardId) {
-        former.changes(shard, KeyHash::MIN, usize::MAX, &mut |change| store.restore(change).expect("it is in memory"));
+        former
+            .entries_mut()
+            .changes(shard, KeyHash::MIN, usize::MAX, &mut |change| store.restore(change).expect("it is in memory"));
     }
-    store.restored(former.last_hlc());
+    store.restored(former.entries().last_hlc());
 }

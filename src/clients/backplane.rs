@@ -171,12 +171,12 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
 
     #[inline]
     fn prefetch_place(&self, hash: KeyHash) {
-        self.state.store.prefetch_place(hash);
+        self.state.store.entries().prefetch_place(hash);
     }
 
     #[inline]
     fn prefetch_entry(&self, hash: KeyHash) {
-        self.state.store.prefetch_entry(hash);
+        self.state.store.entries().prefetch_entry(hash);
     }
 
     #[inline]
@@ -458,11 +458,11 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     }
 
     fn event_mark(&self) -> EventMark {
-        self.state.store.event_mark()
+        self.state.store.observers().event_mark()
     }
 
     fn end_tracked(&mut self, since: EventMark, keeps_caching: bool) {
-        self.state.store.credit_events(since, (self.core.id.0, self.conn.to_bits()));
+        self.state.store.observers_mut().credit_events(since, (self.core.id.0, self.conn.to_bits()));
         if !keeps_caching {
             self.state.messages.end_exception(self.conn.to_bits());
         }

@@ -157,7 +157,7 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
 pub(super) async fn whole_status(core: &CoreRc, view: &NodeView) -> Value {
     let mut status = status(view);
     lag::add_to_status(core, view, &mut status).await;
-    let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
+    let is_disk_full = each_core(core, |core| core.state.borrow().store.budget().is_disk_full()).await.contains(&true);
     if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
         (status["state"], status["to_do"]) = ("full".into(), disk_full(&view.map).into());
     }

@@ -116,7 +116,7 @@ fn begin(state: &mut CoreState, database: Database) -> Result<Rest, StoreError> 
         store.clear(now)?;
         return Ok(None);
     }
-    slice(store, database, store.last_hlc(), KeyHash::MIN, now)
+    slice(store, database, store.entries().last_hlc(), KeyHash::MIN, now)
 }
 
 fn slice(store: &mut Store, database: Database, until: Hlc, from: KeyHash, now: u64) -> Result<Rest, StoreError> {

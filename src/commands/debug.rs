@@ -55,7 +55,7 @@ pub(crate) async fn debug(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &
             let look = move |core: &CoreRc| {
                 let state = &mut *core.state.borrow_mut();
                 let len = state.store.describe(hash, &key, state.now)?.value_len;
-                let collection = state.store.raw_collection(hash, &key);
+                let collection = state.store.entries_mut().raw_collection(hash, &key);
                 Some(collection.map_or(("raw", len), |(view, _)| (view.encoding(), view.memory_bytes())))
             };
             let found = on_core(core, core.topology.owners.owner_of(hash).index(), look).await.flatten();

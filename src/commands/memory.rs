@@ -21,7 +21,7 @@ struct Memory {
 }
 
 async fn look(core: &CoreRc) -> Memory {
-    let parts = each_core(core, |core| (core.metrics(), core.state.borrow().store.held_bytes() as u64)).await;
+    let parts = each_core(core, |core| (core.metrics(), core.state.borrow().store.entries().held_bytes() as u64)).await;
     let mut total = CoreMetrics::new();
     parts.iter().for_each(|(part, _)| total.add(part));
     let known = &core.topology.scripts;

@@ -31,7 +31,7 @@ pub(super) async fn is_memory_full(core: &CoreRc) -> bool {
 /// False as soon as the limit was raised or keys were deleted. A core that hovers at its limit stays full.
 fn is_nearly_full(core: &CoreRc) -> bool {
     let state = &mut *core.state.borrow_mut();
-    let (used, limit) = (state.store.memory_bytes() as u64, state.store.limit_in_force());
+    let (used, limit) = (state.store.memory_bytes() as u64, state.store.budget().limit_in_force());
     limit != 0 && used >= limit - limit / 8 || state.store.is_full(state.now)
 }
 

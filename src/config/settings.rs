@@ -230,11 +230,11 @@ impl Settings {
         store.set_max_memory(self.max_memory_of_core());
         store.set_eviction(if self.follows { EvictionPolicy::NoEviction } else { config.eviction });
         store.join_pool(&self.facts.pool, self.facts.cores);
-        store.limit_backlog(config.backlog_size);
-        store.spare_restored(config.is_memory_automatic);
+        store.recorder_mut().limit_backlog(config.backlog_size);
+        store.budget_mut().spare_restored(config.is_memory_automatic);
         // Each is in memory twice, and once more in its reply.
-        store.set_most_brought(config.limits.maxmemory_clients / 4);
-        store.set_longest_write(self.longest_write());
+        store.tiers_mut().set_most_brought(config.limits.maxmemory_clients / 4);
+        store.budget_mut().set_longest_write(self.longest_write());
     }
 
     /// The longest value that any command may make. A control group has no room for the copies of a longer one, which

@@ -153,7 +153,7 @@ impl Core {
         self.topology.web.timeline.attend(self.id.index(), uptime, || {
             state.attend_heat();
             state.metrics.count_in_place();
-            CoreTotals::new(uptime, &state.metrics, state.store.stats(), state.store.max_memory())
+            CoreTotals::new(uptime, &state.metrics, state.store.stats(), state.store.budget().max_memory())
         });
     }
 
@@ -166,9 +166,9 @@ impl Core {
         let mut metrics = state.metrics.clone();
         metrics.set_store(state.store.stats());
         metrics.hot_keys = state.hot_keys();
-        metrics.max_memory = state.store.max_memory();
-        metrics.memory_overhead_bytes = state.store.taken_bytes();
-        metrics.table_bytes = state.store.table_bytes() as u64;
+        metrics.max_memory = state.store.budget().max_memory();
+        metrics.memory_overhead_bytes = state.store.budget().taken_bytes();
+        metrics.table_bytes = state.store.entries().table_bytes() as u64;
         metrics.inbox_depth = self.inbox.len() as u64;
         metrics.lane_depth = state.mesh.in_flight();
         metrics.disk = state.kept.as_ref().map(CoreLog::stats).unwrap_or_default();

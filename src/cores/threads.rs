@@ -25,9 +25,9 @@ impl Core {
         let cache = self.topology.read_cache.as_ref().zip(levels);
         let gives_stamps = store.track_changes(cache.map(|(cache, _)| cache.table(self.id)));
         if let Some((cache, levels)) = cache {
-            cache.lease(self.id).set_levels(levels, || store.outdate(None));
+            cache.lease(self.id).set_levels(levels, || store.observers_mut().outdate(None));
         }
-        self.topology.inboxes[self.id.index()].set_hints(*solo && !store.is_tiered(), gives_stamps);
+        self.topology.inboxes[self.id.index()].set_hints(*solo && !store.entries().is_tiered(), gives_stamps);
     }
 
     /// Tells the threads that this core runs, and whether its node is cut off.

@@ -17,7 +17,7 @@
 //! Reads go on.
 //!
 //! **Values that are asked for take memory**, so a command with several of them is refused above
-//! [`Store::most_brought`]. A transaction or a batch asks for that much ahead; its further commands wait for the disk.
+//! `Tiers::most_brought`. A transaction or a batch asks for that much ahead; its further commands wait for the disk.
 //!
 //! Not here: files ([`gridkv_engine::disk`]), and how requests run ([`crate::data::run`]).
 
@@ -120,13 +120,13 @@ impl ColdRequests {
     fn set_bytes(&mut self, bytes: usize, store: &Store) {
         // The other cores hold as much.
         let cores = usize::from(store.keyspace().shards.get()).div_ceil(store.owned().len());
-        (self.bytes, self.holds_much) = (bytes, bytes >= MOST_BYTES.min(store.most_brought() / cores).max(1));
+        (self.bytes, self.holds_much) = (bytes, bytes >= MOST_BYTES.min(store.tiers().most_brought() / cores).max(1));
     }
 
     /// Whether even a GET or a SET may have to wait.
     #[inline]
     pub(crate) fn may_hold(&self, store: &Store) -> bool {
-        store.is_tiered() || !self.is_empty()
+        store.entries().is_tiered() || !self.is_empty()
     }
 
     /// Whether a request has to wait, for any reason.
@@ -146,14 +146,14 @@ impl ColdRequests {
     #[inline(never)]
     pub(crate) fn must_wait(&self, store: &mut Store, hash: KeyHash, request: &Request<'_>) -> bool {
         if let Request::Get(key) = request {
-            return !self.is_empty() && self.queues.contains_key(&hash) || store.is_cold(hash, key);
+            return !self.is_empty() && self.queues.contains_key(&hash) || store.entries().is_cold(hash, key);
         }
         let keyspace = store.keyspace();
-        let mut waits = takes_room(request) && store.is_tiered() && store.is_disk_behind();
+        let mut waits = takes_room(request) && store.entries().is_tiered() && store.is_disk_behind();
         each_key(keyspace, hash, request, &mut |hash, key, need| {
             waits = waits
                 || (!self.is_empty() && self.queues.contains_key(&hash))
-                || (need.applies(store, hash, key) && store.is_cold(hash, key));
+                || (need.applies(store, hash, key) && store.entries().is_cold(hash, key));
         });
         waits
     }
@@ -220,7 +220,7 @@ impl ColdRequests {
 
     /// Takes the next request that can run. Call [`ColdRequests::done`] when it has run.
     pub(crate) fn next(&mut self, store: &mut Store, now: Millis) -> Option<(u64, WaitingRequest)> {
-        store.arrived(&mut |id| {
+        store.entries_mut().arrived(&mut |id| {
             if id & CLUSTER_TICKET != 0 {
                 self.for_cluster.push(id);
             } else if let Some(request) = self.waiting.get_mut(&id) {
@@ -230,7 +230,7 @@ impl ColdRequests {
                 }
             }
         });
-        let is_behind = store.is_tiered() && store.is_disk_behind();
+        let is_behind = store.entries().is_tiered() && store.is_disk_behind();
         if !is_behind {
             self.candidates.extend(self.held_back.drain(..));
         }
@@ -277,7 +277,7 @@ impl ColdRequests {
 /// Whether a batch can run without waiting for a computation. Only its first long write gets one.
 pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> bool {
     let (has_any, mut args) =
-        (store.has_large_collections() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
+        (store.entries().has_large_collections() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
     let mut frames = requests.frames().flatten().filter(|frame| frame.kind == FrameKind::Command);
     let look = |frame| match Request::read(&frame, &mut args) {
         Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now)),
@@ -296,14 +296,14 @@ struct NeededValues {
 impl NeededValues {
     /// Returns whether the value of that key is on disk, and was not added before.
     fn add(&mut self, store: &mut Store, hash: KeyHash, key: &[u8]) -> bool {
-        let new = store.cold_len(hash, key).filter(|_| self.keys.insert(hash, ()).is_none());
+        let new = store.entries_mut().cold_len(hash, key).filter(|_| self.keys.insert(hash, ()).is_none());
         self.bytes += new.unwrap_or(0);
         new.is_some()
     }
 
     /// Whether they may be in memory together. A single value always may.
     fn fit(&self, store: &Store) -> bool {
-        self.keys.len() <= 1 || self.bytes <= store.most_brought()
+        self.keys.len() <= 1 || self.bytes <= store.tiers().most_brought()
     }
 }
 
@@ -320,7 +320,7 @@ fn ask_for_values(
     let mut add = |hash: KeyHash, key: &[u8], need: ValueNeed| {
         touches(hash);
         let asks = need.applies(store, hash, key) && needed.add(store, hash, key) && needed.fit(store);
-        if let Some(len) = asks.then(|| store.ask(hash, key, ticket)).flatten() {
+        if let Some(len) = asks.then(|| store.entries_mut().ask(hash, key, ticket)).flatten() {
             awaited.add(len);
         }
     };
@@ -502,7 +502,7 @@ mod tests {
         let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).unwrap();
         let mut store = Store::new(config, backend);
         let is_behind = Rc::new(Cell::new(true));
-        store.keep_cold_in(Box::new(SlowDisk(is_behind.clone())));
+        store.entries_mut().keep_cold_in(Box::new(SlowDisk(is_behind.clone())));
         let mut cold = ColdRequests::default();
         let hash = store.locate(b"a");
         let set = Request::Set(b"a", b"1", 0);

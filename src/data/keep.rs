@@ -141,11 +141,11 @@ impl CoreLog {
         place.keep_history(history);
         let upkeep = (store.owned().start == 0).then(|| DiskUpkeep::start(place, LEAST_SPACE)).transpose();
         let upkeep = upkeep.map_err(|error| Error::os("starting a thread for the data directory", error))?;
-        store.set_disk_full(place.space().free < LEAST_FOR_COLD_FILES);
+        store.budget_mut().set_disk_full(place.space().free < LEAST_FOR_COLD_FILES);
         let (log, restored) = Log::open_with_notes(place, store, wake, room, notes)?;
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
-        let Some(journal) = store.journal() else {
+        let Some(journal) = store.entries_mut().journal() else {
             let cause = "it notes nothing that could be kept on disk".to_owned();
             return Err(StartError::Backend { name: "of a node with a data directory".to_owned(), cause }.into());
         };
@@ -196,8 +196,8 @@ impl CoreLog {
     /// is on disk.
     #[inline]
     pub(crate) fn keep(&mut self, store: &mut Store, gate: &mut Gate, node: &Lifecycle) {
-        let hlc = store.last_hlc();
-        let Some(journal) = store.journal() else { return };
+        let hlc = store.entries().last_hlc();
+        let Some(journal) = store.entries_mut().journal() else { return };
         let mut log = self.log.borrow_mut();
         // Even without new changes, the log may have grown or failed during the turn. A restore goes by the time of a
         // frame, and the store's clock stands still for evictions and for the changes of a followed server.
@@ -215,7 +215,7 @@ impl CoreLog {
         } else {
             gate.release(log.safe(false).min(held));
         }
-        store.set_log_behind(gate.is_congested());
+        store.tiers_mut().set_log_behind(gate.is_congested());
         if let Some(why) = log.failure() {
             gate.close();
             fail(&mut self.failed, &why, node);
@@ -229,8 +229,8 @@ impl CoreLog {
     /// Appends the changes since the last call as this core's part of a joint change.
     pub(crate) fn keep_joint(&mut self, store: &mut Store, JointMoment(at, hlc): JointMoment) {
         let (log, mut part) = (&mut *self.log.borrow_mut(), Vec::new());
-        store.journal().into_iter().for_each(|journal| journal.take(|records| part.append(records)));
-        log.append_joint(&mut part, hlc.max(store.last_hlc()));
+        store.entries_mut().journal().into_iter().for_each(|journal| journal.take(|records| part.append(records)));
+        log.append_joint(&mut part, hlc.max(store.entries().last_hlc()));
         if let Some(cut) = self.cut.as_mut().filter(|cut| at < cut.after) {
             cut.last = log.cut();
         }
@@ -265,9 +265,10 @@ impl CoreLog {
         if !self.is_low {
             return self.look(store);
         }
-        store.set_disk_full(true);
+        store.budget_mut().set_disk_full(true);
         // Only a look ends the refusals.
-        store.set_room_for_removals(SpaceLeft { is_short: true, ..self.space_left(store) }.for_removals());
+        let space = SpaceLeft { is_short: true, ..self.space_left(store) };
+        store.budget_mut().set_room_for_removals(space.for_removals());
     }
 
     fn space_left(&self, store: &Store) -> SpaceLeft {
@@ -286,8 +287,8 @@ impl CoreLog {
         self.is_full = !space.fits_snapshot(if self.snapshotting { 0 } else { store.memory_bytes() as u64 });
         // A requested snapshot does not begin now. Whoever waits for it must learn that.
         self.last_failed |= self.is_full && self.wanted;
-        store.set_disk_full(space.is_low());
-        store.set_room_for_removals(space.for_removals());
+        store.budget_mut().set_disk_full(space.is_low());
+        store.budget_mut().set_room_for_removals(space.for_removals());
         let (dir, free) = (place.dir(), space.free);
         match (std::mem::replace(&mut self.is_low, space.is_low()), self.is_low) {
             (false, true) => {
@@ -352,17 +353,17 @@ impl CoreLog {
     fn is_snapshot_due(&mut self, store: &Store) -> bool {
         let (now, log) = (Instant::now(), self.log.borrow());
         let is_quiet = self.quiet.is_quiet(log.written(), now);
-        let garbage = log.cold_garbage(2 * store.cold_bytes());
+        let garbage = log.cold_garbage(2 * store.entries().cold_bytes());
         let disk = DiskUse {
             logs: log.stats().since_snapshot,
             garbage,
             memory: store.memory_bytes() as u64,
-            cold: store.cold_bytes(),
+            cold: store.entries().cold_bytes(),
         };
         // On a full disk only deletes go on, and only a snapshot turns them into free space.
         let has_deleted = store.stats().writes != self.snapshot_writes || self.has_old_files && self.snapshots == 0;
         let has_waited = is_quiet || unix_ms().abs_diff(self.last_snapshot) >= BETWEEN_RESCUES_MS;
-        let is_due = if store.is_disk_full() { has_deleted && has_waited } else { disk.is_much(is_quiet) };
+        let is_due = if store.budget().is_disk_full() { has_deleted && has_waited } else { disk.is_much(is_quiet) };
         !self.is_full && self.not_before.is_none_or(|then| then <= now) && (self.wanted || is_due)
     }
 

@@ -262,7 +262,7 @@ impl CoreState {
     #[inline]
     pub(crate) fn free_room(&mut self) -> bool {
         self.store.attend_pool();
-        self.store.owes_room() && self.store.evict(self.now, EVICTED_AT_ONCE)
+        self.store.budget().owes_room() && self.store.evict(self.now, EVICTED_AT_ONCE)
     }
 
     /// Logs, once per node, that an eviction policy was set but is not in force.

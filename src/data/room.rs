@@ -63,7 +63,7 @@ pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[
         "keys" => return MemoryNeed::of(measured(store, now, spec, args)),
         "lcs" => return of_lcs(store, now, args).and(of_values(store, now, spec, args, 0)),
         "incrbyfloat" | "increx" => return MemoryNeed::of(LONGEST_SUM).and(of_values(store, now, spec, args, 0)),
-        _ if store.is_tiered() && spec.needs_values(args) => 0,
+        _ if store.entries().is_tiered() && spec.needs_values(args) => 0,
         _ => return MemoryNeed::default(),
     };
     of_values(store, now, spec, args, shown)
@@ -74,7 +74,7 @@ fn of_values(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]], shown:
     let need = spec.keys(args).fold(MemoryNeed::default(), |need, at| {
         let (hash, key) = (store.locate(args[at]), args[at]);
         let len = length(store, now, hash, key);
-        let is_read = shown < len && store.is_tiered() && store.is_cold(hash, key);
+        let is_read = shown < len && store.entries().is_tiered() && store.entries().is_cold(hash, key);
         need.and(MemoryNeed::of_value(if is_read { len } else { len.min(shown) } + FRAMING))
     });
     // The old value takes over the memory of the new one.

@@ -247,7 +247,7 @@ impl Runner<'_> {
                 answer.put_error(NO_FLUSH);
                 return Ok(0);
             }
-            if self.store.is_tiered() {
+            if self.store.entries().is_tiered() {
                 cold::bring_values(self.store, spec, args)?;
             }
             let now = self.now;
@@ -256,7 +256,7 @@ impl Runner<'_> {
                 function(&mut context);
                 context.aux
             };
-            let mut run = |out: &mut dyn Reply| match self.store.notes_events() {
+            let mut run = |out: &mut dyn Reply| match self.store.observers().notes_events() {
                 false => call(self.store, out),
                 true => with_events(self.store, now, (spec, args), asker, &mut |store| call(store, out)),
             };
@@ -600,10 +600,10 @@ fn with_events(
     asker: Asker<'_>,
     call: &mut dyn FnMut(&mut Store) -> i64,
 ) -> i64 {
-    let mark = store.event_mark();
+    let mark = store.observers().event_mark();
     let aux = spec.with_events(args, store, now, call);
     if let Some(AskingClient::There(core, conn)) = asker.client {
-        store.credit_events(mark, (core.0, conn));
+        store.observers_mut().credit_events(mark, (core.0, conn));
     }
     aux
 }

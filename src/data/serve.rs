@@ -175,13 +175,13 @@ pub(crate) fn batch(
         window.reserve(requests.len().min(AHEAD));
         let mut next = Some(first);
         while let Some(frame) = next {
-            serving.runner.store.prefetch_place(KeyHash(frame.head.hash));
+            serving.runner.store.entries().prefetch_place(KeyHash(frame.head.hash));
             window.push(frame);
             let more = |frame: &_| window.len() < AHEAD && !matches!(frame, Ok(Frame { kind: FrameKind::Group, .. }));
             next = frames.next_if(more).map(|frame| frame.expect(whole));
         }
         if window.len() > 1 {
-            window.iter().for_each(|frame| serving.runner.store.prefetch_entry(KeyHash(frame.head.hash)));
+            window.iter().for_each(|frame| serving.runner.store.entries().prefetch_entry(KeyHash(frame.head.hash)));
         }
         for frame in &window {
             if replies.bytes().len() >= stop_at || serving.is_out_of_time(frame) {
@@ -210,11 +210,11 @@ fn prefetch_groups(store: &Store, requests: &Batch, from: usize) -> usize {
         }
         for (hash, key) in hashes[known..].iter_mut().zip(frame.keys(0).map_while(Result::ok)) {
             *hash = KeyHash(key.hash);
-            store.prefetch_place(*hash);
+            store.entries().prefetch_place(*hash);
         }
         (known, last) = (known + keys, frame.at());
     }
-    hashes[..known].iter().for_each(|hash| store.prefetch_entry(*hash));
+    hashes[..known].iter().for_each(|hash| store.entries().prefetch_entry(*hash));
     last
 }
 
@@ -242,8 +242,8 @@ fn group(
             return None;
         }
         if may_wait {
-            window[..known].iter().for_each(|key| serving.runner.store.prefetch_place(KeyHash(key.hash)));
-            window[..known].iter().for_each(|key| serving.runner.store.prefetch_entry(KeyHash(key.hash)));
+            window[..known].iter().for_each(|key| serving.runner.store.entries().prefetch_place(KeyHash(key.hash)));
+            window[..known].iter().for_each(|key| serving.runner.store.entries().prefetch_entry(KeyHash(key.hash)));
         }
         // Where values may be on disk, a key is read or kept before the next one is looked at: so `done` counts both.
         let at_once = if may_wait { 1 } else { known };

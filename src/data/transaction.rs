@@ -82,7 +82,7 @@ fn check_and_run(
 ) -> Result<(), MalformedTransaction> {
     let mut transaction = Transaction::new(packed);
     // Check this first: it may evict entries, and a watched key may be among them.
-    let full = if on.store.is_disk_full() { Some(StoreError::DiskFull) } else { None };
+    let full = if on.store.budget().is_disk_full() { Some(StoreError::DiskFull) } else { None };
     let may_evict = past.is_none_or(|past| !past.is_read);
     let full = full.or_else(|| (may_evict && on.store.is_full(on.now)).then_some(StoreError::OutOfMemory));
     if full.is_none() && on.own.is_some() {

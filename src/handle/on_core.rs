@@ -111,7 +111,7 @@ impl CoreHandle {
     fn read_inner<T>(&self, key: &[u8], look: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, Error> {
         let state = &mut *self.core.state.borrow_mut();
         let hash = state.store.locate(key);
-        if !state.store.owns(hash) {
+        if !state.store.entries().owns(hash) {
             return Err(self.not_owned(hash));
         }
         Ok(state.short().get_in_place(hash, key)?.map(look))
@@ -144,7 +144,7 @@ impl CoreHandle {
             let first = at;
             for (place, key) in located.iter_mut().zip(&keys[first..]) {
                 *place = (keyspace.locate(key.as_ref()), at);
-                if !store.owns(place.0) {
+                if !store.entries().owns(place.0) {
                     result = Err(self.not_owned(place.0));
                     break;
                 }
@@ -184,7 +184,7 @@ impl CoreHandle {
     fn write_inner(&self, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let state = &mut *self.core.state.borrow_mut();
         let hash = state.store.locate(key);
-        if !state.store.owns(hash) {
+        if !state.store.entries().owns(hash) {
             return Err(self.not_owned(hash));
         }
         if !state.solo {
@@ -516,7 +516,7 @@ impl CoreHandle {
         match way {
             Way::Here if !state.waits(hash, &request) => {
                 // Else the value's lines would be asked for only when the key's has come.
-                state.store.prefetch_entry(hash);
+                state.store.entries().prefetch_entry(hash);
                 let mut reply = OwnedReply::default();
                 match request {
                     Request::Get(key) => state.short().get(hash, key, Asker::APPLICATION, &mut reply),

@@ -84,7 +84,7 @@ impl Scan {
 
 fn page(core: &CoreHandle, from: KeyHash, prefix: &[u8], values: bool) -> ScanPage {
     let mut pairs = VecDeque::new();
-    let lacks_values = values && core.core().state.borrow().store.is_tiered();
+    let lacks_values = values && core.core().state.borrow().store.entries().is_tiered();
     let values = values && !lacks_values;
     let next = core.scan_page(from, PAGE_KEYS, |key, value| {
         if key.starts_with(prefix) {

@@ -178,11 +178,9 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         start.topology.lifecycle.copy.open(place.dir());
     }
     let (kept, recovery) = start.place.take().map(|place| open_kept(&start, &place, &mut store)).transpose()?.unzip();
-    let ring = match ring {
-        // The ring also reads values from disk, which a backend of the application may have.
-        None if store.is_tiered() => Some(Ring::with_io(ring_config(&start.config.limits), start.facts.io.io)?),
-        ring => ring,
-    };
+    // The ring also reads values from disk, which a backend of the application may have.
+    let new_ring = || Ring::with_io(ring_config(&start.config.limits), start.facts.io.io);
+    let ring = if ring.is_none() && store.entries().is_tiered() { Some(new_ring()?) } else { ring };
     let (mut connections, woken_by) = match ring {
         None => (None, WokenBy::Alarm(start.alarm)),
         Some(ring) => {

@@ -38,7 +38,7 @@ pub(crate) fn start(core: &CoreRc) {
             feed::tidy(&mut awake.state.borrow_mut(), unix_ms());
             report_refused(&awake, &mut refused);
             lag::report_faults(&awake, &mut faults);
-            let held = awake.state.borrow().store.held_bytes();
+            let held = awake.state.borrow().store.entries().held_bytes();
             most_held = held.max(most_held);
             // Whoever deletes most of the data expects the process to shrink, with the buffers that had brought it.
             let has_shrunk = held < most_held / 2;
@@ -59,12 +59,12 @@ pub(crate) fn start(core: &CoreRc) {
                 {
                     let state = &mut *core.state.borrow_mut();
                     state.metrics.note_traffic(Instant::now());
-                    let freeing = state.store.reclaim(SLICE_ENTRIES);
-                    let active_expire = state.settings.active_expire;
-                    let sweeping = active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
-                    let tidying = !freeing && state.store.tidy(SLICE_ENTRIES);
+                    let freeing = state.store.entries_mut().reclaim(SLICE_ENTRIES);
+                    let sweeping = state.settings.active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
+                    let tidying = !freeing && state.store.entries_mut().tidy(SLICE_ENTRIES);
                     let evicting = state.free_room();
-                    if state.store.has_changes() || state.store.has_events() || state.blocked.has_work(&state.store) {
+                    let has_changes = state.store.recorder().has_changes() || state.store.has_events();
+                    if has_changes || state.blocked.has_work(&state.store) {
                         // A turn makes records of them for the replicated log, and serves those who wait for the keys.
                         core.kick();
                     }
@@ -85,18 +85,18 @@ fn begin_limit(core: &CoreRc) {
     settings.limit(store);
     let config = &settings.config;
     if let Some(kept) = kept.as_ref().filter(|_| config.is_memory_automatic) {
-        kept.log.borrow_mut().limit_queues(DISK_QUEUE.max(store.max_memory() / 64));
+        kept.log.borrow_mut().limit_queues(DISK_QUEUE.max(store.budget().max_memory() / 64));
     }
     if core.id.index() == 0
         && let Some(warning) = config.memory_warning(SystemMemory::read())
     {
         tracing::warn!("{warning}");
     }
-    if !config.is_memory_automatic || store.is_tiered() || store.is_empty() {
+    if !config.is_memory_automatic || store.entries().is_tiered() || store.is_empty() {
         return;
     }
     let (core, keys, maxmemory) = (core.id.0, store.len(), format_size(config.max_memory));
-    if store.memory_bytes() as u64 >= store.pooled_limit() {
+    if store.memory_bytes() as u64 >= store.budget().pooled_limit() {
         tracing::warn!(
             core,
             keys,
@@ -129,8 +129,8 @@ fn limit_memory(core: &CoreRc) -> bool {
     let CoreState { store, settings, .. } = &mut *core.state.borrow_mut();
     let Some(held) = settings.facts.held.get(usize::from(core.id.0)) else { return false };
     // It follows the number of copies.
-    store.set_longest_write(settings.longest_write());
-    held.store(store.held_bytes() as u64, Ordering::Relaxed);
+    store.budget_mut().set_longest_write(settings.longest_write());
+    held.store(store.entries().held_bytes() as u64, Ordering::Relaxed);
     let data: u64 = settings.facts.held.iter().map(|held| held.load(Ordering::Relaxed)).sum();
     let cores = settings.facts.held.len() as u64;
     // The read cache has a limit of its own, and must not push data out.
@@ -139,7 +139,7 @@ fn limit_memory(core: &CoreRc) -> bool {
     if settings.config.max_memory > 0 {
         // Half of the limit always remains for data. Otherwise nothing would be left of a small limit when clients
         // send much at once.
-        store.set_taken(taken.min(settings.config.max_memory / 2) / cores);
+        store.budget_mut().set_taken(taken.min(settings.config.max_memory / 2) / cores);
     }
     taken > 0
 }
@@ -171,7 +171,7 @@ fn report_refused(core: &CoreRc, before: &mut u64) {
             if state.settings.config.is_memory_automatic { "the container's memory limit" } else { "maxmemory" };
         tracing::warn!(
             maxmemory = format_size(limit),
-            maxmemory_overhead = state.store.taken_bytes() * state.mesh.cores() as u64,
+            maxmemory_overhead = state.store.budget().taken_bytes() * state.mesh.cores() as u64,
             full_replica = lag::of_core(core).fullest.map(tracing::field::display),
             "memory is full: writes are refused; raise {raise}, delete keys, or set maxmemory-policy where it is in force"
         );

@@ -34,7 +34,7 @@ impl Core {
         let has_worked = Connections::deliver(connections.as_mut(), messages, *now, (gate.position(), gate.safe()));
         config.notify_keyspace_events = messages.chosen_events().unwrap_or(config.notify_keyspace_events);
         store.note_events(messages.room_for_events(config.notify_keyspace_events));
-        messages.count(store.event_bytes());
+        messages.count(store.observers().event_bytes());
         has_worked
     }
 }

@@ -37,11 +37,11 @@ impl Core {
         self.keep();
         let state = &mut *self.state.borrow_mut();
         if let Some(kept) = &mut state.kept {
-            kept.finish(state.store.last_hlc(), &mut state.gate, &self.topology.lifecycle);
+            kept.finish(state.store.entries().last_hlc(), &mut state.gate, &self.topology.lifecycle);
         }
         // Release the directory, even if a task of the application keeps the core alive.
         state.kept = None;
-        if let Some(journal) = state.store.journal() {
+        if let Some(journal) = state.store.entries_mut().journal() {
             journal.stop();
         }
     }

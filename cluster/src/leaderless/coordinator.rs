@@ -410,7 +410,7 @@ impl Coordinator {
         if !self.admit_write(cx, token, bytes) {
             return;
         }
-        let version = cx.store.mint(cx.now.wall);
+        let version = cx.store.entries_mut().mint(cx.now.wall);
         let held = Held { value: value.unwrap_or_default().to_vec(), version, expires_at, tombstone: value.is_none() };
         let deadline = cx.now.mono + self.limits.timeout_ms + sending_ms(bytes);
         self.begin_write(
@@ -461,7 +461,7 @@ impl Coordinator {
         let placement = cx.view.placement_of(op.hash);
         let Phase::Write { held, .. } = &mut op.phase else { return };
         if !first && cx.planted.has(Bug::AgainWithNewVersion) {
-            held.version = cx.store.mint(cx.now.wall);
+            held.version = cx.store.entries_mut().mint(cx.now.wall);
         }
         let (mut to, mut away) = (Vec::new(), Vec::new());
         for node in placement.written() {
@@ -594,7 +594,7 @@ impl Coordinator {
         if !self.admit(cx, token, bytes + payload) {
             return;
         }
-        let since = cx.store.mint(cx.now.wall);
+        let since = cx.store.entries_mut().mint(cx.now.wall);
         let nothing = |&(hash, key): &(KeyHash, &[u8])| Found {
             hash,
             key: key.into(),
@@ -631,7 +631,7 @@ impl Coordinator {
         }
         self.insert_joined(token, Joined::of(changes.len(), None, 0));
         for Changed { hash, key, value, expires_at, version } in changes {
-            let version = version.unwrap_or_else(|| cx.store.mint(cx.now.wall));
+            let version = version.unwrap_or_else(|| cx.store.entries_mut().mint(cx.now.wall));
             let tombstone = value.is_none();
             let held = Held { value: value.unwrap_or_default(), version, expires_at, tombstone };
             let writing = Writing { token, level, deadline, then: Some(Then::Join(0)), existed: false, ordered };
@@ -712,7 +712,7 @@ impl Coordinator {
                     return self.end(cx, number, Outcome::Failed(Failure::Unreadable { shard }));
                 }
             }
-            let entry = cx.store.raw_used(op.hash, &op.key);
+            let entry = cx.store.entries_mut().raw_used(op.hash, &op.key);
             versions.push((me, entry.map_or(Version::ZERO, |entry| entry.version)));
             *best = entry.map(|entry| Held::of(&entry));
             op.tally.answer(me);
@@ -1008,10 +1008,10 @@ impl Coordinator {
                 let Some(op) = self.remove(number) else { return };
                 let version = found.map_or(Version::ZERO, |held| held.version);
                 // The tombstone has to be newer than what it deletes, whoever's clock made that.
-                if cx.view.quarantined || cx.store.observe(version, cx.now.wall).is_err() {
+                if cx.view.quarantined || cx.store.entries_mut().observe(version, cx.now.wall).is_err() {
                     return cx.out.done(op.token, Outcome::Failed(Failure::Clock));
                 }
-                let version = cx.store.mint(cx.now.wall);
+                let version = cx.store.entries_mut().mint(cx.now.wall);
                 let grave = Held { value: Vec::new(), version, expires_at: 0, tombstone: true };
                 let Op { token, level, deadline, .. } = op;
                 let writing = Writing { token, level, deadline, then: None, existed: true, ordered: false };
@@ -1023,7 +1023,7 @@ impl Coordinator {
                 // What the command writes must be newer than what it read. What it has written is done, whatever became
                 // of this node's clock meanwhile.
                 let reads = self.joined.get(&op.token).is_some_and(|joined| joined.found.is_some());
-                let observed = if reads { cx.store.observe(version, cx.now.wall) } else { Ok(()) };
+                let observed = if reads { cx.store.entries_mut().observe(version, cx.now.wall) } else { Ok(()) };
                 let mut failed = observed.err().map(|_| Outcome::Failed(Failure::Clock));
                 let grown = found.as_ref().filter(|_| reads && live).map_or(0, |held| held.value.len());
                 if self

@@ -199,7 +199,8 @@ impl Fill {
         }
         for shard in cx.view.owned.clone().map(ShardId) {
             let placement = cx.view.map.placement(shard);
-            let holds = cx.store.digest(shard).count > 0 || cx.store.tombstone_floor(shard) > Default::default();
+            let holds = cx.store.entries().digest(shard).count > 0
+                || cx.store.entries().tombstone_floor(shard) > Default::default();
             if placement.is_filling(me) {
                 let known = self.shards.get_mut(&shard);
                 let first = cx.view.keyspace().first_hash(shard);
@@ -363,7 +364,7 @@ impl Fill {
     /// Time has passed.
     pub(crate) fn on_deadline(&mut self, cx: &mut Context<'_>) {
         if self.freeing {
-            self.freeing = cx.store.reclaim(FREED_AT_ONCE);
+            self.freeing = cx.store.entries_mut().reclaim(FREED_AT_ONCE);
         }
         let late = |filling: &Filling| filling.session.as_ref().is_some_and(|s| s.next_deadline() <= cx.now.mono);
         let shards: Vec<ShardId> = self.shards.iter().filter(|(_, f)| late(f)).map(|(shard, _)| *shard).collect();

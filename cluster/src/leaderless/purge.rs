@@ -201,7 +201,7 @@ impl Purge {
                 self.uneven.remove(&shard);
                 continue;
             }
-            let has_old = cx.store.oldest_tombstone(shard).is_some_and(|oldest| oldest <= until);
+            let has_old = cx.store.entries().oldest_tombstone(shard).is_some_and(|oldest| oldest <= until);
             if !has_old && !self.uneven.contains(&shard) {
                 continue;
             }

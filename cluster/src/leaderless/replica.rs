@@ -76,7 +76,7 @@ pub(crate) fn serve(
             Ok(false) => {}
             Err(_) => refuse(cx, from, ask, Why::Unreadable, ask.epoch),
         },
-        Message::Fetch(..) | Message::Stream(..) if cx.store.is_tiered() => {
+        Message::Fetch(..) | Message::Stream(..) if cx.store.entries().is_tiered() => {
             let Some(ticket) = cx.cold.ticket() else { return true };
             match ask_for_page(cx, message, ticket) {
                 Ok(AwaitedValues { values: 0, .. }) => answer(cx, stats, fences, from, message),
@@ -105,7 +105,7 @@ pub(crate) fn is_at_hand(
     }
     match cx.cold.ticket() {
         Some(ticket) => {
-            let Some(bytes) = cx.store.ask(hash, key, ticket) else { return Ok(true) };
+            let Some(bytes) = cx.store.entries_mut().ask(hash, key, ticket) else { return Ok(true) };
             cx.cold.keep_read(ticket, waiter(), AwaitedValues { values: 1, bytes });
         }
         None => cx.cold.keep_unasked(waiter()),
@@ -119,13 +119,12 @@ fn ask_for_page(cx: &mut Context<'_>, message: &Message<'_>, ticket: u64) -> Res
         Message::Fetch(ask, hashes) => {
             let hashes: Vec<_> =
                 hashes.iter().take(ANSWER_ENTRIES).filter(|hash| cx.view.shard(*hash) == ask.shard).collect();
-            cx.store.ask_for_entries(WantedEntries::Hashes(&hashes), cx.pages.bytes, ticket)
+            cx.store.entries_mut().ask_for_entries(WantedEntries::Hashes(&hashes), cx.pages.bytes, ticket)
         }
-        Message::Stream(ask, at, busy) => cx.store.ask_for_entries(
-            WantedEntries::From(ask.shard, at, cx.pages.entries),
-            stream_bytes(cx, busy),
-            ticket,
-        ),
+        Message::Stream(ask, at, busy) => {
+            let (wanted, bytes) = (WantedEntries::From(ask.shard, at, cx.pages.entries), stream_bytes(cx, busy));
+            cx.store.entries_mut().ask_for_entries(wanted, bytes, ticket)
+        }
         _ => Ok(AwaitedValues::default()),
     }
 }
@@ -152,14 +151,14 @@ fn answer(cx: &mut Context<'_>, stats: &mut ReplicaStats, fences: &mut Fences, f
         }
         Message::Read(_, hash, key, whole) => {
             stats.reads += 1;
-            let found = cx.store.raw_used(hash, key).map(|entry| {
+            let found = cx.store.entries_mut().raw_used(hash, key).map(|entry| {
                 let value = if whole { entry.value } else { &[] };
                 Stored { hash, entry: Entry { key: &[], value, ..entry } }
             });
             cx.out.send(&[from], Class::Answer, &Message::Found(ask, found, whole));
         }
         Message::Digest(_) => {
-            let (digest, floor) = (cx.store.digest(ask.shard), cx.store.tombstone_floor(ask.shard));
+            let (digest, floor) = (cx.store.entries().digest(ask.shard), cx.store.entries().tombstone_floor(ask.shard));
             cx.out.send(&[from], Class::Answer, &Message::Digested(ask, digest, floor));
         }
         Message::List(_, at, leaves) => list(cx, from, ask, at, leaves),
@@ -167,7 +166,7 @@ fn answer(cx: &mut Context<'_>, stats: &mut ReplicaStats, fences: &mut Fences, f
             let mut bytes = Vec::new();
             for hash in hashes.iter().take(ANSWER_ENTRIES) {
                 if cx.view.shard(hash) == ask.shard && bytes.len() < cx.pages.bytes {
-                    cx.store.by_hash(ask.shard, hash, &mut |entry| pack(&mut bytes, hash, &entry));
+                    cx.store.entries_mut().by_hash(ask.shard, hash, &mut |entry| pack(&mut bytes, hash, &entry));
                 }
             }
             stats.sent_bytes += bytes.len() as u64;
@@ -203,7 +202,7 @@ fn has_expired(entry: &Entry<'_>, now: Millis) -> bool {
 /// Whether something as new is held for that key.
 fn is_known(cx: &mut Context<'_>, entry: &Entry<'_>) -> bool {
     let hash = cx.store.locate(entry.key);
-    cx.store.newest(hash, entry.key) >= entry.version
+    cx.store.entries_mut().newest(hash, entry.key) >= entry.version
 }
 
 /// Whether this node may answer now; if not, why, and its own epoch of the shard.
@@ -264,7 +263,7 @@ pub(crate) fn leaf_of(keyspace: Keyspace, hash: KeyHash) -> usize {
 fn list(cx: &mut Context<'_>, from: NodeNo, ask: Ask, at: KeyHash, leaves: u16) {
     let mut bytes = Vec::new();
     let keyspace = cx.view.keyspace();
-    let next = cx.store.versions(ask.shard, at, cx.pages.entries, &mut |hash, version| {
+    let next = cx.store.entries_mut().versions(ask.shard, at, cx.pages.entries, &mut |hash, version| {
         if leaves >> leaf_of(keyspace, hash) & 1 == 1 {
             pack_item(&mut bytes, Item { hash, version });
         }
@@ -284,7 +283,7 @@ fn stream(cx: &mut Context<'_>, stats: &mut ReplicaStats, from: NodeNo, ask: Ask
     let mut looked = 0;
     stats.sent_bytes += send_entries(out, from, ask, cx.busy, |packing| {
         // The entry that crosses the bound is still in, whatever its size, and no more: the answer fits into a frame.
-        store.stream(ask.shard, at, &mut |hash, entry| {
+        store.entries_mut().stream(ask.shard, at, &mut |hash, entry| {
             looked += 1;
             packing.add(hash, &entry);
             packing.bytes() < most && looked < pages.entries

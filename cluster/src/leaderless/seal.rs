@@ -122,7 +122,7 @@ impl Sealing {
         let (Message::Digested(_, digest, _), None) = (message, &state.exchange) else { return };
         let Some((_, known)) = state.peers.iter_mut().find(|(node, _)| *node == from) else { return };
         *known = Some(*digest);
-        let own = cx.store.digest(shard);
+        let own = cx.store.entries().digest(shard);
         let is_equal = state.peers.iter().all(|(_, known)| *known == Some(own));
         if is_equal || *digest != own && state.exchanges_left == 0 {
             self.given_up += usize::from(!is_equal);
@@ -180,7 +180,7 @@ impl Sealing {
 impl UnequalShard {
     /// Asks the replicas that are not known to equal this one.
     fn ask(&mut self, cx: &mut Context<'_>, shard: ShardId) {
-        let own = Some(cx.store.digest(shard));
+        let own = Some(cx.store.entries().digest(shard));
         let to: Vec<NodeNo> = self.peers.iter().filter(|(_, known)| *known != own).map(|(node, _)| *node).collect();
         let ask = Ask { op: SEAL, shard, epoch: cx.view.map.placement(shard).epoch, left_ms: 0 };
         cx.out.send(&to, Class::Background, &Message::Digest(ask));

@@ -363,10 +363,10 @@ impl Shards {
     /// all that ran before it.
     pub fn freshest(&self, now: Now, store: &mut Store, found: &mut [Found]) {
         for Found { hash, key, value, newest, .. } in found {
-            if store.newest(*hash, key) <= *newest {
+            if store.entries_mut().newest(*hash, key) <= *newest {
                 continue;
             }
-            let Some(entry) = store.raw(*hash, key) else { continue };
+            let Some(entry) = store.entries_mut().raw(*hash, key) else { continue };
             *newest = entry.version;
             let live = !entry.tombstone && (entry.expires_at == 0 || entry.expires_at > now.wall);
             let Entry { value: bytes, version, expires_at, .. } = entry;
@@ -497,7 +497,7 @@ impl Shards {
         self.cold.has_writes()
     }
 
-    /// The disk has made progress. `arrived` are the tickets of [`Store::arrived`] that have the mark
+    /// The disk has made progress. `arrived` are the tickets of finished reads that have the mark
     /// [`CLUSTER_TICKET`](crate::leaderless::cold::CLUSTER_TICKET).
     pub fn on_disk(&mut self, now: Now, store: &mut Store, arrived: &[u64], out: &mut Outbox) {
         for &ticket in arrived {
@@ -613,10 +613,10 @@ impl Shards {
     pub fn set_quarantined(&mut self, now: Now, store: &mut Store, quarantined: bool, behind_ms: Millis) {
         let mended = self.view.quarantined && !quarantined;
         self.view.quarantined = quarantined;
-        store.set_behind(if quarantined { behind_ms } else { 0 });
-        let ahead = store.mint(now.wall).hlc.millis().saturating_sub(now.wall);
+        store.entries_mut().set_behind(if quarantined { behind_ms } else { 0 });
+        let ahead = store.entries_mut().mint(now.wall).hlc.millis().saturating_sub(now.wall);
         if mended || !quarantined && ahead > AHEAD_MS {
-            store.settle_clock(now.wall);
+            store.entries_mut().settle_clock(now.wall);
         }
     }
 

@@ -304,7 +304,7 @@ pub enum Message<'a> {
     Refused(Ask, Why),
     /// What is your digest?
     Digest(Ask),
-    /// The digest, and the floor: see [`gridkv_engine::store::Store::tombstone_floor`].
+    /// The digest, and the floor: see [`gridkv_engine::store::StoredEntries::tombstone_floor`].
     Digested(Ask, Digest, Version),
     /// Hashes and versions of the leaves in the mask, from a place on.
     List(Ask, KeyHash, u16),

@@ -157,7 +157,7 @@ impl PeerAwaits {
             return;
         }
         let key = self.keys.entry(hash).or_insert_with(|| {
-            store.await_key(KeyListener::Peers, hash);
+            store.observers_mut().await_key(KeyListener::Peers, hash);
             self.last_stamp += 1;
             StampedKey { stamp: self.last_stamp, askers: Vec::new(), asked_at: now }
         });
@@ -172,7 +172,7 @@ impl PeerAwaits {
     /// Tells the askers what the store has noted.
     #[inline(never)]
     pub(super) fn on_changes(&mut self, store: &mut Store, links: &mut CoreLinks, view: &View) {
-        for hash in store.take_awaited_changes(KeyListener::Peers) {
+        for hash in store.observers_mut().take_awaited_changes(KeyListener::Peers) {
             let Some(key) = self.keys.get_mut(&hash) else { continue };
             self.last_stamp += 1;
             key.stamp = self.last_stamp;
@@ -190,7 +190,7 @@ impl PeerAwaits {
         self.keys.retain(|&hash, key| {
             let stays = now < key.asked_at + FORGET_MS;
             if !stays {
-                store.unawait_key(KeyListener::Peers, hash);
+                store.observers_mut().unawait_key(KeyListener::Peers, hash);
             }
             stays
         });

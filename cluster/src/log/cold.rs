@@ -20,7 +20,7 @@ pub(super) fn repairs(cx: &mut ShardContext<'_>, key: &[u8]) -> bool {
 #[inline]
 pub(super) fn is_at_hand(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut has_all = true;
-    if cx.store.is_tiered() {
+    if cx.store.entries().is_tiered() {
         runner.keys(request, &mut |key| has_all &= fetch(cx, key));
     }
     has_all
@@ -36,7 +36,7 @@ fn fetch(cx: &mut ShardContext<'_>, key: &[u8]) -> bool {
         Ok(false) => {
             let reader = (cx.shard, Some(hash));
             if let Some(ticket) = cx.core.cold.ticket_for(reader).filter(|_| cx.core.cold.has_room()) {
-                let missing = usize::from(cx.store.ask(hash, key, ticket).is_some());
+                let missing = usize::from(cx.store.entries_mut().ask(hash, key, ticket).is_some());
                 cx.core.cold.expect(reader, ticket, missing);
             }
             false

@@ -119,7 +119,7 @@ impl LogCommons {
     #[inline]
     pub(super) fn prefetch(&mut self, store: &Store, hash: KeyHash) {
         if self.wanted.len() < SPARE_BUFFERS {
-            store.prefetch_place(hash);
+            store.entries().prefetch_place(hash);
             self.wanted.push(hash);
         }
     }

@@ -93,7 +93,9 @@ impl ShardCopy {
             self.applied += 1;
             let record = self.log.record(self.applied);
             let fits = match (record.kind, &mut self.sync) {
-                (RecordKind::Check, sync) => sync.is_some() || record.word() == digest_word(&cx.store.digest(cx.shard)),
+                (RecordKind::Check, sync) => {
+                    sync.is_some() || record.word() == digest_word(&cx.store.entries().digest(cx.shard))
+                }
                 _ if cx.core.planted.has(Bug::ChangeLeftOut) && self.applied.is_multiple_of(23) => true,
                 _ if record.changes.is_empty() => true,
                 (_, Some(sync)) => sync.replay(cx, record.changes).is_ok(),
@@ -213,7 +215,7 @@ impl ShardHistory for Unrecorded {
 pub(super) fn meets_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut meets = false;
     // While the cluster follows a server, only that server removes keys.
-    if cx.store.has_expiring(cx.shard) && cx.view.map.following.is_none() {
+    if cx.store.entries().has_expiring(cx.shard) && cx.view.map.following.is_none() {
         runner.keys(request, &mut |key| {
             let hash = cx.store.locate(key);
             meets |= cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall);
@@ -226,10 +228,10 @@ pub(super) fn meets_expired(cx: &mut ShardContext<'_>, runner: &mut impl Request
 #[inline]
 pub(super) fn meets_tail(cx: &ShardContext<'_>, runner: &mut impl RequestRunner, request: &[u8]) -> bool {
     let mut meets = false;
-    if cx.store.undo_bytes(cx.shard) > 0 && !cx.core.planted.has(Bug::UncommittedRead) {
+    if cx.store.recorder().undo_bytes(cx.shard) > 0 && !cx.core.planted.has(Bug::UncommittedRead) {
         runner.keys(request, &mut |key| {
             let hash = cx.store.locate(key);
-            meets |= cx.view.shard(hash) == cx.shard && cx.store.is_uncommitted(hash);
+            meets |= cx.view.shard(hash) == cx.shard && cx.store.recorder().is_uncommitted(hash);
         });
     }
     meets

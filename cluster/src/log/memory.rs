@@ -178,7 +178,7 @@ impl SharedMemory {
         if self.sampled_at + SAMPLE_MS <= now {
             self.sampled_at = now;
             store.sample_reads(links.iter().any(|link| link.follows));
-            send_reads(store.take_read_samples(), links, view);
+            send_reads(store.entries_mut().take_read_samples(), links, view);
         }
         room
     }
@@ -205,8 +205,8 @@ fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
 /// Counts the reads of a replica as uses.
 pub(super) fn on_reads(store: &mut Store, hashes: &[u8]) {
     let hashes = hashes.as_chunks().0.iter().map(|hash| KeyHash(u64::from_le_bytes(*hash)));
-    hashes.clone().for_each(|hash| store.prefetch_place(hash));
-    hashes.for_each(|hash| store.count_use(hash));
+    hashes.clone().for_each(|hash| store.entries().prefetch_place(hash));
+    hashes.for_each(|hash| store.entries_mut().count_use(hash));
 }
 
 #[cfg(test)]
@@ -223,7 +223,8 @@ mod tests {
         /// All copies are equal and use nearly `limit`, and no primary has far less than its third of the keys.
         #[track_caller]
         fn assert_full_and_even(&self, limit: u64) {
-            let digests = |store: &Store| (0..32).map(|shard| store.digest(ShardId(shard))).collect::<Vec<_>>();
+            let digests =
+                |store: &Store| (0..32).map(|shard| store.entries().digest(ShardId(shard))).collect::<Vec<_>>();
             for (_, store) in &self.nodes {
                 let used = store.needed_bytes();
                 assert!((limit * 9 / 10..=limit + limit / 64).contains(&used), "{used} of {limit}");

@@ -39,7 +39,7 @@ pub(super) const WORTH_SHIFT: u8 = 2;
 pub(super) const STATE_WORDS: usize = 11;
 
 pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
-    if let Some(journal) = store.journal() {
+    if let Some(journal) = store.entries_mut().journal() {
         journal.note_log(shard, parts, changes);
     }
 }

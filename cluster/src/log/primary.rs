@@ -104,7 +104,7 @@ impl Primary {
 
     #[inline]
     pub(super) fn tail_bytes(cx: &ShardContext<'_>, copy: &ShardCopy) -> usize {
-        copy.log.bytes() - copy.log.bytes_until(copy.log.commit()) + cx.store.undo_bytes(cx.shard)
+        copy.log.bytes() - copy.log.bytes_until(copy.log.commit()) + cx.store.recorder().undo_bytes(cx.shard)
     }
 
     /// Whether the tail takes one more record. Shards that cannot commit must not take the room of all others.
@@ -130,7 +130,7 @@ impl Primary {
             _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
             _ => ShardRole::Closed,
         };
-        if cx.store.role(cx.shard) != role {
+        if cx.store.recorder().role(cx.shard) != role {
             cx.store.set_role(cx.shard, role);
         }
     }
@@ -144,7 +144,7 @@ impl Primary {
     /// Returns whether the shard needs a turn.
     pub(super) fn on_tick(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) -> bool {
         // Other shards may have freed the room that this one lacked.
-        let (now, mut is_due) = (cx.now.mono, cx.store.role(cx.shard) == ShardRole::Closed);
+        let (now, mut is_due) = (cx.now.mono, cx.store.recorder().role(cx.shard) == ShardRole::Closed);
         if self.waiters.needs_echo() && self.echo_at <= now {
             self.echo_at = now + RETRY_MS / 2;
             ask_for_echo(cx, &self.followers);
@@ -164,7 +164,7 @@ impl Primary {
 
     fn check(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo, u64)) -> u64 {
         record_upkeep(cx, copy);
-        let digest = digest_word(&cx.store.digest(cx.shard)).to_le_bytes();
+        let digest = digest_word(&cx.store.entries().digest(cx.shard)).to_le_bytes();
         let index = push(cx, copy, &LogRecord { kind: RecordKind::Check, origin, id, note: &digest, changes: &[] });
         self.checked = (index, cx.now.mono + cx.core.limits.check_ms);
         index
@@ -212,13 +212,13 @@ impl Primary {
         if request.after > last {
             return true;
         }
-        if cx.store.role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
+        if cx.store.recorder().role(cx.shard) == ShardRole::Closed || !self.has_room(cx, copy) {
             return false;
         }
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
             return false;
         }
-        if (cx.store.has_large_collections() || request.bytes.len() > Spec::SHORT_PAYLOAD)
+        if (cx.store.entries().has_large_collections() || request.bytes.len() > Spec::SHORT_PAYLOAD)
             && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
             && !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall)
         {
@@ -354,7 +354,7 @@ fn push(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: &LogRecord<'_>)
 /// Appends a record with the changes that the store has made since the last one.
 #[inline]
 fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogRecord<'_>) -> u64 {
-    let index = copy.log.push(&LogRecord { changes: cx.store.untaken_changes(cx.shard), ..record });
+    let index = copy.log.push(&LogRecord { changes: cx.store.recorder().untaken_changes(cx.shard), ..record });
     cx.store.seal_changes(cx.shard, index);
     debug_assert_eq!(copy.applied + 1, index, "only a primary that serves changes its store");
     copy.applied = index;
@@ -366,7 +366,7 @@ fn push_changes(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, record: LogReco
 /// Makes a record of what expiry and eviction have changed, if anything.
 #[inline]
 pub(super) fn record_upkeep(cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
-    if !cx.store.untaken_changes(cx.shard).is_empty() {
+    if !cx.store.recorder().untaken_changes(cx.shard).is_empty() {
         push_changes(cx, copy, LogRecord::own(RecordKind::Upkeep, 0, &[], &[]));
     }
 }
@@ -378,7 +378,7 @@ fn remove_expired(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, re
     if !meets_expired(cx, runner, request) {
         return true;
     }
-    let mut are_removed = cx.store.role(cx.shard) != ShardRole::Closed;
+    let mut are_removed = cx.store.recorder().role(cx.shard) != ShardRole::Closed;
     runner.keys(request, &mut |key| {
         let hash = cx.store.locate(key);
         if are_removed && cx.view.shard(hash) == cx.shard && cx.store.has_expired(hash, key, cx.now.wall) {
@@ -403,7 +403,7 @@ fn write(
     }
     let mut reply = copy.run(cx, runner, (request.kind, request.bytes), token);
     let limits = &cx.core.limits;
-    if cx.store.untaken_changes(cx.shard).len() > limits.record_bytes
+    if cx.store.recorder().untaken_changes(cx.shard).len() > limits.record_bytes
         || token.is_none() && reply.len() > limits.message_bytes && !cx.core.is_solo
     {
         if cx.store.roll_back(cx.shard, copy.applied).is_err() {

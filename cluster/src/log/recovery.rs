@@ -216,7 +216,7 @@ mod tests {
         let config = StoreConfig { owned: 0..1, ..StoreConfig::default() };
         let backend = Registry::default().make("file", &config.backend()).unwrap();
         let mut store = Store::new(config, backend);
-        store.journal().unwrap().keep_with(|_| unreachable!("the notes are short"));
+        store.entries_mut().journal().unwrap().keep_with(|_| unreachable!("the notes are short"));
         store
     }
 
@@ -231,7 +231,7 @@ mod tests {
 
     fn read(store: &mut Store, cluster: u64) -> LogRecovery {
         let mut recovery = LogRecovery::new(0..1, cluster, false, 1 << 20);
-        store.journal().unwrap().take(|frame| {
+        store.entries_mut().journal().unwrap().take(|frame| {
             let mut changes = FrameChanges::new(frame);
             loop {
                 while let Some(note) = changes.next_note() {
@@ -257,7 +257,7 @@ mod tests {
         let (_, copy) = read(store, 7).into_copies(store).next().unwrap();
         assert_eq!((copy.applied, copy.log.last().index, copy.sure_commit().index), (11, 12, 10));
         assert_eq!(copy.log.record(12), copy_with_tail().log.record(12));
-        assert_eq!((copy.log.origins.get(NodeNo(2)), store.role(SHARD)), (Some(1), ShardRole::Closed));
+        assert_eq!((copy.log.origins.get(NodeNo(2)), store.recorder().role(SHARD)), (Some(1), ShardRole::Closed));
     }
 
     #[test]
@@ -303,7 +303,7 @@ mod tests {
         let (store, mut all) = (&mut journaled_store(), Vec::new());
         writer(true).note_state(store, SHARD, &copy_with_tail(), true);
         assert!(!read(store, 0).has_positions());
-        store.journal().unwrap().take(|frame| all = frame.clone());
+        store.entries_mut().journal().unwrap().take(|frame| all = frame.clone());
         let mut recovery = LogRecovery::new(0..1, 7, false, 1 << 20);
         recovery.on_note(FrameChanges::new(&all).next_note().unwrap()).unwrap();
         assert!(recovery.shards[0].as_ref().unwrap().log.is_void());

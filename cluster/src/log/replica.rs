@@ -99,7 +99,7 @@ impl LogReplica {
     #[inline]
     fn on_append(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, append: &Append<'_>) {
         // A change that the journal cannot take would hold up all output of this core.
-        self.is_refusing = !cx.store.has_room_for_removals();
+        self.is_refusing = !cx.store.budget().has_room_for_removals();
         if self.is_refusing {
             self.owes_ack = true;
             return;
@@ -208,7 +208,9 @@ impl LogReplica {
         let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
         if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
             // A copy that is only behind goes on: its sync also removes entries.
-            match cx.placement().is_filling(cx.view.me) && (is_too_full_to_fill(cx.store) || cx.store.is_disk_full()) {
+            match cx.placement().is_filling(cx.view.me)
+                && (is_too_full_to_fill(cx.store) || cx.store.budget().is_disk_full())
+            {
                 true => cx.core.stats.times_full += 1,
                 false if cx.store.is_disk_behind() => {}
                 false => sync.ask(cx, primary),

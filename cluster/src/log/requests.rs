@@ -240,7 +240,7 @@ impl OwnRequests {
                 Err(RequestError::Failed(_)) => cx.core.stats.failed += 1,
                 Err(_) => cx.core.stats.unknown += 1,
             }
-            if !cx.core.hot.is_empty() || cx.store.has_stamps() {
+            if !cx.core.hot.is_empty() || cx.store.observers().has_stamps() {
                 request.outdate_caches(cx, route.copy, runner, seen);
             }
             runner.finish(request.token, result.map(|()| &request.reply[..]));
@@ -285,7 +285,7 @@ impl OwnRequest {
         let mut outdate = |key: Option<&[u8]>| {
             let hash = key.map(|key| cx.store.locate(key));
             cx.core.hot.forget(cx.store, cx.shard, hash);
-            cx.store.outdate(hash);
+            cx.store.observers_mut().outdate(hash);
         };
         let mut has_keys = false;
         if self.kind != RequestKind::Clear {

@@ -206,14 +206,14 @@ impl LoggedShard {
         self.link = cx.core.links.find(self.primary, self.id);
         self.is_changing = placement.stage != Stage::Normal || placement.is_filling(me);
         self.copy.log.origins.prune(|origin| cx.view.map.member(origin).is_none());
-        if cx.store.role(self.id) == ShardRole::Unlogged && !cx.core.is_solo {
+        if cx.store.recorder().role(self.id) == ShardRole::Unlogged && !cx.core.is_solo {
             cx.store.set_role(self.id, ShardRole::Closed);
         }
         match &mut self.role {
             _ if me == NodeNo(0) && cx.core.disk.is_some() => {}
             _ if !placement.names(me) => {
                 self.copy.returned = None;
-                if !self.copy.log.is_void() || cx.store.digest(self.id).count > 0 {
+                if !self.copy.log.is_void() || cx.store.entries().digest(self.id).count > 0 {
                     self.drop_copy(cx);
                 }
                 self.role = LogRole::Outside;

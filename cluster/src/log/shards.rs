@@ -134,7 +134,7 @@ impl LogShards {
     pub(crate) fn keep_on_disk(&mut self, store: &mut Store, recovery: LogRecovery) {
         self.core.disk = Some(NoteWriter { syncs_always: recovery.syncs_always, ..NoteWriter::default() });
         recovery.into_copies(store).for_each(|(at, copy)| self.shards[at].copy = copy);
-        store.journal().into_iter().for_each(|journal| journal.follow_log(true));
+        store.entries_mut().journal().into_iter().for_each(|journal| journal.follow_log(true));
     }
 
     /// A snapshot has begun a new log. Notes there what the older ones say of each copy, for they will go.
@@ -237,7 +237,7 @@ impl LogShards {
         store.set_node(me.0);
         store.keep_tombstones(false);
         // A copy that threads have read may get no further records.
-        store.outdate(None);
+        store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
         self.limit_memory(now, store);
         for at in 0..self.shards.len() {
@@ -398,11 +398,11 @@ impl LogShards {
     pub fn turn(&mut self, now: Now, store: &mut Store, runner: &mut impl RequestRunner, out: &mut Outbox) {
         // After the switch, an entry that is a tombstone on any replica must be expired on all.
         let now = Now { wall: now.wall.max(self.view.map.switch.expired_until), ..now };
-        self.core.wanted.drain(..).for_each(|hash| store.prefetch_entry(hash));
+        self.core.wanted.drain(..).for_each(|hash| store.entries().prefetch_entry(hash));
         let before = self.core.usage;
         self.limit_memory(now, store);
         loop {
-            while let Some(at) = store.next_changed().and_then(|shard| self.place(shard)) {
+            while let Some(at) = store.recorder_mut().next_changed().and_then(|shard| self.place(shard)) {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
                 shard.on_upkeep(&mut cx);
                 self.mark(at);
@@ -436,7 +436,7 @@ impl LogShards {
             self.mark(at);
         }
         self.core.cold.release(store);
-        if store.has_awaited_changes(KeyListener::Peers) {
+        if store.observers().has_awaited_changes(KeyListener::Peers) {
             self.peer_awaits.on_changes(store, &mut self.core.links, &self.view);
         }
         self.trim(now, store, out);
@@ -458,7 +458,7 @@ impl LogShards {
         }
         if let Some(shard) = self.due.front().map(|&at| &self.shards[usize::from(at)]) {
             shard.prefetch();
-            store.prefetch_recording(shard.id);
+            store.recorder().prefetch_recording(shard.id);
         }
     }
 
@@ -471,7 +471,7 @@ impl LogShards {
     /// before them.
     #[inline]
     fn trim(&mut self, now: Now, store: &mut Store, out: &mut Outbox) {
-        let limit = store.backlog_within(self.core.limits.backlog_bytes);
+        let limit = store.recorder().backlog_within(self.core.limits.backlog_bytes);
         loop {
             let last = self.shards.iter().map(|shard| shard.copy.log.last().index);
             self.recent.on_size(self.core.usage.backlog_bytes, limit / 3, last);
@@ -521,7 +521,7 @@ impl LogShards {
             shard.copy.note_state(store, &self.core, shard.id);
         }
         if self.core.disk.is_some() {
-            store.journal().into_iter().for_each(|journal| journal.follow_log(!is_solo));
+            store.entries_mut().journal().into_iter().for_each(|journal| journal.follow_log(!is_solo));
         }
         self.mark_all();
     }

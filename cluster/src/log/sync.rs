@@ -131,9 +131,8 @@ impl FullSync {
             return transfer.ask(cx, primary);
         }
         let (mut versions, mut packed) = (Vec::new(), Vec::new());
-        let until = cx.store.versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut |hash, version| {
-            versions.push((hash, version));
-        });
+        let mut look = |hash, version| versions.push((hash, version));
+        let until = cx.store.entries_mut().versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut look);
         versions.sort_unstable();
         versions.iter().for_each(|&(hash, version)| pack_version(&mut packed, hash, version));
         let number = cx.core.links.round();
@@ -222,7 +221,7 @@ impl WantedPage {
             Err(PageObstacle::Damaged(key)) => _ = cold::repairs(cx, &key),
             Err(_) => {}
         }
-        if cx.store.is_tiered() {
+        if cx.store.entries().is_tiered() {
             cx.core.cold.expect((cx.shard, None), ticket, missing);
         }
         missing == 0

@@ -117,7 +117,7 @@ impl TrioWorld {
             log.on_message(now, store, from, &bytes, out).unwrap();
         }
         log.on_deadline(now, store, out);
-        if log.has_work() || store.has_changes() {
+        if log.has_work() || store.recorder().has_changes() {
             log.turn(now, store, &mut self.runner, out);
         }
         store.evict(now.wall, 512);

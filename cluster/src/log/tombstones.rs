@@ -20,7 +20,9 @@ pub(super) struct TombstoneRemoval(Option<(ShardId, KeyHash)>);
 impl TombstoneRemoval {
     /// Removes about a page of tombstones. Returns whether there were any that this core may remove.
     pub(super) fn on_tick(&mut self, store: &mut Store, view: &View, limits: &LogLimits) -> bool {
-        let is_due = |store: &Store, shard| store.tombstones(shard) > 0 && store.role(shard) != ShardRole::Closed;
+        let is_due = |store: &Store, shard| {
+            store.entries().tombstones(shard) > 0 && store.recorder().role(shard) != ShardRole::Closed
+        };
         let mut looked = 0;
         while looked < limits.page_entries {
             let next = || view.owned.clone().map(ShardId).find(|&shard| is_due(store, shard));
@@ -30,7 +32,7 @@ impl TombstoneRemoval {
             let Ok(slice) = store.remove_tombstones(shard, from, SLICE_ENTRIES.min(limits.page_entries)) else { break };
             self.0 = slice.next.map(|next| (shard, next));
             looked += slice.looked.max(1);
-            if store.untaken_changes(shard).len() >= limits.page_bytes {
+            if store.recorder().untaken_changes(shard).len() >= limits.page_bytes {
                 break;
             }
         }

@@ -275,7 +275,10 @@ mod tests {
         assert!(world.nodes[2].0.copy(shard).is_whole);
         world.run(10, 0);
         let [(_, primary), _, (log, replica)] = &mut world.nodes[..] else { unreachable!() };
-        assert!(primary.raw_collection(hash, &key).unwrap() == replica.raw_collection(hash, &key).unwrap());
+        assert!(
+            primary.entries_mut().raw_collection(hash, &key).unwrap()
+                == replica.entries_mut().raw_collection(hash, &key).unwrap()
+        );
         assert_eq!((log.stats().mismatches, world.runner.refused), (1, 0));
     }
 }

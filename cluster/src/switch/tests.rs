@@ -139,7 +139,11 @@ impl Cores {
         for Core { shards, store, .. } in &self.cores {
             let stats = shards.log().unwrap().stats();
             assert_eq!((stats.syncs, stats.mismatches, store.stats().tombstones), (0, 0, 0));
-            assert!((0..32).map(ShardId).all(|shard| store.digest(shard) == self.cores[0].store.digest(shard)));
+            assert!(
+                (0..32)
+                    .map(ShardId)
+                    .all(|shard| store.entries().digest(shard) == self.cores[0].store.entries().digest(shard))
+            );
         }
     }
 }

@@ -185,7 +185,7 @@ impl InMemory {
         self.keeper()?.ask(place, key, len, ticket).then_some(len)
     }
 
-    /// See [`Store::ask_for_entries`](crate::store::Store::ask_for_entries).
+    /// See [`crate::store::StoredEntries::ask_for_entries`].
     pub(crate) fn ask_for_entries(
         &mut self,
         wanted: WantedEntries<'_>,

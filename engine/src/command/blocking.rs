@@ -146,10 +146,10 @@ impl BlockingCommand {
     /// About how many such commands would get an answer from this store's copy of a key; 0 only if none would.
     pub fn supply(&self, key: usize, store: &mut Store) -> usize {
         let (name, hash) = (&self.keys()[key], store.locate(&self.keys()[key]));
-        if store.is_cold(hash, name) {
+        if store.entries().is_cold(hash, name) {
             return 1;
         }
-        let view = store.raw_collection(hash, name).map(|(view, _)| view);
+        let view = store.entries_mut().raw_collection(hash, name).map(|(view, _)| view);
         let of_kind = |kind| view.filter(|view| view.kind() == kind);
         let entries = of_kind(CollectionKind::Stream).map(StreamView);
         let top = entries.and_then(StreamView::top);

@@ -85,10 +85,10 @@ pub(super) fn restore(ctx: &mut CommandContext<'_>) {
             return restore_collection(ctx, payload, kind, expires_at);
         }
         // A few bytes can unpack to many.
-        let most = ctx.store.longest_value();
+        let most = ctx.store.budget().longest_value();
         let value = string_of(payload, most).or_else(|failure| {
             if failure == StoreError::ValueTooLong.into() {
-                ctx.store.check_write(key, most + 1)?;
+                ctx.store.budget_mut().check_write(key, most + 1)?;
             }
             Err(failure)
         })?;
@@ -106,7 +106,8 @@ fn restore_collection(
 ) -> Result<(), CommandFailure> {
     ctx.store.allows_collections()?;
     let (key, (times, least, most)) = (ctx.args[1], UNPACKED);
-    let filled = payload.fill(ctx.store.new_draft(key, kind), (times * ctx.store.longest_value()).clamp(least, most));
+    let filled =
+        payload.fill(ctx.store.new_draft(key, kind), (times * ctx.store.budget().longest_value()).clamp(least, most));
     // An empty draft removes the key.
     let expired = (1..=ctx.now).contains(&expires_at).then(|| ctx.store.new_draft(key, kind));
     long::compute_and_store_until(ctx, 1, (key, expires_at), async move {

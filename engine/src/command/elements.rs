@@ -194,7 +194,7 @@ impl RandomPicks {
         if detail.is_some() && count.is_some_and(|count| count.abs() > i64::MAX / 2) {
             return Err(CommandFailure::Text("ERR value is out of range"));
         }
-        Ok(RandomPicks { count, detail, seed: ctx.store.draw() })
+        Ok(RandomPicks { count, detail, seed: ctx.store.budget_mut().draw() })
     }
 
     /// The number of picks from a collection of `len` elements.

@@ -28,9 +28,9 @@ impl Spec {
             store.expire_before_write(store.locate(key), key, now);
             sizes.extend(size_of_key(self.name, args, key, store).map(|size| (key, size)));
         }
-        let mark = store.event_mark();
+        let mark = store.observers().event_mark();
         let result = run(store);
-        let mut events = store.remove_events_since(mark);
+        let mut events = store.observers_mut().remove_events_since(mark);
         events.dedup_by(|later, first| {
             let is_same = later.key == first.key && !later.is_upkeep() && !first.is_upkeep();
             if is_same {
@@ -65,7 +65,8 @@ fn size_of_key(command: &str, args: &[&[u8]], key: &[u8], store: &mut Store) -> 
         "xadd" | "xreadgroup" | "xclaim" | "xautoclaim" => CollectionKind::Stream,
         _ => return None,
     };
-    let (view, _) = store.raw_collection(store.locate(key), key).filter(|(view, _)| view.kind() == kind)?;
+    let hash = store.locate(key);
+    let (view, _) = store.entries_mut().raw_collection(hash, key).filter(|(view, _)| view.kind() == kind)?;
     let stream = StreamView(view);
     let group = match command {
         "xadd" => return Some(stream.entries().len() as i64),

@@ -63,7 +63,7 @@ impl FieldFate {
     /// Opens a hash for it. As for a key, a new deadline is accepted when memory is full, but not when the disk is.
     fn open<'a>(self, store: &'a mut Store, key: &'a [u8], now: Millis) -> Result<CollectionWriter<'a>, StoreError> {
         if matches!(self, FieldFate::Until(_)) {
-            store.admit_deadline()?;
+            store.budget_mut().admit_deadline()?;
         }
         store.write_collection(key, Hash, Growth::NONE, now)
     }

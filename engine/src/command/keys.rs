@@ -224,7 +224,7 @@ pub(super) fn flushall(ctx: &mut CommandContext<'_>) {
 /// `OBJECT ENCODING key`: the encoding that Redis would report for such a value.
 pub(super) fn object_encoding(ctx: &mut CommandContext<'_>) {
     let (hash, key) = (ctx.store.locate(ctx.args[2]), ctx.args[2]);
-    match ctx.store.kind_of(hash, key, ctx.now).and_then(|_| ctx.store.raw_collection(hash, key)) {
+    match ctx.store.kind_of(hash, key, ctx.now).and_then(|_| ctx.store.entries_mut().raw_collection(hash, key)) {
         Some((view, _)) => ctx.out.bulk(view.encoding().as_bytes()),
         None => object(ctx, |entry, _, out| out.bulk(encoding(entry.value).as_bytes())),
     }
@@ -255,7 +255,9 @@ pub(super) fn object_freq(ctx: &mut CommandContext<'_>) {
     let policy = ctx.store.config().eviction;
     match policy {
         _ if !ctx.store.exists(hash, key, ctx.now) => ctx.out.null(),
-        EvictionPolicy::AllkeysLfu | EvictionPolicy::VolatileLfu => ctx.out.integer(ctx.store.uses(hash, key).into()),
+        EvictionPolicy::AllkeysLfu | EvictionPolicy::VolatileLfu => {
+            ctx.out.integer(ctx.store.entries().uses(hash, key).into())
+        }
         _ => ctx.out.integer(ctx.store.heat().per_second(hash, ctx.now).round() as i64),
     }
 }
@@ -285,7 +287,9 @@ pub(super) fn memory_usage(ctx: &mut CommandContext<'_>) {
         }
         let hash = ctx.store.locate(key);
         match ctx.store.describe(hash, key, ctx.now) {
-            Some(entry) => ctx.out.integer((entry.footprint + ctx.store.tree_bytes(hash, key) + TABLE_SHARE) as i64),
+            Some(entry) => {
+                ctx.out.integer((entry.footprint + ctx.store.entries().tree_bytes(hash, key) + TABLE_SHARE) as i64)
+            }
             None => ctx.out.null(),
         }
         Ok(())

@@ -322,7 +322,7 @@ pub(super) fn ltrim(ctx: &mut CommandContext<'_>) {
 pub(super) fn linsert(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (key, side) = (ctx.args[1], ListEnd::named(ctx.args[2], ["before", "after"])?);
-        ctx.store.check_write(key, ctx.args[4].len())?;
+        ctx.store.budget_mut().check_write(key, ctx.args[4].len())?;
         let Some(mut list) = ctx.store.draft_of(key, List, ctx.now)? else {
             ctx.out.integer(0);
             return Ok(());

@@ -175,7 +175,7 @@ pub(super) fn at_once<T>(ctx: &mut CommandContext<'_>, work: impl Future<Output 
     if let Some(result) = advance(work.as_mut(), SHORT_WORK / STEP) {
         return Ok(result);
     }
-    ctx.store.free_dropped_trees();
+    ctx.store.entries_mut().free_dropped_trees();
     while ctx.out.spend(1) {
         if let Some(result) = advance(work.as_mut(), 1) {
             return Ok(result);
@@ -220,7 +220,7 @@ impl Spec {
     /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
     pub fn is_prepared(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> Option<bool> {
         let unpacks = self.name == "restore" && args[3].len() > Self::SHORT_PAYLOAD && args[3][0] != crate::rdb::STRING;
-        let run = self.run.filter(|_| unpacks || self.may_be_prepared() && store.has_large_collections())?;
+        let run = self.run.filter(|_| unpacks || self.may_be_prepared() && store.entries().has_large_collections())?;
         let is_short = match self.name {
             "restore" => !unpacks,
             "xreadgroup" => args.windows(2).any(|pair| {
@@ -232,7 +232,8 @@ impl Spec {
             "sort" => args[2..].iter().any(|arg| arg.contains(&b'*')),
             _ => false,
         };
-        let length = |at: usize| store.large_len(store.locate(args[at]), args[at]);
+        let keyspace = store.keyspace();
+        let length = |at: usize| store.entries_mut().large_len(keyspace.locate(args[at]), args[at]);
         if is_short || !unpacks && self.keys(args).map(length).sum::<usize>() <= SHORT_WORK {
             return None;
         }

@@ -20,7 +20,7 @@ pub(super) fn dump_part(ctx: &mut CommandContext<'_>) {
         let (key, mut start) = (ctx.args[1], count_from(0, ctx.args[2], "ERR the start of a part is a number from 0")?);
         let (hash, stamp) = (ctx.store.locate(key), |version: Version| version.hlc.0 ^ u64::from(version.node) << 48);
         let part = match ctx.store.kind_of(hash, key, ctx.now) {
-            Some(_) => ctx.store.raw_collection(hash, key).map(|(view, meta)| {
+            Some(_) => ctx.store.entries_mut().raw_collection(hash, key).map(|(view, meta)| {
                 DumpedPart::of_collection(view, [meta.expires_at, stamp(meta.version)], &mut start, usize::MAX)
             }),
             None => (ctx.store.peek(hash, key, ctx.now))
@@ -41,7 +41,8 @@ pub(super) fn restore_part(ctx: &mut CommandContext<'_>) {
         let (part, hash) = (DumpedPart::parse(&bytes).ok_or(BAD_FORMAT)?, ctx.store.locate(key));
         let (kind, elements) = part.kind.zip(part.elements()).ok_or(BAD_FORMAT)?;
         ctx.store.allows_collections()?;
-        ctx.store.check_write(key, elements.iter().map(|element| longest_in(kind, *element)).max().unwrap_or(0))?;
+        let longest = elements.iter().map(|element| longest_in(kind, *element)).max().unwrap_or(0);
+        ctx.store.budget_mut().check_write(key, longest)?;
         if keeps && part.start == 0 && ctx.store.exists(hash, key, ctx.now) {
             ctx.out.null();
             return Ok(());

@@ -103,7 +103,7 @@ pub(super) fn spop(ctx: &mut CommandContext<'_>) {
             [count] => Some(count_from(0, count, NOT_POSITIVE)?),
             _ => return Err(CommandFailure::SYNTAX),
         };
-        let (key, most, mut seed) = (ctx.args[1], count.unwrap_or(1), ctx.store.draw());
+        let (key, most, mut seed) = (ctx.args[1], count.unwrap_or(1), ctx.store.budget_mut().draw());
         if most > SHORT_WORK
             && let Some(set) = ctx.store.draft_of(key, Set, ctx.now)?
             && let Some(room) = ctx.store.room_for_edits(key, if most < set.view().len() { most } else { 0 })

@@ -196,7 +196,7 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
 pub(super) fn mset(ctx: &mut CommandContext<'_>) {
     let Some(pairs) = pairs(ctx) else { return };
     or_error(ctx, |ctx| {
-        pairs.iter().try_for_each(|[key, value]| ctx.store.check_write(key, value.len()))?;
+        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
         for (done, [key, value]) in pairs.iter().enumerate() {
             let hash = ctx.store.locate(key);
             if let Err(refused) = ctx.store.set(hash, key, value, 0, ctx.now) {
@@ -212,7 +212,7 @@ pub(super) fn mset(ctx: &mut CommandContext<'_>) {
 pub(super) fn msetnx(ctx: &mut CommandContext<'_>) {
     let Some(pairs) = pairs(ctx) else { return };
     or_error(ctx, |ctx| {
-        pairs.iter().try_for_each(|[key, value]| ctx.store.check_write(key, value.len()))?;
+        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
         for [key, _] in pairs {
             let hash = ctx.store.locate(key);
             if ctx.store.exists(hash, key, ctx.now) {
@@ -254,7 +254,7 @@ pub(super) fn msetex(ctx: &mut CommandContext<'_>) {
         let pairs = pairs.get(..count).ok_or(CommandFailure::Text(WRONG_PAIRS))?;
         let options = Options::parse(&ctx.args[2 + 2 * count..], Of::MSetEx)?;
         let deadline = options.lifetime.deadline(ctx.now, "msetex")?;
-        pairs.iter().try_for_each(|[key, value]| ctx.store.check_write(key, value.len()))?;
+        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
         for [key, _] in pairs {
             let hash = ctx.store.locate(key);
             let value = ctx.store.peek(hash, key, ctx.now).map(|entry| entry.value);

@@ -46,7 +46,7 @@ pub fn read_shards(dir: &Path, is_wanted: impl Fn(u16) -> bool) -> Result<Store,
     let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
     let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).expect("the backend exists");
     let mut store = Store::new(config, backend);
-    store.keep_cold_in(Box::new(cold_values(&place)?));
+    store.entries_mut().keep_cold_in(Box::new(cold_values(&place)?));
 
     replay(&place, |source, change| {
         let shard = shard_of(keyspace, &change);

@@ -137,10 +137,10 @@ impl Log {
         let writers = LogWriters::start(space, owned.start, &wake)
             .map_err(DiskError::io("starting a thread for", place.dir()))?;
         let mut cold = None;
-        if store.is_tiered() {
+        if store.entries().is_tiered() {
             let files = ColdFiles::open(place, owned.clone(), writers.shared.clone(), wake)?;
             let files = cold.insert(Rc::new(RefCell::new(files)));
-            store.keep_cold_in(Box::new(files.clone()));
+            store.entries_mut().keep_cold_in(Box::new(files.clone()));
         } else if has_cold_files(place.dir())? {
             let why = "it has cold files, which only the backend `tiered` reads".to_owned();
             return Err(DiskError::Layout { path: place.dir().to_owned(), why });
@@ -161,7 +161,7 @@ impl Log {
             latest: Hlc::ZERO,
             cold,
             stats,
-            has_collections: store.journal().map(|journal| journal.has_collections.clone()),
+            has_collections: store.entries_mut().journal().map(|journal| journal.has_collections.clone()),
         };
         log.look_for_room();
         log.wait_for_appends();

@@ -148,7 +148,7 @@ impl Snapshot {
             Ok(Said::Begun(next)) => {
                 self.covers = log.stats.since_snapshot;
                 self.census = log.cold.as_ref().map(|cold| cold.borrow_mut().census()).unwrap_or_default();
-                log.switch(*next, store.last_hlc());
+                log.switch(*next, store.entries().last_hlc());
                 self.confirmed = log.written();
                 let first = ShardId(store.owned().start);
                 self.at = Some((first, store.keyspace().first_hash(first)));
@@ -191,11 +191,11 @@ impl Snapshot {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let has_collections = store.journal().is_some_and(|journal| journal.has_collections.get());
+            let has_collections = store.entries_mut().journal().is_some_and(|journal| journal.has_collections.get());
             let last = Slice::Last {
                 entries: self.entries,
                 has_collections,
-                hlc: log.time_of(store.last_hlc()),
+                hlc: log.time_of(store.entries().last_hlc()),
                 log: log.file(),
                 cold,
             };
@@ -220,7 +220,7 @@ impl Snapshot {
         if records.len() > SLICES * SLICE_BYTES / 2 {
             self.large = Arc::downgrade(&records);
         }
-        Ok(self.send(Slice::Records(records, store.last_hlc())))
+        Ok(self.send(Slice::Records(records, store.entries().last_hlc())))
     }
 
     /// Writes the records of the next entries.

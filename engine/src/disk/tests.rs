@@ -76,14 +76,18 @@ impl Core {
         store.invariants();
         let log = Rc::new(RefCell::new(log));
         let spilled = log.clone();
-        store.journal().unwrap().keep_with(move |records| spilled.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
+        store
+            .entries_mut()
+            .journal()
+            .unwrap()
+            .keep_with(move |records| spilled.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
         Ok(Core { store, log, restored, snapshot: None })
     }
 
     /// The end of a turn.
     fn keep(&mut self) {
-        let hlc = self.store.last_hlc();
-        self.store.journal().unwrap().take(|records| self.log.borrow_mut().append(records, hlc));
+        let hlc = self.store.entries().last_hlc();
+        self.store.entries_mut().journal().unwrap().take(|records| self.log.borrow_mut().append(records, hlc));
         self.log.borrow().wait_for_appends();
         assert_eq!(self.log.borrow().failure(), None);
     }
@@ -128,7 +132,7 @@ impl Node {
 
     fn core(&mut self, key: &[u8]) -> (&mut Core, KeyHash) {
         let hash = self.cores[0].store.locate(key);
-        (self.cores.iter_mut().find(|core| core.store.owns(hash)).unwrap(), hash)
+        (self.cores.iter_mut().find(|core| core.store.entries().owns(hash)).unwrap(), hash)
     }
 
     fn set(&mut self, key: &[u8], value: &[u8]) {
@@ -144,7 +148,7 @@ impl Node {
         let mut held = Held::new();
         for core in &mut self.cores {
             for shard in core.store.owned().map(ShardId) {
-                core.store.snapshot(shard, KeyHash(0), usize::MAX, &mut |entry| {
+                core.store.entries_mut().snapshot(shard, KeyHash(0), usize::MAX, &mut |entry| {
                     held.insert(entry.key.to_vec(), (entry.value.to_vec(), entry.meta()));
                 });
             }
@@ -742,7 +746,7 @@ fn cold_values(node: &mut Node) -> usize {
     let mut count = 0;
     for core in &mut node.cores {
         for shard in core.store.owned().map(ShardId) {
-            core.store.changes(shard, KeyHash(0), usize::MAX, &mut |change| {
+            core.store.entries_mut().changes(shard, KeyHash(0), usize::MAX, &mut |change| {
                 count += usize::from(matches!(change, crate::journal::JournalChange::Cold { .. }));
             });
         }
@@ -781,8 +785,8 @@ fn a_disk_that_fails_at_any_moment_takes_nothing_that_was_synced() {
                 if turn % 100 == 50 {
                     core.begin_snapshot();
                 }
-                let hlc = core.store.last_hlc();
-                core.store.journal().unwrap().take(|records| core.log.borrow_mut().append(records, hlc));
+                let hlc = core.store.entries().last_hlc();
+                core.store.entries_mut().journal().unwrap().take(|records| core.log.borrow_mut().append(records, hlc));
                 core.log.borrow().wait_for_appends();
                 let step = core.snapshot.as_mut().map(|snap| snap.step(&mut core.log.borrow_mut(), &mut core.store));
                 match step {
@@ -1007,24 +1011,25 @@ fn a_value_that_the_disk_has_to_read_comes_with_the_ticket_of_each_request() {
     let deadline = Instant::now() + Duration::from_secs(10);
     let key = loop {
         let mut keys = (0..200u8).map(|n| [n]);
-        if let Some(key) = keys.find(|key| core.store.ask(core.store.locate(key), key, 1).is_some()) {
+        let keyspace = core.store.keyspace();
+        if let Some(key) = keys.find(|key| core.store.entries_mut().ask(keyspace.locate(key), key, 1).is_some()) {
             break key;
         }
         assert!(Instant::now() < deadline, "no value leaves memory");
         core.log.borrow_mut().next_read();
     };
     let hash = core.store.locate(&key);
-    assert_eq!(core.store.ask(hash, &key, 2), Some(300));
-    assert_eq!(core.store.ask(hash, &key, 1), Some(300));
+    assert_eq!(core.store.entries_mut().ask(hash, &key, 2), Some(300));
+    assert_eq!(core.store.entries_mut().ask(hash, &key, 1), Some(300));
     assert_eq!(read_cold(core), 1, "one read for all");
     let mut arrived = Vec::new();
-    core.store.arrived(&mut |ticket| arrived.push(ticket));
+    core.store.entries_mut().arrived(&mut |ticket| arrived.push(ticket));
     arrived.sort_unstable();
     assert_eq!(arrived, [1, 1, 2]);
     assert_eq!(core.store.is_at_hand(hash, &key), Ok(true));
     core.store.release(1);
     core.store.release(2);
-    assert_eq!(core.store.ask(hash, &key, 3), None, "it is in memory");
+    assert_eq!(core.store.entries_mut().ask(hash, &key, 3), None, "it is in memory");
 }
 
 #[test]
@@ -1137,7 +1142,11 @@ fn a_core_goes_on_while_its_disk_hangs() {
         for key in 0..200 {
             node.set(&[key], &[key; 1000]);
             let Core { store, log, .. } = &mut node.cores[0];
-            store.journal().unwrap().take(|records| log.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
+            store
+                .entries_mut()
+                .journal()
+                .unwrap()
+                .take(|records| log.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
         }
         let (held, appended) = (node.held(), node.cores[0].log.borrow().appended());
         done.send((cold_values(&mut node) > 0, appended)).unwrap();

@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn it_has_every_change_from_its_first_read_until_its_end() {
         let mut store = plain();
-        store.limit_backlog(16 << 20);
+        store.recorder_mut().limit_backlog(16 << 20);
         store.put("k", "before", 0, 1);
         assert!(!store.recorder.may_record());
         assert_eq!(read(&mut store, "k", 7), (7, (0, 0), vec![]));
@@ -187,9 +187,9 @@ mod tests {
         store.del("k", 9);
         store.clear(9).unwrap();
         assert_eq!(read(&mut store, "k", 10), (7, (0, 2), b"pmmmrc".to_vec()));
-        store.end_backlog(10);
+        store.recorder_mut().end_backlog(10);
         assert_eq!(read(&mut store, "k", 11).0, 7);
-        store.end_backlog(12);
+        store.recorder_mut().end_backlog(12);
         assert!(!store.recorder.may_record());
         assert_eq!(read(&mut store, "k", 13), (13, (0, 0), vec![]));
     }
@@ -197,13 +197,13 @@ mod tests {
     #[test]
     fn a_busy_shard_keeps_the_limit_and_leaves_a_quiet_one_its_records() {
         let mut store = plain();
-        store.limit_backlog(256 << 10);
+        store.recorder_mut().limit_backlog(256 << 10);
         assert_ne!(shard_of(&store, "busy"), shard_of(&store, "quiet"));
         read(&mut store, "busy", 1);
         store.put("quiet", "v", 0, 1);
         for _ in 0..50_000 {
             store.put("busy", "a value of some length", 0, 1);
-            assert!(store.backlog_bytes() <= 256 << 10);
+            assert!(store.recorder().backlog_bytes() <= 256 << 10);
         }
         assert_eq!(read(&mut store, "quiet", 1).2, b"p");
         let (_, (base, _), kinds) = read(&mut store, "busy", 1);

@@ -273,7 +273,7 @@ mod tests {
             for n in 0..2000 {
                 put(&mut store, if n % 3 == 0 { Database::FIRST } else { THREE }, &format!("k{n}"), 0, 1);
             }
-            let (until, mut from, mut slices) = (store.last_hlc(), Some(KeyHash::MIN), 0);
+            let (until, mut from, mut slices) = (store.entries().last_hlc(), Some(KeyHash::MIN), 0);
             while let Some(at) = from {
                 from = store.empty_database(THREE, until, at, 100, 2).unwrap();
                 put(&mut store, THREE, &format!("new{slices}"), 0, 2);

@@ -329,9 +329,9 @@ mod tests {
         for n in 0..12_000 {
             assert_eq!(store.edit(hash, b"log", n..n + 1, 1, &mut |part| part[0] = b'a' + (n % 26) as u8), Ok(n + 1));
             // The other keys do not evict it.
-            store.hold_eviction(true);
+            store.budget_mut().hold_eviction(true);
             write(&mut store, &format!("k{n}"), 200, 0).unwrap();
-            store.hold_eviction(false);
+            store.budget_mut().hold_eviction(false);
         }
         assert!(store.stats().evicted > 500);
         let log = store.read("log", 1).unwrap();
@@ -379,14 +379,14 @@ mod tests {
                     .unwrap();
             }
             store.restored(Hlc::ZERO);
-            store.spare_restored(true);
+            store.budget_mut().spare_restored(true);
             let is_over = store.memory_bytes() as u64 > LIMIT;
             let writes = if is_over { 100 } else { 20_000 };
             let refused = (0..writes).filter(|n| write(&mut store, &format!("new{n}"), 100, 0).is_err()).count();
             while store.evict(1, 100) {}
             assert_eq!(refused, if is_over { writes } else { 0 });
             assert!((0..restored).all(|n| has(&mut store, &format!("old{n}"))));
-            store.spare_restored(false);
+            store.budget_mut().spare_restored(false);
             while store.evict(1, 100) {}
             assert!(store.memory_bytes() as u64 <= MOST, "{} with {} of {restored}", store.memory_bytes(), store.len());
             store.invariants();
@@ -403,7 +403,7 @@ mod tests {
                 let backend = Registry::default().make(backend, &config.backend()).unwrap();
                 let mut store = Store::new(StoreConfig { max_memory, ..config.clone() }, backend);
                 for key in (0..2 * keys).map(|n| format!("key:{n}")) {
-                    if store.owns(store.locate(key.as_bytes())) {
+                    if store.entries().owns(store.locate(key.as_bytes())) {
                         write(&mut store, &key, 10, 0).unwrap();
                     }
                 }
@@ -430,16 +430,20 @@ mod tests {
         store.set_eviction(EvictionPolicy::AllkeysLfu);
         let noted = Rc::new(RefCell::new(Vec::new()));
         let spilled = noted.clone();
-        store.journal().unwrap().keep_with(move |records| spilled.borrow_mut().extend_from_slice(records));
+        store
+            .entries_mut()
+            .journal()
+            .unwrap()
+            .keep_with(move |records| spilled.borrow_mut().extend_from_slice(records));
         (0..20_000).for_each(|n| write(&mut store, &format!("k{n}"), 100, 0).unwrap());
-        store.journal().unwrap().take(|records| noted.borrow_mut().extend_from_slice(records));
+        store.entries_mut().journal().unwrap().take(|records| noted.borrow_mut().extend_from_slice(records));
         let mut removed = 0;
         for change in Changes::new(&noted.borrow()) {
             let change = change.unwrap();
             removed += u64::from(matches!(change, JournalChange::Remove { .. }));
             again.restore(change).unwrap();
         }
-        again.restored(store.last_hlc());
+        again.restored(store.entries().last_hlc());
         assert!(removed > 10_000 && removed == store.stats().evicted);
         assert_eq!(store.digests(), again.digests());
     }

@@ -277,7 +277,9 @@ mod tests {
         store.clear(200).unwrap();
         store.put("new", "v", 300, 200);
         let hash = store.locate(b"swept");
-        assert!(store.raw(hash, b"swept").is_some_and(|entry| entry.tombstone && entry.expires_at == 100));
+        assert!(
+            store.entries_mut().raw(hash, b"swept").is_some_and(|entry| entry.tombstone && entry.expires_at == 100)
+        );
         while store.sweep(400, 2).more {}
         assert_eq!((store.stats().tombstones, store.stats().expiring, store.stats().expired), (5, 0, 5));
         assert!(store.memory_bytes() < memory - 3500, "values are given back");
@@ -285,10 +287,10 @@ mod tests {
         held.put("new", "v", 300, 200);
         assert_ne!(digests, held.digests());
         let hash = store.locate(b"new");
-        let version = store.raw(hash, b"new").unwrap().version;
+        let version = store.entries_mut().raw(hash, b"new").unwrap().version;
         let again = Entry { key: b"new", value: b"v", version, expires_at: 300, tombstone: false };
         assert_eq!(store.merge(again, 400), Ok(Merged::Stale), "the same write, not yet expired elsewhere");
-        let version = store.mint(400);
+        let version = store.entries_mut().mint(400);
         let late = Entry { key: b"late", value: b"v", version, expires_at: 400, tombstone: false };
         assert_eq!(store.merge(late, 400), Ok(Merged::Applied));
         assert_eq!((store.stats().tombstones, store.stats().keys), (6, 0), "expired when it came");

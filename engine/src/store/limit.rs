@@ -182,7 +182,7 @@ mod tests {
         }
         let value = store.peek(hash, b"log", 1).unwrap().value;
         assert!(value.chunks(STEP).all(|part| part[..STEP - 1] == [0; STEP - 1] && part[STEP - 1] == 1));
-        assert!(store.del("log", 1) && store.memory_bytes() < 4096 && store.held_bytes() < 2 << 20);
+        assert!(store.del("log", 1) && store.memory_bytes() < 4096 && store.entries().held_bytes() < 2 << 20);
     }
 
     /// What is taken meanwhile is the request that brings the value.
@@ -191,7 +191,7 @@ mod tests {
     fn a_large_value_that_fits_is_written_while_other_memory_is_taken() {
         let mut store = store(StoreConfig { max_memory: 4 << 20, ..StoreConfig::default() });
         store.put("small", "v", 0, 1);
-        store.set_taken(2 << 20);
+        store.budget_mut().set_taken(2 << 20);
         store.set(store.locate(b"k"), b"k", &vec![0; 3 << 20], 0, 1).unwrap();
     }
 

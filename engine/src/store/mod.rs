@@ -880,7 +880,7 @@ mod tests {
             assert!(before > 1 << 20, "{name}: freed at once, which takes long: {before} left");
             store.put("k", "v", 0, 3);
             let mut slices = 0;
-            while store.reclaim(512) {
+            while store.entries_mut().reclaim(512) {
                 slices += 1;
                 store.invariants();
             }
@@ -895,11 +895,11 @@ mod tests {
     fn versions_are_minted_and_seen_without_data() {
         let mut store = replicated(1);
         let seen = Version { hlc: Hlc::new(1_400, 3), node: 2 };
-        assert!(store.observe(Version { hlc: Hlc::new(1_501, 0), node: 2 }, 1_000).is_err());
-        assert_eq!(store.mint(1_000).hlc, Hlc::new(1_000, 0), "what was refused has not moved the clock");
-        store.observe(seen, 1_000).unwrap();
+        assert!(store.entries_mut().observe(Version { hlc: Hlc::new(1_501, 0), node: 2 }, 1_000).is_err());
+        assert_eq!(store.entries_mut().mint(1_000).hlc, Hlc::new(1_000, 0), "what was refused has not moved the clock");
+        store.entries_mut().observe(seen, 1_000).unwrap();
         store.set_node(77);
-        let minted = store.mint(1_000);
+        let minted = store.entries_mut().mint(1_000);
         assert!(minted > seen && minted.node == 77, "{minted:?}");
         assert!(store.is_empty());
     }
@@ -929,10 +929,14 @@ mod tests {
         }
         assert!(slices > 3, "{slices}");
         assert!(b.memory_bytes() < memory * 6 / 10, "{} of {memory} left", b.memory_bytes());
-        assert_eq!((b.digest(shard), b.tombstones(shard), b.tombstone_floor(shard)), Default::default());
+        assert_eq!(
+            (b.entries().digest(shard), b.entries().tombstones(shard), b.entries().tombstone_floor(shard)),
+            Default::default()
+        );
         assert_eq!(b.stats().writes, writes, "nothing was written");
-        let differ =
-            |a: &Store, b: &Store| (0..32).filter(|&at| a.digest(ShardId(at)) != b.digest(ShardId(at))).count();
+        let differ = |a: &Store, b: &Store| {
+            (0..32).filter(|&at| a.entries().digest(ShardId(at)) != b.entries().digest(ShardId(at))).count()
+        };
         assert_eq!(differ(&a, &b), 1, "the other shards are as before");
         copy(&mut a, &mut b, shard, 30);
         assert_eq!(a.digests(), b.digests());

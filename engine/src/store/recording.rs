@@ -8,11 +8,11 @@ use crate::Millis;
 use crate::collection::CollectionChange;
 use crate::digest::Digest;
 use crate::events::KeyEvent;
-use crate::hash::ShardId;
+use crate::hash::{KeyHash, ShardId};
 use crate::record::prefetch_to_write;
 
 impl Store {
-    /// Sets that part. It takes the place of [`Store::set_shared`]. A log ends the backlog.
+    /// Sets the part that this store plays for a shard. It takes the place of [`Store::set_shared`]. A log ends the backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
         self.recorder.set_role(shard, role);
         self.budget.leave_alone(&mut self.entries, shard, role == ShardRole::Closed);
@@ -64,12 +64,18 @@ impl Store {
         result
     }
 
-    /// Begins an attempt. Call [`ChangeRecorder::attempt_on`] before each use of a key.
+    /// Begins an attempt. Call [`Store::attempt_on`] before each use of a key.
     #[doc(hidden)]
     pub fn begin_attempt(&mut self, now: Millis) {
         self.settle(now);
         self.recorder.begin_attempt();
         self.observers.begin_attempt();
+    }
+
+    /// Lets all attempts cover this key.
+    #[doc(hidden)]
+    pub fn attempt_on(&mut self, hash: KeyHash) {
+        self.recorder.attempt_on(self.entries.shard_of(hash));
     }
 
     /// Ends the innermost attempt.

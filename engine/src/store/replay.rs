@@ -203,7 +203,10 @@ mod tests {
 
     fn contents(store: &mut Store) -> Vec<Option<(Vec<u8>, Meta)>> {
         store.invariants();
-        let entry = |number| store.raw(store.locate(&key(number)), &key(number)).map(|e| (e.value.to_vec(), e.meta()));
+        let entry = |number| {
+            let hash = store.locate(&key(number));
+            store.entries_mut().raw(hash, &key(number)).map(|e| (e.value.to_vec(), e.meta()))
+        };
         (0..KEYS).map(entry).collect()
     }
 
@@ -233,7 +236,7 @@ mod tests {
             let (committed, mut states) = (committed.min(steps.len()), vec![contents(&mut primary)]);
             for (index, step) in (1..).zip(steps) {
                 change(&mut primary, step, 1000 + index);
-                replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
+                replica.replay(shard, primary.recorder().untaken_changes(shard), None).unwrap();
                 primary.seal_changes(shard, index);
                 replica.sweep(u64::MAX, 100);
                 states.push(contents(&mut primary));
@@ -251,7 +254,7 @@ mod tests {
 
             primary.roll_back(shard, 0).unwrap();
             prop_assert_eq!(&contents(&mut primary), &states[committed]);
-            prop_assert_eq!(primary.undo_bytes(shard), 0);
+            prop_assert_eq!(primary.recorder().undo_bytes(shard), 0);
         }
     }
 

@@ -103,12 +103,12 @@ mod tests {
         for key in ["k1", "k1", "absent"] {
             replica.read(key, 1);
         }
-        replica.take_read_samples().into_iter().for_each(|hash| primary.count_use(hash));
-        assert_eq!([b"k0", b"k1"].map(|key| primary.uses(primary.locate(key), key)), [0, 2]);
+        replica.entries_mut().take_read_samples().into_iter().for_each(|hash| primary.entries_mut().count_use(hash));
+        assert_eq!([b"k0", b"k1"].map(|key| primary.entries().uses(primary.locate(key), key)), [0, 2]);
         (0..5000).for_each(|_| drop(replica.read("k0", 1)));
-        assert_eq!(replica.take_read_samples().len(), crate::backend::READ_SAMPLES);
+        assert_eq!(replica.entries_mut().take_read_samples().len(), crate::backend::READ_SAMPLES);
         replica.set_eviction(EvictionPolicy::AllkeysRandom);
         replica.read("k0", 1);
-        assert_eq!(replica.take_read_samples(), []);
+        assert_eq!(replica.entries_mut().take_read_samples(), []);
     }
 }

@@ -75,21 +75,21 @@ mod tests {
             }),
             ("sweep", 2000, |store, _, _| while store.sweep(3000, 100).more {}),
             ("merge", 0, |store, _, _| {
-                let version = store.mint(NOW);
+                let version = store.entries_mut().mint(NOW);
                 store.merge(Entry { key: KEY, value: b"new", version, expires_at: 0, tombstone: false }, NOW).unwrap();
             }),
             ("clear", 0, |store, _, _| store.clear(NOW).unwrap()),
             ("clear a database", 0, |store, _, _| {
-                store.empty_database(Database::FIRST, store.last_hlc(), KeyHash::MIN, 1000, NOW).unwrap();
+                store.empty_database(Database::FIRST, store.entries().last_hlc(), KeyHash::MIN, 1000, NOW).unwrap();
             }),
             ("drop the shard", 0, |store, _, shard| _ = store.drop_shard(shard, 0).unwrap()),
             ("shed", 0, |store, _, shard| {
-                store.shed_below(shard, Version::MAX);
+                store.entries_mut().shed_below(shard, Version::MAX);
                 while store.shed(shard, 100).unwrap().more {}
             }),
             ("replay", 0, |store, _, shard| {
                 let (mut changes, mut meta) = (Vec::new(), store.describe(store.locate(KEY), KEY, NOW).unwrap().meta);
-                meta.version = store.mint(NOW);
+                meta.version = store.entries_mut().mint(NOW);
                 crate::journal::JournalChange::Put { key: KEY, value: b"new", meta }.write(&mut changes);
                 store.replay(shard, &changes, None).unwrap();
             }),

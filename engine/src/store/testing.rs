@@ -75,7 +75,7 @@ impl Store {
 pub(super) fn copy(from: &mut Store, to: &mut Store, shard: ShardId, now: Millis) {
     let mut next = Some(KeyHash(0));
     while let Some(at) = next {
-        next = from.snapshot(shard, at, 50, &mut |entry| {
+        next = from.entries_mut().snapshot(shard, at, 50, &mut |entry| {
             assert_eq!(to.fill(to.locate(entry.key), entry, now), Ok(Merged::Applied));
         });
     }

@@ -122,7 +122,7 @@ mod tests {
         let config = StoreConfig { max_memory: LIMIT, ..StoreConfig::default() };
         let backend = Registry::default().make(TIERED_BACKEND, &config.backend()).unwrap();
         let mut store = Store::new(config, backend);
-        store.keep_cold_in(Box::new(values));
+        store.entries_mut().keep_cold_in(Box::new(values));
         store
     }
 
@@ -188,7 +188,7 @@ mod tests {
     fn a_large_value_does_not_wait_until_many_small_ones_are_on_disk() {
         let mut store = store(HeldValues::default());
         (0..12_000).for_each(|n| write(&mut store, n, 64).unwrap());
-        let moved = |store: &Store| store.cold_bytes() / 112;
+        let moved = |store: &Store| store.entries().cold_bytes() / 112;
         let before = moved(&store);
         assert_eq!(write(&mut store, 20_000, 60_000), Ok(()));
         assert!(moved(&store) - before <= VICTIMS_OF_WRITE as u64, "{}", moved(&store) - before);
@@ -217,8 +217,11 @@ mod tests {
                 assert_eq!(write(&mut store, next.next().unwrap(), large), Ok(()), "{large} among {small}");
                 assert!(store.memory_bytes() <= LIMIT + LIMIT / 16);
             }
-            let on_disk = store.cold_bytes();
-            assert_eq!((write(&mut store, 0, LIMIT), store.cold_bytes()), (Err(StoreError::OutOfMemory), on_disk));
+            let on_disk = store.entries().cold_bytes();
+            assert_eq!(
+                (write(&mut store, 0, LIMIT), store.entries().cold_bytes()),
+                (Err(StoreError::OutOfMemory), on_disk)
+            );
         }
     }
 
@@ -285,8 +288,8 @@ mod tests {
         (0..4000).for_each(|n| write(&mut store, n, 1000).unwrap());
         let keys: Vec<_> = (0..30).map(|n| format!("k{n}").into_bytes()).map(|key| (store.locate(&key), key)).collect();
         keys.iter().for_each(|(hash, key)| store.bring(*hash, key).unwrap());
-        assert!(keys.iter().all(|(hash, key)| !store.is_cold(*hash, key)));
+        assert!(keys.iter().all(|(hash, key)| !store.entries().is_cold(*hash, key)));
         store.release(0);
-        assert!(keys.iter().any(|(hash, key)| store.is_cold(*hash, key)));
+        assert!(keys.iter().any(|(hash, key)| store.entries().is_cold(*hash, key)));
     }
 }

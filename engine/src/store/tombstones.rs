@@ -123,7 +123,7 @@ mod tests {
             .merge(Entry { key: b"{tag}late", value: b"", version: early, expires_at: 0, tombstone: true }, 9)
             .unwrap();
         let shard = store.keyspace().shard(store.locate(b"{tag}"));
-        assert_eq!((store.tombstones(shard), store.oldest_tombstone(shard)), (1001, Some(early)));
+        assert_eq!((store.entries().tombstones(shard), store.entries().oldest_tombstone(shard)), (1001, Some(early)));
 
         let floor = Version { hlc: Hlc::new(899, u16::MAX), node: 0 };
         let newer = Version { hlc: Hlc::new(900, 0), node: 7 };
@@ -144,11 +144,11 @@ mod tests {
             store.invariants();
         }
         assert_eq!((forgotten, slices), (901, 11));
-        assert_eq!((store.tombstones(shard), store.tombstone_floor(shard)), (101, floor));
-        assert_eq!(store.oldest_tombstone(shard), Some(newer));
+        assert_eq!((store.entries().tombstones(shard), store.entries().tombstone_floor(shard)), (101, floor));
+        assert_eq!(store.entries().oldest_tombstone(shard), Some(newer));
         store.purge_below(shard, Version { hlc: Hlc::new(1000, 0), node: 0 }, KeyHash(0), usize::MAX).unwrap();
         assert_eq!((store.stats().tombstones, store.stats().tombstone_bytes), (0, 0));
-        assert_eq!(store.oldest_tombstone(shard), None);
+        assert_eq!(store.entries().oldest_tombstone(shard), None);
         store.invariants();
     }
 
@@ -163,9 +163,9 @@ mod tests {
         }
         let shard = store.keyspace().shard(store.locate(b"{tag}"));
         let floor = Version { hlc: Hlc::new(1999, u16::MAX), node: u16::MAX };
-        store.shed_below(shard, floor);
+        store.entries_mut().shed_below(shard, floor);
         let mut slices = Vec::new();
-        while store.is_shedding(shard) {
+        while store.entries().is_shedding(shard) {
             // Entries still to be shed are refused as if they were gone, wherever the shedding is.
             for n in [0, 1, 998, 999, 1997, 1998] {
                 let key = format!("{{tag}}{n}");
@@ -193,7 +193,7 @@ mod tests {
             let newer = Entry { key: b"{tag}7", value: b"new", version: newer, expires_at: 0, tombstone: false };
             assert_eq!(store.merge(newer, 5000), Ok(Merged::Applied));
             let shed = store.shed(shard, 100).unwrap();
-            assert_eq!(shed.more, store.is_shedding(shard));
+            assert_eq!(shed.more, store.entries().is_shedding(shard));
             slices.push((shed.looked, shed.forgotten));
             store.invariants();
         }
@@ -204,8 +204,11 @@ mod tests {
         assert_eq!(store.fill(store.locate(grave.key), grave, 5000), Ok(Merged::Stale), "the new one is above");
         let hash = store.locate(b"{tag}7");
         assert!(store.exists(hash, b"{tag}7", 5000));
-        assert_eq!((store.digest(shard).count, store.len(), store.tombstones(shard)), (1001, 501, 500));
-        assert_eq!((store.tombstone_floor(shard), store.stats().expired), (floor, 0));
+        assert_eq!(
+            (store.entries().digest(shard).count, store.len(), store.entries().tombstones(shard)),
+            (1001, 501, 500)
+        );
+        assert_eq!((store.entries().tombstone_floor(shard), store.stats().expired), (floor, 0));
         let hash = store.locate(b"{tag}2001");
         assert!(store.exists(hash, b"{tag}2001", 5000) && !store.exists(hash, b"{tag}1999", 5000));
         store.invariants();
@@ -218,14 +221,14 @@ mod tests {
         let at = |ms| Version { hlc: Hlc::new(ms, u16::MAX), node: u16::MAX };
         fill(&mut store);
         let shard = store.keyspace().shard(store.locate(b"{tag}"));
-        store.shed_below(shard, at(500));
+        store.entries_mut().shed_below(shard, at(500));
         store.shed(shard, 300).unwrap();
-        store.shed_below(shard, at(700));
+        store.entries_mut().shed_below(shard, at(700));
         while store.shed(shard, 300).unwrap().more {}
-        assert_eq!((store.len(), store.tombstone_floor(shard)), (300, at(700)));
-        store.shed_below(shard, at(800));
+        assert_eq!((store.len(), store.entries().tombstone_floor(shard)), (300, at(700)));
+        store.entries_mut().shed_below(shard, at(800));
         store.drop_shard(shard, 0).unwrap();
-        assert!(!store.is_shedding(shard));
+        assert!(!store.entries().is_shedding(shard));
         store.put("{tag}", "new", 0, 6000);
         store.shed(shard, 300).unwrap();
         assert_eq!(store.len(), 1);

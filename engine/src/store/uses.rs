@@ -53,14 +53,14 @@ mod tests {
         let hash = store.locate(b"k");
         for (count, uses) in [(0, 0), (2, 2), (3, 5), (256, 7)] {
             store.note_reads(hash, b"k", count, 9);
-            assert_eq!(store.uses(hash, b"k"), uses);
+            assert_eq!(store.entries().uses(hash, b"k"), uses);
         }
         for key in [&b"k"[..], b"absent", b"expired"].repeat(20) {
             store.note_reads(store.locate(key), key, 100, 9);
         }
         let hot = store.heat().hot_keys(9);
         assert_eq!((hot.len(), &hot[0].key[..], hot[0].reads_per_second), (3, &b"k"[..], 2261.0));
-        assert_eq!(store.uses(store.locate(b"expired"), b"expired"), 0);
+        assert_eq!(store.entries().uses(store.locate(b"expired"), b"expired"), 0);
         assert_eq!((store.stats().hits, store.stats().misses), (0, 0));
         store.reset_stats();
         assert_eq!(store.heat().hot_keys(9), []);

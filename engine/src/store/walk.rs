@@ -169,11 +169,11 @@ mod tests {
         for shard in a.owned().map(ShardId) {
             let mut from = Some(a.keyspace().first_hash(shard));
             while let Some(at) = from {
-                from = a.snapshot(shard, at, 4, &mut |entry| {
+                from = a.entries_mut().snapshot(shard, at, 4, &mut |entry| {
                     assert_eq!(b.merge(entry, 30), Ok(Merged::Applied), "each entry comes once");
                 });
             }
-            assert_eq!(a.digest(shard), b.digest(shard));
+            assert_eq!(a.entries().digest(shard), b.entries().digest(shard));
         }
         assert_eq!((b.len(), b.stats().tombstones), (a.len(), a.stats().tombstones));
         assert!(b.stats().tombstones > 400 && b.stats().expiring > 400);
@@ -243,9 +243,9 @@ mod tests {
             for shard in all.owned().map(ShardId) {
                 let (mut digest, mut from) = (Digest::default(), Some(KeyHash(0)));
                 while let Some(at) = from {
-                    from = all.digest_until(shard, until, at, budget, &mut digest).next;
+                    from = all.entries_mut().digest_until(shard, until, at, budget, &mut digest).next;
                 }
-                prop_assert_eq!(digest, some.digest(shard));
+                prop_assert_eq!(digest, some.entries().digest(shard));
             }
         }
     }

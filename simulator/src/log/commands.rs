@@ -56,7 +56,11 @@ impl ShardKeys {
     fn contents_for(&self, store: &mut Store, named: u16, wall: Millis) -> ShardContents {
         let mut contents = ShardContents::default();
         for (key, (hash, name)) in self.0.iter().enumerate() {
-            let entry = if named >> key & 1 == 1 { store.peek(*hash, name, wall) } else { store.raw(*hash, name) };
+            let entry = if named >> key & 1 == 1 {
+                store.peek(*hash, name, wall)
+            } else {
+                store.entries_mut().raw(*hash, name)
+            };
             let Some(entry) = entry else { continue };
             let (hlc, node) = (entry.version.hlc, u64::from(entry.version.node));
             let facts = [hlc.millis(), u64::from(hlc.counter()), node, entry.expires_at, u64::from(entry.tombstone)];
@@ -67,7 +71,7 @@ impl ShardKeys {
             } else if let Some(number) = entry.value.first_chunk() {
                 contents.last_change = contents.last_change.max(u64::from_le_bytes(*number) as RunNo);
             }
-            if let Some((view, _)) = store.raw_collection(*hash, name) {
+            if let Some((view, _)) = store.entries_mut().raw_collection(*hash, name) {
                 contents.entries[key] = collections::hash_of(view, seed) | 1;
             }
         }

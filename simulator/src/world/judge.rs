@@ -90,7 +90,7 @@ impl World {
         let store = &mut node.cores[core].store;
         let first = store.keyspace().first_hash(shard);
         let mut entries = Vec::new();
-        store.snapshot(shard, first, usize::MAX, &mut |entry| {
+        store.entries_mut().snapshot(shard, first, usize::MAX, &mut |entry| {
             // Each replica converts an expired entry to a tombstone at its own time.
             let gone = entry.tombstone || entry.expires_at != 0 && entry.expires_at <= now;
             let value = if gone { Vec::new() } else { entry.value.to_vec() };
@@ -175,7 +175,7 @@ impl World {
             let shard = ShardId(shard as u16);
             let digest = |no: NodeNo| {
                 let node = &self.nodes[self.lives[&no].0];
-                node.core_of(shard.0).map(|core| node.cores[core].store.digest(shard))
+                node.core_of(shard.0).map(|core| node.cores[core].store.entries().digest(shard))
             };
             let mut digests = placement.replicas.iter().map(|r| digest(r.node));
             let first = digests.next();
@@ -192,10 +192,10 @@ impl World {
         let node = &mut self.nodes[self.lives[&no].0];
         let Some(core) = node.core_of(shard.0) else { return format!("{no} is down") };
         let store = &mut node.cores[core].store;
-        let floor = version(store.tombstone_floor(shard));
+        let floor = version(store.entries().tombstone_floor(shard));
         let mut text = format!("{no} refuses up to {floor} and holds");
         let first = store.keyspace().first_hash(shard);
-        store.snapshot(shard, first, 100, &mut |entry| {
+        store.entries_mut().snapshot(shard, first, 100, &mut |entry| {
             let grave = if entry.tombstone { " grave" } else { "" };
             let expires = entry.expires_at.saturating_sub(EPOCH_MS);
             let key = String::from_utf8_lossy(entry.key).into_owned();

@@ -188,7 +188,7 @@ impl Story {
             let core = node.core_of(shard).expect("it runs");
             let store = &mut node.cores[core].store;
             let hash = store.locate(&name);
-            let entry = store.raw(hash, &name);
+            let entry = store.entries_mut().raw(hash, &name);
             held.push(entry.filter(|entry| !entry.tombstone).map(|entry| crate::node::value_of(entry.value)));
         }
         held
@@ -254,7 +254,7 @@ fn away_for_an_hour(away: fn(&mut Story), back: fn(&mut Story)) {
         }
     }
     story.pass(returns - story.now_ms());
-    let of_shard = |node: usize, shard| story.world.nodes[node].cores[0].store.digest(ShardId(shard)).count;
+    let of_shard = |node: usize, shard| story.world.nodes[node].cores[0].store.entries().digest(ShardId(shard)).count;
     let entries: u64 =
         (0..3).flat_map(|node| (0..32).map(move |shard| (node, shard))).map(|(n, s)| of_shard(n, s)).sum();
     assert_eq!(entries, 3 * KEYS / 2, "the tombstones are purged: nothing but its number keeps the old values out");

@@ -259,7 +259,7 @@ impl World {
         let Some(log) = shards.log_mut() else { return };
         let (ops, results, value_bytes) = (&self.history.ops[..], &mut self.switch.results, self.options.value_bytes);
         let mut runner = OpRunner { ops, results, value_bytes, ended: Vec::new() };
-        while log.has_work() || store.has_changes() {
+        while log.has_work() || store.recorder().has_changes() {
             log.turn(now, store, &mut runner, out);
         }
         for (token, came) in runner.ended {

@@ -25,7 +25,7 @@ impl ClusterPart {
 
     /// Gives the journal what expiry and eviction have changed since the last turn.
     pub(crate) fn record_changes(&mut self, state: &mut CoreState) {
-        if state.store.has_changes() {
+        if state.store.recorder().has_changes() {
             self.turn_log(state);
         }
     }

@@ -199,7 +199,7 @@ impl ClusterPart {
         let now = Now { mono: since.as_millis() as Millis, wall: us / 1000 };
         // Versions start from the microsecond, not the millisecond. Otherwise a client that writes a key twice within a
         // millisecond, through two nodes, could then read its first write. The clock is never too far ahead of itself.
-        let _ = state.store.observe(version_at(us), now.wall);
+        let _ = state.store.entries_mut().observe(version_at(us), now.wall);
         self.shards.set_isolated(self.standstill.look(now.mono) || self.is_isolated);
         (now, since)
     }
@@ -289,8 +289,9 @@ impl ClusterPart {
         let mut ahead = batch.frames().flatten();
         for (at, frame) in batch.frames().enumerate() {
             if at % PREFETCHED == 0 && self.is_logged() {
-                ahead.clone().take(PREFETCHED).for_each(|next| state.store.prefetch_place(KeyHash(next.head.hash)));
-                ahead.by_ref().take(PREFETCHED).for_each(|next| state.store.prefetch_entry(KeyHash(next.head.hash)));
+                let entries = state.store.entries();
+                ahead.clone().take(PREFETCHED).for_each(|next| entries.prefetch_place(KeyHash(next.head.hash)));
+                ahead.by_ref().take(PREFETCHED).for_each(|next| entries.prefetch_entry(KeyHash(next.head.hash)));
             }
             self.begin(state, &frame.expect("batches inside a node are whole"), origin);
         }
@@ -439,8 +440,9 @@ impl ClusterPart {
 
     #[inline]
     fn log_has_work(&self, store: &Store) -> bool {
-        self.log()
-            .is_some_and(|log| log.has_work() || store.has_changes() || store.has_awaited_changes(KeyListener::Peers))
+        let has_changes =
+            || store.recorder().has_changes() || store.observers().has_awaited_changes(KeyListener::Peers);
+        self.log().is_some_and(|log| log.has_work() || has_changes())
     }
 
     /// Whether a turn would find requests or replies that have come since the last one.

@@ -156,8 +156,8 @@ impl ClusterPart {
     /// Makes the core solo if it is alone and its log has ended all work. Returns the answer to the map then.
     pub(crate) fn become_solo(&mut self, state: &mut CoreState) -> Option<ControlInput> {
         let is_through = self.requests.under_way() == 0 && self.waiting.is_empty() && !self.paused.holds();
-        let log =
-            self.shards.log_mut().filter(|_| self.solo_after.is_some() && is_through && !state.store.has_changes())?;
+        let is_due = self.solo_after.is_some() && is_through && !state.store.recorder().has_changes();
+        let log = self.shards.log_mut().filter(|_| is_due)?;
         let epoch = self.solo_after.take_if(|_| log.is_idle())?;
         log.set_solo(&mut state.store, true);
         state.solo = true;
@@ -209,6 +209,6 @@ impl ClusterPart {
         self.look_for_room_at = self.looked_at + ROOM_MS;
         let before = std::mem::replace(&mut self.times_full, self.shards.times_full());
         let is_hanging = self.is_logged() && state.kept.as_ref().is_some_and(CoreLog::is_hanging);
-        state.store.is_disk_full() || is_hanging || before < self.times_full
+        state.store.budget().is_disk_full() || is_hanging || before < self.times_full
     }
 }

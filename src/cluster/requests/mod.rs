@@ -247,7 +247,7 @@ fn own_uses(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Option<Vec<u8>>
     let Ok(Request::Command(spec, args, Some(protocol))) = Request::read(frame, &mut args) else { return None };
     let key = args.get(2)?;
     let hash = lent.store.locate(key);
-    if !lent.store.owns(hash) || !lent.store.exists(hash, key, now) {
+    if !lent.store.entries().owns(hash) || !lent.store.exists(hash, key, now) {
         return None;
     }
     let out = &mut Writer::new(protocol, &mut reply);

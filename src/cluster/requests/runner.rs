@@ -142,7 +142,7 @@ impl LogRunner<'_> {
             Some(token) => self.requests.hash_of(token),
             None => check(&request, run.kind, run.shard, run.store.keyspace())?,
         };
-        if run.store.is_tiered() && run.kind != RequestKind::Blind && !bring_values(run, &request) {
+        if run.store.entries().is_tiered() && run.kind != RequestKind::Blind && !bring_values(run, &request) {
             let why = Failure::Unreadable { shard: run.shard.0 }.to_string();
             return Err(if matches!(request, Request::Exec(..)) { discarded(&why) } else { why });
         }

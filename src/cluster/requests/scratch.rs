@@ -422,7 +422,7 @@ impl ScratchRequests {
             return self.tidy(&found, wall);
         }
         self.scratch.take_reads();
-        self.scratch.refuse_as(lent.store);
+        self.scratch.budget_mut().refuse_as(lent.store.budget());
         if self.scratch.config().eviction != lent.store.config().eviction {
             // For `OBJECT FREQ`. Without a memory limit it evicts nothing.
             self.scratch.set_eviction(lent.store.config().eviction);
@@ -455,7 +455,7 @@ impl ScratchRequests {
         for place in &found {
             let Found { hash, key, value, .. } = place;
             let before = value.as_ref().map(|value| value.version);
-            let after = self.scratch.raw(*hash, key).filter(|entry| !entry.tombstone);
+            let after = self.scratch.entries_mut().raw(*hash, key).filter(|entry| !entry.tombstone);
             // A key whose expiry is past is absent afterwards. It was not read, so it may have existed.
             let gone = class == CommandClass::Blind && after.is_none() && status != ReplyStatus::Error;
             if gone || after.map(|entry| entry.version) != before {

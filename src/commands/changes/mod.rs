@@ -195,7 +195,7 @@ fn ask_here(core: &CoreRc, shard: ShardId, question: &[u8]) -> Boxed<OrderReply>
         return core.order_shard(shard, ShardOrder::Feed(question), Level::All).boxed();
     }
     let CoreState { store, now, .. } = &mut *core.state.borrow_mut();
-    if store.is_tiered() {
+    if store.entries().is_tiered() {
         // The turn has the disk read what is asked for.
         core.kick();
     }

@@ -43,7 +43,7 @@ pub(super) async fn gather(core: &CoreRc) -> String {
 
 /// The verdict on a node that has no view of a cluster.
 async fn status_alone(core: &CoreRc) -> Value {
-    let is_disk_full = each_core(core, |core| core.state.borrow().store.is_disk_full()).await.contains(&true);
+    let is_disk_full = each_core(core, |core| core.state.borrow().store.budget().is_disk_full()).await.contains(&true);
     let (state, to_do) = if core.clustered {
         ("joining", Some("wait, or see this node's log"))
     } else if is_disk_full {

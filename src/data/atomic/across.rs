@@ -233,7 +233,7 @@ impl WorkPart<'_> {
     /// Within an attempt it deletes key by key, which can be undone.
     fn flush(&mut self, only: Option<Database>) -> Result<(), String> {
         let Runner { store, now, .. } = &mut self.runner;
-        if !store.is_attempting() && only.is_none_or(|only| store.count(only).keys >= store.len()) {
+        if !store.recorder().is_attempting() && only.is_none_or(|only| store.count(only).keys >= store.len()) {
             return store.clear(*now).map_err(|error| error.to_string());
         }
         for database in (0..).map_while(Database::new).filter(|it| only.is_none_or(|only| only == *it)) {
@@ -246,7 +246,7 @@ impl WorkPart<'_> {
             let mut next = Some(KeyHash::MIN);
             while let Some(from) = next {
                 let Runner { store, now, .. } = &mut self.runner;
-                let emptied = store.empty_database(database, store.last_hlc(), from, FLUSHED_AT_ONCE, *now);
+                let emptied = store.empty_database(database, store.entries().last_hlc(), from, FLUSHED_AT_ONCE, *now);
                 next = emptied.map_err(|error| error.to_string())?;
                 self.check_undo()?;
             }

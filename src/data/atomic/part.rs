@@ -40,7 +40,7 @@ fn reply_limits(budget: Option<&Arc<ClientBudget>>) -> (ReplyTerms<'_>, Option<T
 
 impl<'a> WorkPart<'a> {
     pub(crate) fn new(runner: Runner<'a>, budget: Option<&'a Arc<ClientBudget>>, work_bytes: usize) -> WorkPart<'a> {
-        let full = runner.store.is_disk_full().then_some(StoreError::DiskFull);
+        let full = runner.store.budget().is_disk_full().then_some(StoreError::DiskFull);
         let full = full.or_else(|| runner.store.is_full(runner.now).then_some(StoreError::OutOfMemory));
         if full.is_none() {
             runner.store.allow_overdraft(work_bytes, runner.now);
@@ -117,7 +117,7 @@ impl<'a> WorkPart<'a> {
     /// Whether the open attempts may hold more.
     pub(super) fn check_undo(&self) -> Result<(), String> {
         let most = self.budget.map_or(MOST_ATTEMPTED, |budget| MOST_ATTEMPTED.min(budget.limit() / 2));
-        if self.runner.store.attempted_bytes() > most { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
+        if self.runner.store.recorder().attempted_bytes() > most { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
     }
 
     pub(super) fn begin_attempt(&mut self, is_script: bool) {
@@ -135,7 +135,7 @@ impl<'a> WorkPart<'a> {
 
 impl Drop for WorkPart<'_> {
     fn drop(&mut self) {
-        while self.runner.store.is_attempting() {
+        while self.runner.store.recorder().is_attempting() {
             self.end_attempt(false);
         }
         self.runner.store.hold_together(false);

@@ -105,7 +105,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         let store = &self.own.runner.store;
         match (&self.span, store.locate(key)) {
             (KeySpan::Node(held), hash) => Ok(held.owners.owner_of(hash).index()),
-            (KeySpan::Core, hash) if store.owns(hash) => Ok(0),
+            (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(0),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
             (KeySpan::Shard(shard, _), hash) => {
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());

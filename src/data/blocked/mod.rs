@@ -137,7 +137,7 @@ impl BlockedCalls {
     pub(crate) fn has_work(&self, store: &Store) -> bool {
         self.is_used
             && (!self.work.is_empty()
-                || store.has_awaited_changes(KeyListener::Here)
+                || store.observers().has_awaited_changes(KeyListener::Here)
                 || self.pause.is_none() && self.lines.is_due())
     }
 

@@ -69,7 +69,7 @@ pub(crate) fn run_order(
     let answer = match (question.ask, records) {
         (ask, Some(records)) => step.answer(store, records, ask),
         (ask, None) => {
-            let fresh = if store.has_backlog() { 0 } else { clock::random_seed() | SOLO_TERM };
+            let fresh = if store.recorder().has_backlog() { 0 } else { clock::random_seed() | SOLO_TERM };
             store.read_backlog(shard, (wall, fresh), |store, term, backlog| {
                 step.answer(store, &SoloRecords(term, backlog), ask)
             })
@@ -95,9 +95,9 @@ pub(crate) struct FeedReaders {
 
 /// Frees what is kept for readers that are gone. Call it now and then.
 pub(crate) fn tidy(CoreState { store, feed, .. }: &mut CoreState, now: Millis) {
-    store.end_backlog(now.saturating_sub(FORSAKEN_MS));
+    store.recorder_mut().end_backlog(now.saturating_sub(FORSAKEN_MS));
     store.end_pieces(now.saturating_sub(PIECES_MS));
-    if store.is_tiered() && now.abs_diff(feed.released_at) >= RELEASE_MS {
+    if store.entries().is_tiered() && now.abs_diff(feed.released_at) >= RELEASE_MS {
         feed.released_at = now;
         store.owned().map(ShardId).flat_map(tickets).for_each(|ticket| store.release(ticket));
     }

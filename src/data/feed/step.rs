@@ -220,7 +220,7 @@ mod tests {
         fn new(backlog: usize) -> Pair {
             let config = StoreConfig::default();
             let mut store = Store::new(config.clone(), Registry::default().make("memory", &config.backend()).unwrap());
-            store.limit_backlog(backlog);
+            store.recorder_mut().limit_backlog(backlog);
             Pair { store, mark: None, mirror: BTreeMap::new(), now: 1 }
         }
 

@@ -59,7 +59,7 @@ impl BlockedStep<'_> {
 
     fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {
         if call.command.timeout_ms.is_some() && self.state.blocked.lines.join(call, key) {
-            self.state.store.await_key(KeyListener::Here, call.hashes[key]);
+            self.state.store.observers_mut().await_key(KeyListener::Here, call.hashes[key]);
             if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
                 let now = part.now();
                 part.log_mut().into_iter().for_each(|log| log.await_key(now, call.hashes[key]));
@@ -70,7 +70,7 @@ impl BlockedStep<'_> {
     pub(super) fn leave(&mut self, call: &BlockedCall) {
         for (key, &hash) in call.hashes.iter().enumerate() {
             if self.state.blocked.lines.leave(call, key) {
-                self.state.store.unawait_key(KeyListener::Here, hash);
+                self.state.store.observers_mut().unawait_key(KeyListener::Here, hash);
                 if let Some(log) = self.core.cluster_part.borrow_mut().as_mut().and_then(ClusterPart::log_mut) {
                     log.unawait_key(hash);
                 }
@@ -90,7 +90,7 @@ impl BlockedStep<'_> {
         let (core, mut any) = (self.core, false);
         loop {
             let CoreState { store, blocked, .. } = &mut *self.state;
-            let changed = store.take_awaited_changes(KeyListener::Here).into_iter();
+            let changed = store.observers_mut().take_awaited_changes(KeyListener::Here).into_iter();
             changed.filter(|hash| !is_elsewhere(core, *hash)).for_each(|hash| blocked.lines.on_change(hash));
             let supply = |call: &BlockedCall, key: usize| match is_elsewhere(core, call.hashes[key]) {
                 true => 1,

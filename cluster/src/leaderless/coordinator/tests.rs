@@ -169,7 +169,7 @@ fn a_write_with_nobody_to_send_it_to_is_refused_and_leaves_nothing() {
     assert!(node.writes().is_empty());
     assert!(matches!(node.outcome(), Some(Outcome::Failed(Failure::NoQuorum { have: 1, need: 2, .. }))));
     let hash = node.locate(b"k");
-    assert!(node.store.raw(hash, b"k").is_none());
+    assert!(node.store.entries_mut().raw(hash, b"k").is_none());
 }
 
 /// The next read may ask replicas of the new set only, and of these node 2 alone may have it: a write that nobody
@@ -215,7 +215,7 @@ fn a_version_that_all_others_refuse_as_far_ahead_is_nowhere_and_has_failed() {
     }
     assert_eq!(node.outcome(), Some(Outcome::Failed(Failure::Clock)));
     let hash = node.locate(b"k");
-    assert!(node.store.raw(hash, b"k").is_none(), "not even here");
+    assert!(node.store.entries_mut().raw(hash, b"k").is_none(), "not even here");
 }
 
 /// Somebody's clock was set while it was sent for the second time: what was refused first may be stored now, or the
@@ -238,7 +238,7 @@ fn a_node_with_a_wrong_clock_makes_no_versions_and_does_all_else() {
     let mut node = Node::new();
     let wall = node.now.wall;
     // It was an hour ahead for a moment.
-    node.store.mint(wall + 3_600_000);
+    node.store.entries_mut().mint(wall + 3_600_000);
     node.shards.set_quarantined(node.now, &mut node.store, true, 60_000);
     node.set(b"k", b"v");
     assert_eq!(node.outcome(), Some(Outcome::Failed(Failure::Clock)));
@@ -274,14 +274,14 @@ fn a_node_with_a_wrong_clock_makes_no_versions_and_does_all_else() {
         let shard = node.shards.view().shard(hash);
         let ask = Ask { op: 1, shard, epoch: node.shards.view().map.placement(shard).epoch, left_ms: 1000 };
         node.hear(NodeNo(2), &Message::Write(ask, Stored { hash, entry }));
-        assert_eq!(node.store.raw(hash, &key).is_some(), stored);
+        assert_eq!(node.store.entries_mut().raw(hash, &key).is_some(), stored);
     }
     node.out.clear_sends();
     let read = Operation::Read { key: (hash, b"k"), level: Level::One };
     node.shards.begin(node.now, &mut node.store, TOKEN, read, &mut node.out);
     assert_eq!(node.outcome(), Some(Outcome::Found(None)));
     node.shards.set_quarantined(node.now, &mut node.store, false, 0);
-    assert!(node.store.mint(wall).hlc.millis() <= wall + 501, "what it makes now is taken by others");
+    assert!(node.store.entries_mut().mint(wall).hlc.millis() <= wall + 501, "what it makes now is taken by others");
     node.set(b"k", b"v");
     assert_eq!(node.writes().len(), 2);
     assert!(node.shards.orderer(node.now, own).is_ok());
@@ -322,7 +322,7 @@ fn a_node_that_is_cut_off_begins_no_write_that_one_copy_is_enough_for() {
         let (to, ask) = node.writes()[0];
         node.hear(to, &Message::Wrote(ask));
         assert!(matches!(node.outcome(), Some(Outcome::Written { .. })));
-        assert!(node.store.raw(hash, b"k").is_some());
+        assert!(node.store.entries_mut().raw(hash, b"k").is_some());
     }
 }
 
@@ -389,7 +389,7 @@ fn what_was_reported_as_refused_is_not_kept_for_a_replica_that_is_away() {
         assert_eq!(node.outcome(), Some(Outcome::Failed(failure)), "{why:?}, away first: {away_first}");
         assert_eq!(node.hints(), 0, "it would appear later");
         let hash = node.locate(b"k");
-        assert!(node.store.raw(hash, b"k").is_none());
+        assert!(node.store.entries_mut().raw(hash, b"k").is_none());
     }
 }
 

@@ -149,7 +149,7 @@ impl Replica {
     }
 
     fn tombstones(&self) -> u64 {
-        self.store.tombstones(self.shard)
+        self.store.entries().tombstones(self.shard)
     }
 }
 
@@ -157,7 +157,8 @@ impl Replica {
 fn a_large_shard_is_walked_in_bounded_steps_and_the_digest_is_that_of_one_walk() {
     let mut replica = Replica::new();
     let mut whole = Digest::default();
-    let walked = replica.store.digest_until(replica.shard, version(60_000, 0), KeyHash(0), ENTRIES, &mut whole);
+    let walked =
+        replica.store.entries_mut().digest_until(replica.shard, version(60_000, 0), KeyHash(0), ENTRIES, &mut whole);
     assert_eq!((walked.looked, walked.next, whole.count), (ENTRIES, None, (ENTRIES / 10 * 9) as u64));
     let (first, second) = (replica.ask(1, 0), replica.ask(1, 1));
     assert_eq!(replica.fence(first), None);
@@ -213,7 +214,7 @@ fn what_comes_below_the_fence_uncompared_is_not_forgotten_and_ends_the_purge() {
         assert_eq!(replica.fences.next_deadline(), None);
     }
     let hash = replica.store.locate(key(3).as_bytes());
-    assert!(replica.store.raw(hash, key(3).as_bytes()).is_some_and(|entry| entry.tombstone));
+    assert!(replica.store.entries_mut().raw(hash, key(3).as_bytes()).is_some_and(|entry| entry.tombstone));
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn a_walk_ends_with_the_epoch_of_its_shard_and_a_purge_of_another_round_is_refus
     assert_eq!(replica.purge(replica.ask(1, 0)), Some(Answer::Refused(Why::BelowFloor)), "there was no fence");
     let ahead = Version { hlc: Hlc::new(WALL + 60_000, 0), node: 0 };
     assert_eq!(replica.fence_at(replica.ask(1, 0), ahead), Some(Answer::Refused(Why::Ahead)), "its clock is wrong");
-    assert_eq!(replica.store.tombstone_floor(replica.shard), Version::ZERO);
+    assert_eq!(replica.store.entries().tombstone_floor(replica.shard), Version::ZERO);
     assert_eq!(replica.fence(replica.ask(1, 0)), None);
     assert!(matches!(replica.walk(), Answer::Digest(_)));
     assert_eq!(replica.purge(replica.ask(2, 0)), Some(Answer::Refused(Why::BelowFloor)));

@@ -5,7 +5,7 @@
 //! question. One walk is under way per shard, and its answer leaves when it is through.
 //!
 //! What a replica keeps of a round is its [`Fence`]. It knows how many entries at or below a floor the shard had taken
-//! ([`Store::below_floor`]) when the digest of the present comparison was begun. Any that comes after that was not
+//! (its `below_floor`) when the digest of the present comparison was begun. Any that comes after that was not
 //! compared: nothing is forgotten any more, and a walk that forgets ends where it is. See [`crate::leaderless::purge`]
 //! for why that is enough.
 //!
@@ -138,9 +138,9 @@ impl Fences {
                 Some(fence) if ask.op < fence.op || fence.purged => return None,
                 // Asked again, the first answer may still be the one that counts.
                 Some(fence) if ask.op == fence.op => fence.taken,
-                _ => cx.store.below_floor(ask.shard),
+                _ => cx.store.entries().below_floor(ask.shard),
             };
-            cx.store.raise_floor(ask.shard, until);
+            cx.store.entries_mut().raise_floor(ask.shard, until);
             let fence =
                 Fence { by, round: round_of(ask.op), epoch: ask.epoch, until, op: ask.op, taken, purged: false };
             self.fences.insert(ask.shard, fence);
@@ -195,7 +195,7 @@ impl Fences {
 
     /// Whether all that is in the shard was compared, as far as this fence can tell.
     pub(super) fn is_clean(&self, cx: &Context<'_>, shard: ShardId) -> bool {
-        self.fences.get(&shard).is_some_and(|fence| fence.taken == cx.store.below_floor(shard))
+        self.fences.get(&shard).is_some_and(|fence| fence.taken == cx.store.entries().below_floor(shard))
     }
 
     /// One slice of one walk. The question and its end, when it was of this node.
@@ -205,10 +205,11 @@ impl Fences {
         let (shard, until) = (walk.ask.shard, walk.until);
         let (looked, next, end) = match &mut walk.what {
             What::Digest(digest) => {
-                let Digested { looked, next } = cx.store.digest_until(shard, until, walk.at, self.slice, digest);
+                let Digested { looked, next } =
+                    cx.store.entries_mut().digest_until(shard, until, walk.at, self.slice, digest);
                 (looked, next, Own::Digest(*digest))
             }
-            What::Purge { taken } if taken.is_some_and(|taken| taken != cx.store.below_floor(shard)) => {
+            What::Purge { taken } if taken.is_some_and(|taken| taken != cx.store.entries().below_floor(shard)) => {
                 (0, None, Own::Spoiled)
             }
             What::Purge { .. } => match cx.store.purge_below(shard, until, walk.at, self.slice) {

@@ -78,7 +78,7 @@ fn an_honest_peer_is_served() {
     let (hash, key) = core.key_in(0..16);
     let ask = core.ask(core.shards.view().shard(hash));
     assert_eq!(core.refusal(&Message::Write(ask, Stored { hash, entry: entry(&key) })), None);
-    assert_eq!(core.store.raw(hash, &key).unwrap().value, b"value");
+    assert_eq!(core.store.entries_mut().raw(hash, &key).unwrap().value, b"value");
     assert_eq!(core.refusal(&Message::Read(ask, hash, &key, true)), None);
 }
 
@@ -126,7 +126,7 @@ fn what_has_expired_is_taken_below_the_floor() {
     let mut core = Core::new();
     let (hash, key) = core.key_in(0..16);
     let shard = core.shards.view().shard(hash);
-    core.store.raise_floor(shard, Version { hlc: Hlc::new(NOW.wall + 1, 0), node: 0 });
+    core.store.entries_mut().raise_floor(shard, Version { hlc: Hlc::new(NOW.wall + 1, 0), node: 0 });
     let ask = core.ask(shard);
     let gone = Entry { expires_at: NOW.wall - 1, ..entry(&key) };
     assert_eq!(core.refusal(&Message::Write(ask, Stored { hash, entry: gone })), None);

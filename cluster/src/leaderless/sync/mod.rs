@@ -235,7 +235,7 @@ impl Session {
             if self.asked.is_some() || self.pause > cx.now.mono {
                 return Progress::Going;
             }
-            if self.kind == Kind::Fill && cx.store.is_shedding(self.shard) {
+            if self.kind == Kind::Fill && cx.store.entries().is_shedding(self.shard) {
                 match self.shed_slice(cx) {
                     Ok(true) => return Progress::Going,
                     Ok(false) => {}
@@ -393,22 +393,23 @@ impl Session {
             // above stays: it may have been written in this very epoch, and this copy's answer have counted. What an
             // earlier source of this epoch has brought goes with it, though it serves and holds it: it is asked for it
             // again.
-            let missed = floor > cx.store.tombstone_floor(shard) && cx.store.digest(shard).count > 0;
+            let missed =
+                floor > cx.store.entries().tombstone_floor(shard) && cx.store.entries().digest(shard).count > 0;
             if cx.planted.has(Bug::SyncClears) {
                 let _ = cx.store.drop_shard(shard, 0);
             } else if missed {
-                cx.store.shed_below(shard, floor);
+                cx.store.entries_mut().shed_below(shard, floor);
             }
             if missed || cx.planted.has(Bug::SyncClears) {
                 self.stream = Some(cx.view.keyspace().first_hash(shard));
             }
-            cx.store.raise_floor(shard, floor);
-            if cx.store.is_shedding(shard) {
+            cx.store.entries_mut().raise_floor(shard, floor);
+            if cx.store.entries().is_shedding(shard) {
                 // The digest is asked for once more when that is through.
                 return Ok(());
             }
         }
-        let own = cx.store.digest(shard);
+        let own = cx.store.entries().digest(shard);
         if own == *digest {
             shared.stats.equal += 1;
             self.step = Step::Over;
@@ -483,11 +484,11 @@ impl Session {
         shared.bucket.spend(packed.bytes());
         let keyspace = cx.view.keyspace();
         if packed.bytes() > 0 {
-            cx.store.expect(self.shard, std::mem::take(&mut self.announced));
+            cx.store.entries_mut().expect(self.shard, std::mem::take(&mut self.announced));
         }
         // A loop of its own, so that the cache misses of the entries overlap.
         let fits = |Stored { hash, entry }: Stored<'_>| {
-            cx.store.prefetch_place(hash);
+            cx.store.entries().prefetch_place(hash);
             keyspace.locate(entry.key) == hash && keyspace.shard(hash) == self.shard
         };
         if !packed.iter().all(fits) {
@@ -544,7 +545,7 @@ impl Session {
     fn compare(&mut self, cx: &mut Context<'_>, shared: &mut Shared<'_>, from: KeyHash) -> Option<KeyHash> {
         let (keyspace, leaves, end) = (cx.view.keyspace(), self.leaves, self.page_end);
         let mut own: Vec<Item> = Vec::with_capacity(cx.pages.compared);
-        let next = cx.store.versions(self.shard, from, cx.pages.compared, &mut |hash, version| {
+        let next = cx.store.entries_mut().versions(self.shard, from, cx.pages.compared, &mut |hash, version| {
             if leaves >> leaf_of(keyspace, hash) & 1 == 1 && end.is_none_or(|end| hash < end) {
                 own.push(Item { hash, version });
             }
@@ -602,7 +603,7 @@ impl Session {
         }
         let (shard, epoch, peer) = (self.shard, self.epoch, self.peer);
         let Context { store, out, .. } = cx;
-        store.by_hash(shard, hash, &mut |entry: Entry<'_>| {
+        store.entries_mut().by_hash(shard, hash, &mut |entry: Entry<'_>| {
             let ask = Ask { op: self.op, shard, epoch, left_ms: 0 };
             self.op += 1;
             self.pushes.insert(ask.op);

@@ -230,12 +230,18 @@ impl World {
 
     fn raw(&mut self, no: u16, key: &str) -> Option<Version> {
         let hash = self.keyspace().locate(key.as_bytes());
-        self.nodes.get_mut(&NodeNo(no)).unwrap().store.raw(hash, key.as_bytes()).map(|entry| entry.version)
+        self.nodes
+            .get_mut(&NodeNo(no))
+            .unwrap()
+            .store
+            .entries_mut()
+            .raw(hash, key.as_bytes())
+            .map(|entry| entry.version)
     }
 
     fn equal(&self, a: u16, b: u16) -> bool {
         let store = |no: u16| &self.nodes[&NodeNo(no)].store;
-        (0..32).all(|shard| store(a).digest(ShardId(shard)) == store(b).digest(ShardId(shard)))
+        (0..32).all(|shard| store(a).entries().digest(ShardId(shard)) == store(b).entries().digest(ShardId(shard)))
     }
 
     fn all_filled(&self, no: u16) -> bool {
@@ -267,7 +273,7 @@ impl World {
     fn raise_floors(&mut self, nodes: &[u16], floor: Version) {
         for no in nodes {
             let store = &mut self.nodes.get_mut(&NodeNo(*no)).unwrap().store;
-            (0..32).for_each(|shard| store.raise_floor(ShardId(shard), floor));
+            (0..32).for_each(|shard| store.entries_mut().raise_floor(ShardId(shard), floor));
         }
     }
 
@@ -459,7 +465,7 @@ fn what_is_left_of_a_former_membership_is_not_kept() {
     assert!(world.all_filled(1));
     assert_eq!((world.raw(1, "k"), world.equal(1, 3)), (None, true));
     let shard = world.keyspace().shard(world.keyspace().locate(b"k"));
-    let floor = |no: u16| world.nodes[&NodeNo(no)].store.tombstone_floor(shard);
+    let floor = |no: u16| world.nodes[&NodeNo(no)].store.entries().tombstone_floor(shard);
     assert_eq!(floor(1), floor(3), "the floor comes with the data");
 }
 
@@ -522,9 +528,9 @@ fn what_is_shed_goes_in_slices_from_one_conversation_to_the_next() {
         world.put(&[4], &format!("{{t}}late{n}"), Some(b"v"), world.version(80_000, n));
     }
     let shard = world.keyspace().shard(world.keyspace().locate(b"{t}"));
-    let held = |world: &World| world.nodes[&NodeNo(4)].store.digest(shard).count as usize;
+    let held = |world: &World| world.nodes[&NodeNo(4)].store.entries().digest(shard).count as usize;
     let mut slices = 0;
-    while slices == 0 || world.nodes[&NodeNo(4)].store.is_shedding(shard) {
+    while slices == 0 || world.nodes[&NodeNo(4)].store.entries().is_shedding(shard) {
         let before = held(&world);
         world.run(1);
         // However many turns this core takes in that time.
@@ -536,7 +542,7 @@ fn what_is_shed_goes_in_slices_from_one_conversation_to_the_next() {
         if slices == 15 {
             world.adopt(step_all(&world.map, Transition::First { node: NodeNo(2) }));
         }
-        if world.nodes[&NodeNo(4)].store.is_shedding(shard) {
+        if world.nodes[&NodeNo(4)].store.entries().is_shedding(shard) {
             assert!(world.nodes[&NodeNo(4)].shards.filled().all(|(filled, _)| filled != shard));
         }
     }
@@ -576,7 +582,7 @@ fn who_serves_has_nothing_to_shed() {
     world.restart_second();
     (0..300).for_each(|n| world.put(&[4], &format!("{{t}}late{n}"), Some(b"v"), world.version(80_000, n)));
     let shard = world.keyspace().shard(world.keyspace().locate(b"{t}"));
-    while !world.nodes[&NodeNo(4)].store.is_shedding(shard) {
+    while !world.nodes[&NodeNo(4)].store.entries().is_shedding(shard) {
         world.run(1);
     }
     assert!(world.nodes[&NodeNo(4)].store.len() > 100, "most is still to go");
@@ -590,7 +596,7 @@ fn who_serves_has_nothing_to_shed() {
     world.adopt(step_all(&world.map, Transition::AcceptLoss));
     assert!(world.map.placement(shard).is_readable(NodeNo(4)));
     let store = &world.nodes[&NodeNo(4)].store;
-    assert!(!store.is_shedding(shard) && store.is_empty(), "{} keys", store.len());
+    assert!(!store.entries().is_shedding(shard) && store.is_empty(), "{} keys", store.len());
     world.run(500);
     assert!(world.nodes[&NodeNo(4)].store.len() <= 10);
     assert!(world.done.contains(&(NodeNo(4), 7, Outcome::Found(None))), "{:?}", world.done);
@@ -714,10 +720,10 @@ fn a_clock_that_was_ahead_for_a_moment_is_settled() {
     let now = world.now();
     let Node { shards, store } = world.nodes.get_mut(&NodeNo(1)).unwrap();
     for (ahead, settled) in [(2000, 2000), (3_600_000, 500)] {
-        store.mint(now.wall + ahead);
-        assert_eq!(store.mint(now.wall).hlc.millis(), now.wall + ahead);
+        store.entries_mut().mint(now.wall + ahead);
+        assert_eq!(store.entries_mut().mint(now.wall).hlc.millis(), now.wall + ahead);
         shards.set_quarantined(now, store, false, 0);
-        assert_eq!(store.mint(now.wall).hlc.millis(), now.wall + settled, "a little is over soon");
+        assert_eq!(store.entries_mut().mint(now.wall).hlc.millis(), now.wall + settled, "a little is over soon");
     }
 }
 
@@ -831,7 +837,7 @@ fn what_differs_below_a_fence_is_exchanged_by_the_next_round() {
     world.put(&[1], "{t}d", None, world.version(90_000, 0));
     let (until, shard) = (world.version(70_000, 0), world.keyspace().shard(world.keyspace().locate(b"{t}")));
     for node in world.nodes.values_mut() {
-        node.store.raise_floor(shard, until);
+        node.store.entries_mut().raise_floor(shard, until);
     }
     world.run(100_000);
     assert!(world.equal(1, 2) && world.equal(2, 3));
@@ -867,7 +873,7 @@ fn a_tombstone_that_comes_after_its_purge_is_forgotten_once_more() {
     let mut world = World::new(23);
     let (until, shard) = (world.version(70_000, 0), world.keyspace().shard(world.keyspace().locate(b"k")));
     for node in world.nodes.values_mut() {
-        node.store.raise_floor(shard, until);
+        node.store.entries_mut().raise_floor(shard, until);
     }
     let late = (1..=3).find(|&no| world.map.placement(shard).orderer() != Some(NodeNo(no))).unwrap();
     let (version, wall) = (world.version(90_000, 0), world.now().wall);

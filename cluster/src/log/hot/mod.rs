@@ -99,7 +99,10 @@ impl HotShard {
     }
 
     fn remove(&mut self, store: &mut Store, hash: KeyHash) -> usize {
-        self.entries.remove(&hash).inspect(|_| store.outdate(Some(hash))).map_or(0, |entry| entry.weight())
+        self.entries
+            .remove(&hash)
+            .inspect(|_| store.observers_mut().outdate(Some(hash)))
+            .map_or(0, |entry| entry.weight())
     }
 }
 

@@ -206,7 +206,8 @@ fn cut_many(
     mut ranks: Range<usize>,
     reply: ReplyParts,
 ) -> Result<(), CommandFailure> {
-    let is_all = ranks.len() == ctx.store.large_len(ctx.store.locate(key), key);
+    let hash = ctx.store.locate(key);
+    let is_all = ranks.len() == ctx.store.entries_mut().large_len(hash, key);
     let Some(room) = ctx.store.room_for_edits(key, if is_all { 0 } else { ranks.len() }) else {
         ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?.cut(ranks.clone());
         long::reply_parts(ctx.out, ranks.len(), reply);

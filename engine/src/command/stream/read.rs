@@ -289,8 +289,9 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
         let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);
         for (key, id) in keys.iter().zip(ids) {
+            let hash = ctx.store.locate(key);
             // Making room for an earlier stream may have evicted this one.
-            let Some((view, _)) = ctx.store.raw_collection(ctx.store.locate(key), key) else { continue };
+            let Some((view, _)) = ctx.store.entries_mut().raw_collection(hash, key) else { continue };
             let (stream, group) = find_group(Some(StreamView(view)), [key, name], PLACE)?;
             let (history, reader) = (history_start(id)?, Arc::clone(&reader));
             let mut delivery = GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() };

@@ -90,7 +90,7 @@ impl Log {
         if tag != GATHERED | cold.borrow().gathering.round {
             return Ok(());
         }
-        if store.is_disk_full() {
+        if store.budget().is_disk_full() {
             // Copies would use up the reserve. The next snapshot finds these files again.
             let gathering = &mut cold.borrow_mut().gathering;
             *gathering = ColdGathering::after(gathering);
@@ -134,12 +134,12 @@ fn move_values(
         let offset = from + at as u64;
         let value = StoredValue::parse(&rest[..size], seed ^ offset).map_err(|why| error(offset, &why))?;
         let hash = store.locate(value.key);
-        if store.owns(hash)
-            && let Some(place) = store.cold_place(hash, value.key)
+        if store.entries().owns(hash)
+            && let Some(place) = store.entries_mut().cold_place(hash, value.key)
             && (place.file(), place.offset()) == (number, offset)
         {
             let to = cold.borrow_mut().copy(&value, place)?;
-            store.move_cold(hash, value.key, to);
+            store.entries_mut().move_cold(hash, value.key, to);
         }
         // Beyond the piece, if that ends in the space between two values.
         at += value.room();

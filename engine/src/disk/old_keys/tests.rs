@@ -137,7 +137,7 @@ impl Drop for FirstRelease {
 fn contents(dir: &Path) -> Contents {
     let (mut store, mut found) = (read_entries(dir).unwrap(), Contents::new());
     for shard in store.owned().map(ShardId) {
-        store.snapshot(shard, KeyHash::MIN, usize::MAX, &mut |entry| {
+        store.entries_mut().snapshot(shard, KeyHash::MIN, usize::MAX, &mut |entry| {
             found.insert(entry.key.to_vec(), (entry.value.to_vec(), entry.expires_at));
         });
     }

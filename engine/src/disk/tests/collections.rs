@@ -17,7 +17,7 @@ fn collections(node: &mut Node) -> Vec<(Vec<u8>, Collection, Meta)> {
     let keys = node.held().into_keys();
     let frozen = |key: Vec<u8>| {
         let (core, hash) = node.core(&key);
-        core.store.raw_collection(hash, &key).map(|(view, meta)| (key.clone(), view.freeze(), meta))
+        core.store.entries_mut().raw_collection(hash, &key).map(|(view, meta)| (key.clone(), view.freeze(), meta))
     };
     keys.filter_map(frozen).collect()
 }
@@ -65,7 +65,7 @@ fn collections_that_change_during_snapshots_survive_starts_backups_and_salvage()
         for (number, (key, kind)) in (0..KEYS).map(key).enumerate() {
             fill(&mut node, &key, kind, 0..if number == 1 { 2500 } else { 40 });
         }
-        assert_eq!(node.cores[0].store.cold_bytes() > 0, dir.1 > 0);
+        assert_eq!(node.cores[0].store.entries().cold_bytes() > 0, dir.1 > 0);
         node.keep();
         node.cores[0].begin_snapshot();
         while let Some(step) = node.cores[0].step() {

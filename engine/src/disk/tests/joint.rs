@@ -10,15 +10,15 @@ fn pair(dir: &Path) -> Result<[Core; 2], DiskError> {
 impl Core {
     fn own_key(&self) -> (KeyHash, Vec<u8>) {
         let keys = (0..).map(|n| format!("k{n}").into_bytes()).map(|key| (self.store.locate(&key), key));
-        keys.into_iter().find(|(hash, _)| self.store.owns(*hash)).unwrap()
+        keys.into_iter().find(|(hash, _)| self.store.entries().owns(*hash)).unwrap()
     }
 
     /// Writes its part, and returns the length of its log.
     fn join(&mut self, value: u8) -> u64 {
         let (hash, key) = self.own_key();
         self.store.set(hash, &key, &[value], 0, NOW).unwrap();
-        let (hlc, log) = (self.store.last_hlc(), &mut *self.log.borrow_mut());
-        self.store.journal().unwrap().take(|records| log.append_joint(records, hlc));
+        let (hlc, log) = (self.store.entries().last_hlc(), &mut *self.log.borrow_mut());
+        self.store.entries_mut().journal().unwrap().take(|records| log.append_joint(records, hlc));
         log.wait_for_appends();
         log.cut().length
     }

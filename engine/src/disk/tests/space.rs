@@ -111,7 +111,7 @@ fn a_core_that_ends_does_not_wait_for_room() {
     set_fault(&dir.0, Some(DiskFault { after: 0, lasts: u32::MAX, error: ErrorKind::StorageFull }));
     node.set(b"k", b"v");
     let Core { store, log, .. } = &mut node.cores[0];
-    store.journal().unwrap().take(|records| log.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
+    store.entries_mut().journal().unwrap().take(|records| log.borrow_mut().append(records, crate::hlc::Hlc::ZERO));
     assert!(log.borrow_mut().close(crate::hlc::Hlc::ZERO).is_err() && log.borrow().is_short_of_room());
     set_fault(&dir.0, None);
 }

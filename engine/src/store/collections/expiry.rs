@@ -27,7 +27,7 @@ impl Store {
     ) -> Option<CollectionView<'_>> {
         let shard =
             Some(self.entries.shard_of(hash)).filter(|&shard| self.entries.books(shard).fields.earliest <= now)?;
-        let Some(tables) = self.entries.in_memory() else { return None };
+        let tables = self.entries.in_memory()?;
         let record = tables.record(hash, key).filter(|record| lives(record.meta(), now))?;
         tables.view(shard, record).filter(|view| view.may_have_deadlines() && view.earliest_deadline() <= now)
     }
@@ -115,7 +115,8 @@ mod tests {
     }
 
     fn stored_fields(store: &mut Store) -> usize {
-        store.raw_collection(store.locate(KEY), KEY).map_or(0, |(view, _)| view.len())
+        let hash = store.locate(KEY);
+        store.entries_mut().raw_collection(hash, KEY).map_or(0, |(view, _)| view.len())
     }
 
     fn swept(store: &mut Store, now: Millis) -> usize {
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!((swept(&mut store, 150), store.len()), (5, 101));
         assert_eq!((swept(&mut store, 200), store.len()), (0, 100));
         assert_eq!((swept(&mut store, 250), store.len(), store.stats().expired), (0, 0, 201));
-        assert!(!store.has_expiring(store.entries.shard_of(store.locate(KEY))));
+        assert!(!store.entries().has_expiring(store.entries.shard_of(store.locate(KEY))));
     }
 
     #[test]
@@ -152,14 +153,14 @@ mod tests {
         replica.set_role(shard, ShardRole::Closed);
         [100, 200, 0].into_iter().for_each(|deadline| add(&mut primary, KEY, 1, deadline));
         assert_eq!(swept(&mut primary, 100), 2);
-        replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
+        replica.replay(shard, primary.recorder().untaken_changes(shard), None).unwrap();
         primary.seal_changes(shard, 1);
-        primary.changes(shard, KeyHash::MIN, usize::MAX, &mut |change| started.restore(change).unwrap());
+        primary.entries_mut().changes(shard, KeyHash::MIN, usize::MAX, &mut |change| started.restore(change).unwrap());
         started.restored(Hlc(0));
 
         started.keep_expired(true);
         assert_eq!([&mut primary, &mut replica, &mut started].map(|store| swept(store, 200)), [1, 2, 2]);
-        assert!(replica.has_expiring(shard) && replica.has_expired(hash, KEY, 200));
+        assert!(replica.entries().has_expiring(shard) && replica.has_expired(hash, KEY, 200));
         assert!(!replica.has_expired(hash, KEY, 199));
 
         primary.roll_back(shard, 1).unwrap();

@@ -80,7 +80,7 @@ impl Store {
             lengths.insert(key, len);
         }
         self.begin_attempt(now);
-        lengths.keys().for_each(|key| self.recorder.attempt_on(self.locate(key)));
+        lengths.keys().for_each(|key| self.attempt_on(self.locate(key)));
         self.note_events(Some(usize::MAX));
         run(self);
         let events = self.observers.remove_events_since(Default::default());

@@ -13,7 +13,7 @@ const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
 fn store() -> Store {
     let config = StoreConfig::default();
     let mut store = Store::new(config.clone(), Registry::default().make(TIERED_BACKEND, &config.backend()).unwrap());
-    store.keep_cold_in(Box::<HeldValues>::default());
+    store.entries_mut().keep_cold_in(Box::<HeldValues>::default());
     store
 }
 
@@ -40,8 +40,8 @@ fn write_at_random(dice: &mut EditDice, store: &mut Store, now: Millis) {
 fn assert_equal(a: &mut Store, b: &mut Store) {
     for key in KEYS {
         let hash = a.locate(key);
-        assert_eq!(a.raw(hash, key), b.raw(hash, key));
-        assert!(a.raw_collection(hash, key) == b.raw_collection(hash, key));
+        assert_eq!(a.entries_mut().raw(hash, key), b.entries_mut().raw(hash, key));
+        assert!(a.entries_mut().raw_collection(hash, key) == b.entries_mut().raw_collection(hash, key));
     }
 }
 
@@ -50,23 +50,29 @@ fn replicas_undo_and_a_snapshot_within_the_log_agree_with_the_primary() {
     let (mut dice, mut primary, mut replica) = (EditDice(0), store(), store());
     let shard = primary.entries.shard_of(primary.locate(KEYS[0]));
     primary.set_role(shard, ShardRole::Open);
-    primary.journal().unwrap().keep_with(|_| panic!("a round is short"));
+    primary.entries_mut().journal().unwrap().keep_with(|_| panic!("a round is short"));
     for round in 0..100 {
         let (mut restored, snapshot_at) = (store(), dice.below(6));
         for (step, index) in (round * 6 + 1..).take(6).enumerate() {
             (0..3).for_each(|_| write_at_random(&mut dice, &mut primary, 1000 + index));
             if step == snapshot_at {
-                primary.changes(shard, KeyHash(0), usize::MAX, &mut |change| restored.restore(change).unwrap());
+                primary
+                    .entries_mut()
+                    .changes(shard, KeyHash(0), usize::MAX, &mut |change| restored.restore(change).unwrap());
             }
             if dice.below(3) == 0 {
                 primary.roll_back(shard, index - 1).unwrap();
             }
-            replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
+            replica.replay(shard, primary.recorder().untaken_changes(shard), None).unwrap();
             primary.seal_changes(shard, index);
             primary.commit(shard, index);
             assert_equal(&mut primary, &mut replica);
         }
-        primary.journal().unwrap().take(|log| Changes::new(log).for_each(|it| restored.restore(it.unwrap()).unwrap()));
+        primary
+            .entries_mut()
+            .journal()
+            .unwrap()
+            .take(|log| Changes::new(log).for_each(|it| restored.restore(it.unwrap()).unwrap()));
         restored.restored(Hlc(0));
         assert_equal(&mut primary, &mut restored);
     }
@@ -111,11 +117,11 @@ fn pages_undo_and_rehearsals_give_the_committed_collections_also_from_disk() {
         }
         cool(&mut replica, KEYS[dice.below(3)]);
         let mut rehearsal = ChangeRehearsal::default();
-        while !replica.rehearse(&mut rehearsal, primary.untaken_changes(shard), 500) {
+        while !replica.rehearse(&mut rehearsal, primary.recorder().untaken_changes(shard), 500) {
             slices += 1;
         }
         replica.offer_rehearsal(rehearsal);
-        replica.replay(shard, primary.untaken_changes(shard), None).unwrap();
+        replica.replay(shard, primary.recorder().untaken_changes(shard), None).unwrap();
         assert!(replica.collections.rehearsed.is_empty());
         primary.seal_changes(shard, index);
         primary.commit(shard, index);
@@ -132,14 +138,14 @@ fn a_cold_collection_keeps_its_kind_and_a_hash_with_deadlines_stays_in_memory() 
     assert!(
         store.tiers.cool(&mut store.entries, hash, key)
             && store.kind_of(hash, key, 1) == Some(kind)
-            && store.is_cold(hash, key)
+            && store.entries().is_cold(hash, key)
     );
-    assert!(store.frozen_collection(hash, key).is_some() && store.is_cold(hash, key));
+    assert!(store.frozen_collection(hash, key).is_some() && store.entries().is_cold(hash, key));
     assert!(!store.set_leaderless(true));
     assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.tiers.cool(&mut store.entries, hash, key));
     assert_eq!(store.collection(key, kind, 1).unwrap().unwrap().get(b"field"), Some(field));
     store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field.until(9));
-    assert!(!store.tiers.cool(&mut store.entries, hash, key) && store.cold_bytes() == 0);
+    assert!(!store.tiers.cool(&mut store.entries, hash, key) && store.entries().cold_bytes() == 0);
     assert!(store.delete(hash, key, 1).unwrap() && store.set_leaderless(true));
     assert_eq!(store.allows_collections(), Err(refusal(LEADERLESS)));
 }

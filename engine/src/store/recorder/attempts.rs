@@ -5,7 +5,7 @@
 //!
 //! Contract: an attempt ends before the core does anything else, and nothing is evicted or cleared meanwhile.
 
-use crate::hash::{KeyHash, ShardId};
+use crate::hash::ShardId;
 use crate::journal::{Changes, JournalChange, OF_COLLECTION};
 use crate::store::backlog::SoloBacklog;
 use crate::store::{ChangeRecorder, RemovalCause, ShardRole, StoredEntries};
@@ -47,9 +47,8 @@ impl ChangeRecorder {
         !self.attempts.is_empty()
     }
 
-    /// Lets all attempts cover this key.
-    pub fn attempt_on(&mut self, hash: KeyHash) {
-        let shard = self.keyspace.shard(hash);
+    /// Lets all attempts cover this shard.
+    pub(in crate::store) fn attempt_on(&mut self, shard: ShardId) {
         let undo = self.undo_bytes(shard);
         for attempt in self.attempts.iter_mut().filter(|it| it.savepoints.iter().all(|known| known.shard != shard)) {
             let recording = &mut self.shards[usize::from(shard.0 - self.owned.start)];

@@ -105,7 +105,7 @@ impl Replay<ReplayedKeys> {
                 for store in self.target.stores.iter_mut().flatten() {
                     let mut keys = Vec::new();
                     for shard in store.owned().map(ShardId) {
-                        store.stream(shard, KeyHash::MIN, &mut |_, entry| {
+                        store.entries_mut().stream(shard, KeyHash::MIN, &mut |_, entry| {
                             keys.extend(is_dropped(entry.key).then(|| entry.key.to_vec()));
                             true
                         });
@@ -136,6 +136,6 @@ fn run(store: &mut Store, words: &[&[u8]]) -> FeedReply {
             aux: 0,
         });
     }
-    while store.reclaim(1024) {}
+    while store.entries_mut().reclaim(1024) {}
     read_reply(&mut &reply[..]).unwrap_or_else(|error| FeedReply::Error(error.to_string()))
 }

@@ -134,8 +134,9 @@ impl World {
             true => commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what)),
             false => Ok(()),
         };
-        let shows_commit = copy.is_whole && copy.applied == commit.index && !store.has_changes();
-        let contents = shows_commit.then(|| (self.log.keys[shard.index()].contents(store), store.digest(shard).count));
+        let shows_commit = copy.is_whole && copy.applied == commit.index && !store.recorder().has_changes();
+        let contents =
+            shows_commit.then(|| (self.log.keys[shard.index()].contents(store), store.entries().digest(shard).count));
         let report = CommitReport { shard: shard.0, node, losses: commits.losses, commit, records, contents };
         if self.log_options().shards.contains(&shard.0) {
             self.emit(node, core, CoreOutput::Commit(Box::new(report)));

@@ -53,7 +53,11 @@ impl World {
                 // It has not kept the map that admitted it, so its positions mean nothing.
                 self.log.flaws.add(node, store.owned(), CopyHarm::Doubted);
             }
-            store.journal().expect("the backend has one").keep_with(|_| panic!("no turn here writes that much"));
+            store
+                .entries_mut()
+                .journal()
+                .expect("the backend has one")
+                .keep_with(|_| panic!("no turn here writes that much"));
             recovery.finish(store);
             shards.set_disk(recovery);
             driver.disk.flawed = store.owned().collect();
@@ -72,8 +76,12 @@ impl World {
         for (Core { shards, store, driver, .. }, files) in state.cores.iter_mut().zip(&mut state.files) {
             if let Some(log) = shards.log_mut().filter(|_| state.is_released) {
                 log.close(store);
-                let hlc = store.last_hlc();
-                store.journal().expect("it has one").take(|records| files.log.push(records, files.synced, hlc));
+                let hlc = store.entries().last_hlc();
+                store
+                    .entries_mut()
+                    .journal()
+                    .expect("it has one")
+                    .take(|records| files.log.push(records, files.synced, hlc));
                 files.sync();
             }
             files.kill();

@@ -97,8 +97,12 @@ impl World {
         let Some(options) = self.options.disks() else { return };
         let state = &mut self.nodes[node];
         let (Core { shards, store, driver, .. }, files) = (&mut state.cores[core], &mut state.files[core]);
-        let (hlc, disk) = (store.last_hlc(), &mut driver.disk);
-        store.journal().expect("the backend has one").take(|records| files.log.push(records, files.synced, hlc));
+        let (hlc, disk) = (store.entries().last_hlc(), &mut driver.disk);
+        store
+            .entries_mut()
+            .journal()
+            .expect("the backend has one")
+            .take(|records| files.log.push(records, files.synced, hlc));
         let end = files.log.end();
         if shards.log_mut().is_some_and(LogShards::take_wants_sync) {
             disk.held.push_back((end, CoreOutput::Sync));
@@ -190,7 +194,7 @@ impl World {
         let options = self.disk_options();
         // A slice must not contain changes that are not in the log.
         let Core { store, driver, .. } = &mut self.nodes[node].cores[core];
-        if store.has_changes() {
+        if store.recorder().has_changes() {
             driver.is_turn_due = true;
             self.drain(node, core);
         }
@@ -216,7 +220,7 @@ impl World {
                         None => (shard.0 + 1 < store.owned().end).then(|| (ShardId(shard.0 + 1), KeyHash::MIN)),
                     };
                 }
-                file.push(&records, 0, store.last_hlc());
+                file.push(&records, 0, store.entries().last_hlc());
                 if next.is_none() {
                     (*needs, driver.disk.wants_synced) = (files.log.end(), files.log.end());
                 }

@@ -169,7 +169,7 @@ impl World {
         let (Some(log), Some(options)) = (shards.log_mut(), &self.options.log) else { return };
         if std::mem::take(&mut driver.is_turn_due) {
             driver.is_collecting = false;
-        } else if driver.is_collecting || !log.has_work() && !store.has_changes() {
+        } else if driver.is_collecting || !log.has_work() && !store.recorder().has_changes() {
             return;
         } else if options.turn_us > 0 && self.random.chance(300) {
             driver.is_collecting = true;

@@ -76,7 +76,8 @@ impl World {
                     return Some(format!("n{index} holds requests: {:?}", core.driver.requests));
                 }
                 for shard in log.view().owned.clone().map(ShardId) {
-                    let (placement, copy, digest) = (map.placement(shard), log.copy(shard), core.store.digest(shard));
+                    let (placement, copy, digest) =
+                        (map.placement(shard), log.copy(shard), core.store.entries().digest(shard));
                     let unrest = |what: &str| Some(format!("shard {} {what} on n{index}: {copy:?}", shard.0));
                     if !placement.names(node.no) {
                         if digest.count > 0 {
