@@ -1,6 +1,6 @@
 //! The events of keys, and the letters of `notify-keyspace-events` that choose among them.
 //!
-//! Not here: when a store notes and releases an event (`store/events.rs`), and the names that commands give to their
+//! Not here: when a store notes and releases an event (`store/observers/`), and the names that commands give to their
 //! changes (`command/events.rs`).
 
 use std::fmt;

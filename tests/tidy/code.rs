@@ -13,16 +13,16 @@ const SOURCE: [&str; 11] =
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
-fn root() -> &'static Path {
+pub(crate) fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn read(path: &Path) -> String {
+pub(crate) fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 /// All files below a folder, as paths from the root of the repository.
-fn files(below: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(below: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![below.to_path_buf()];
     while let Some(folder) = folders.pop() {
@@ -66,7 +66,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-fn complain(what: &str, found: &[String]) {
+pub(crate) fn complain(what: &str, found: &[String]) {
     assert!(found.is_empty(), "{what}:\n  {}", found.join("\n  "));
 }
 
@@ -157,7 +157,6 @@ const CIRCLES: &[(&str, &str)] = &[
         "bitfield bits blocking counter double dump elements geo hash hash_expiry list long movable number parts ranking set sort sort_patterns sorted_set stream string table",
     ),
     ("engine/src/disk", "backup check cold history joint log old_keys read space writers"),
-    ("engine/src/store", "books collections databases recording replay"),
     ("net/src/resp", "decode skip"),
     ("net/src/ring", "kernel listen poll uring"),
     ("src/clients", "backplane connections"),

@@ -1,4 +1,5 @@
 //! The rules for the code and the pages of the project. No node runs here.
 
 mod code;
+mod commands;
 mod pages;

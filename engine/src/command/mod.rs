@@ -9,7 +9,8 @@
 //! Dispatch, error texts and the answers of `COMMAND` ([`introspect`]) use the same rows, so they cannot disagree.
 //! Contract of a [`CommandFunction`]: the number of its arguments was checked. It checks the arguments before it
 //! changes anything, and pushes exactly one reply. It sees only the keys in its arguments, as inner keys
-//! ([`crate::database`]); this store owns them all.
+//! ([`crate::database`]); this store owns them all. It reads and writes keys, and leaves replay, snapshots and settings
+//! alone: `tests/tidy/commands.rs` lists what it may call.
 //!
 //! Not here: bytes of the protocol, transactions, authentication, and which core owns which shard.
 

@@ -6,6 +6,8 @@
 //!
 //! Not here: which values leave again (`tiers.rs`), the files ([`crate::disk`]), and commands that wait (the driver).
 
+#[cfg(doc)]
+use super::StoredEntries;
 use super::entries::unreadable;
 use super::{Store, StoreError};
 use crate::backend::{InMemory, Warmed};

@@ -1,9 +1,11 @@
-//! Lets a write in, or refuses it: asks the [`MemoryBudget`](super::MemoryBudget), and evicts if that says so.
+//! Lets a write in, or refuses it: asks the [`MemoryBudget`], and evicts if that says so.
 //!
 //! Not here: the limit and its headroom (`budget/`), and how much is evicted for a write (`eviction.rs`).
 
 use std::sync::Arc;
 
+#[cfg(doc)]
+use super::MemoryBudget;
 use super::budget::{RECLAIMED_AT_ONCE, RoomVerdict};
 use super::{MemoryPool, Store, StoreError};
 use crate::Millis;

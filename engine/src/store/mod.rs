@@ -4,37 +4,43 @@
 //! hybrid logical clock, updates the digest of its shard, and is refused above the memory limit. Reads hide
 //! expired and deleted entries. All reads and writes of a node end here.
 //!
+//! The state has five owners. Each has private fields, takes the owners that it needs as arguments, and never sees the
+//! store. Callers ask an owner directly, as in `store.budget().max_memory()`.
+//!
+//! | owner | where | has | needs |
+//! |---|---|---|---|
+//! | [`StoredEntries`] | `entries/` | the backend, the books of each shard, the clock | |
+//! | [`Tiers`] | `tiers.rs` | which values came from disk lately, and whether the disk keeps up | entries |
+//! | [`MemoryBudget`] | `budget/`, `pool.rs` | the limits, the choice of entries to evict, the room on disk | entries, tiers |
+//! | [`ChangeRecorder`] | `recorder/`, `backlog.rs`, `roles.rs` | uncommitted changes and their undo, attempts, the backlog | entries |
+//! | [`KeyObservers`] | `observers/` | stamps, awaited keys, keyspace events | entries, recorder |
+//!
+//! [`Store`] has the operations that join them. A write passes them in this order:
+//!
 //! ```text
-//!   set ─▶ limit: room? ─▶ version ─▶ backend.put ─▶ books: digest − old + new
+//!   set ─▶ budget: room? ─▶ recorder: the state before ─▶ entries: put ─▶ observers ─▶ recorder: the state after
 //! ```
 //!
-//! This file has the operations. Each decision behind them has its own file:
+//! This file has the operations on one string. The others have their own files:
 //!
 //! | file | decides |
 //! |---|---|
-//! | `collections/` | how values that are no strings are read and written |
-//! | `limit.rs` | whether there is room for a write |
-//! | `pool.rs` | how much of the node's memory this core may use now |
-//! | `eviction.rs` | how a full store makes room |
-//! | `tiers.rs` | which values are in memory, and which only on disk |
-//! | `uses.rs` | what counts for the hot keys, and how reads from a cache count |
-//! | `books.rs` | what is counted for each shard |
-//! | `databases.rs` | how many keys each database has, and walks through one |
-//! | `expiry.rs` | when an entry has expired, and who removes it |
-//! | `tombstones.rs` | how long a tombstone stays |
-//! | `merge.rs` | whether an entry from another replica replaces the local one |
+//! | `collections/`, `types.rs` | how values that are no strings are read and written |
 //! | `groups.rs` | how the cache misses of many reads overlap |
-//! | `walk.rs` | how many entries are visited in bounded steps |
-//! | `stamps.rs` | how other threads know that what they have read is still current |
-//! | `awaited.rs` | which keys that blocking commands wait for have changed |
-//! | `events.rs` | which changes of keys are reported to listeners, and when |
-//! | `recording.rs`, `replay.rs`, `pages.rs` | what a primary's commands change; how replicas apply that; full syncs |
-//! | `attempts.rs` | which changes are kept or taken back together |
-//! | `backlog.rs`, `present.rs` | what the change feed gets: the recent changes of a solo core; copies of entries |
-//! | `replicas.rs` | what a replica tells its primaries about its memory, and the limit that a primary obeys |
+//! | `walk.rs`, `databases.rs` | how live entries are visited in bounded steps: all, or those of one database |
+//! | `limit.rs`, `eviction.rs` | whether a write is let in, and how much is evicted for it |
+//! | `replicas.rs` | what a replica tells its primaries about its memory |
+//! | `bring.rs` | how a value comes back from disk |
+//! | `expiry.rs` | when an entry has expired, and who removes it |
+//! | `merge.rs`, `tombstones.rs` | whether an entry from another replica replaces the local one; how long a tombstone stays |
+//! | `recording.rs`, `replay.rs`, `pages.rs` | commits and rollbacks; how replicas apply changes; full syncs |
+//! | `present.rs` | the copies of entries that the change feed gets |
+//! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
+//! | `counters.rs` | what the statistics show |
 //! | `restore.rs` | how a store is restored from the changes on disk |
+//! | `released.rs` | nothing: deprecated names that a release has promised |
 //!
-//! Invariants: versions of a key only grow. Code that changes the backend updates the books in the same call.
+//! Invariants: versions of a key only grow. Code that changes an entry tells the observers in the same call.
 //!
 //! Not here: what commands do with the data ([`crate::command`]), and who may write (the session).
 

@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[cfg(doc)]
+use super::StoredEntries;
 use super::entries::with_loaded;
 use super::recorder::UndoEntry;
 use super::replay::{key_of, undone};

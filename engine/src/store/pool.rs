@@ -9,7 +9,7 @@
 //!
 //! A core can evict only its own keys. The fair share lets it take memory back from one that has borrowed it.
 //!
-//! The pool also counts the results of commands, which `collections/results.rs` limits.
+//! The pool also counts the results of commands (`collections/results.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};

@@ -1,8 +1,10 @@
 //! What the replicated log and attempts ask of a store, where that concerns more than its [`ChangeRecorder`]: roles,
-//! commits and rollbacks also change the events, eviction and the entries.
+//! commits and rollbacks also change the events, eviction and the entries. Events are taken here, too.
 //!
 //! Not here: how changes and their inverses are kept (`recorder/`), and applying them (`replay.rs`).
 
+#[cfg(doc)]
+use super::ChangeRecorder;
 use super::{ShardRole, Store, StoreError, TakenEvents};
 use crate::Millis;
 use crate::collection::CollectionChange;
@@ -12,7 +14,8 @@ use crate::hash::{KeyHash, ShardId};
 use crate::record::prefetch_to_write;
 
 impl Store {
-    /// Sets the part that this store plays for a shard. It takes the place of [`Store::set_shared`]. A log ends the backlog.
+    /// Sets the part that this store plays for a shard. It takes the place of [`Store::set_shared`]. A log ends the
+    /// backlog.
     pub fn set_role(&mut self, shard: ShardId, role: ShardRole) {
         self.recorder.set_role(shard, role);
         self.budget.leave_alone(&mut self.entries, shard, role == ShardRole::Closed);

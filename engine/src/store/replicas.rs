@@ -3,6 +3,8 @@
 //! Not here: what that limit is (the crate `gridkv-cluster`), and how a write meets it (`budget/`).
 
 use super::Store;
+#[cfg(doc)]
+use super::StoredEntries;
 use super::budget::RECLAIMED_AT_ONCE;
 use crate::hash::ShardId;
 

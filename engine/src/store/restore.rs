@@ -1,7 +1,6 @@
 //! Restoring a store from the changes in logs and snapshots.
 //!
-//! All changes go straight into the backend without updating the books. [`Store::restored`] counts everything once
-//! at the end.
+//! All changes go straight into the backend. [`Store::restored`] counts everything once at the end.
 //!
 //! Not here: files, and torn or damaged data in them ([`crate::disk`]).
 

@@ -1,5 +1,8 @@
 //! The part that a store plays for a shard, and why a key was removed: the words of recording and of the change feed.
 
+#[cfg(doc)]
+use super::Store;
+
 /// The part that a store plays for a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

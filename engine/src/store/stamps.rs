@@ -1,9 +1,11 @@
 //! Stamps: lets other threads keep what they have read, until it changes ([`crate::changes`]).
 //!
-//! Whenever the store changes an entry or removes it, it tells its [`KeyObservers`](super::KeyObservers): writes, new
+//! Whenever the store changes an entry or removes it, it tells its [`KeyObservers`]: writes, new
 //! expiries, deletes, expiry, eviction, merges, and dropped shards. A value that moves between memory and disk does not
 //! change. The end of an entry's time is no event here: its reader knows it.
 
+#[cfg(doc)]
+use super::KeyObservers;
 use super::Store;
 use crate::Millis;
 use crate::changes::{ChangeStamp, ChangeTable};

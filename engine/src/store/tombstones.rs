@@ -11,6 +11,8 @@
 //!
 //! Not here: when all replicas agree (the crate `gridkv-cluster`).
 
+#[cfg(doc)]
+use super::StoredEntries;
 use super::{Purged, RemovalCause, Store, StoreError};
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
@@ -54,8 +56,8 @@ impl Store {
         Ok(purged)
     }
 
-    /// Removes the entries that [`StoredEntries::shed_below`] selected: a slice of `budget` entries, plus those with the
-    /// hash of the last one. Reads and writes may happen between slices.
+    /// Removes the entries that [`StoredEntries::shed_below`] selected: a slice of `budget` entries, plus those with
+    /// the hash of the last one. Reads and writes may happen between slices.
     ///
     /// # Errors
     /// [`StoreError::Backend`]. The slice can be repeated.

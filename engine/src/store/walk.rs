@@ -7,6 +7,8 @@
 //! Not here: SCAN's cursors ([`crate::command`]), and the walks that remove entries (`expiry.rs`, `tombstones.rs`).
 
 use super::Store;
+#[cfg(doc)]
+use super::StoredEntries;
 use super::entries::is_live;
 use crate::Millis;
 use crate::hash::{KeyHash, ShardId};
@@ -133,7 +135,8 @@ impl Store {
         true
     }
 
-    /// As [`StoredEntries::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is empty.
+    /// As [`StoredEntries::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is
+    /// empty.
     #[doc(hidden)]
     pub fn list_keys(
         &mut self,

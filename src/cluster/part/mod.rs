@@ -286,12 +286,11 @@ impl ClusterPart {
     /// Begins the requests of a batch from `mark` on.
     pub(crate) fn begin_all(&mut self, state: &mut CoreState, batch: Batch, mark: Mark, origin: Origin) {
         let batch = batch.flat(mark);
-        let mut ahead = batch.frames().flatten();
+        let mut ahead = batch.frames().flatten().map(|next| KeyHash(next.head.hash));
         for (at, frame) in batch.frames().enumerate() {
             if at % PREFETCHED == 0 && self.is_logged() {
-                let entries = state.store.entries();
-                ahead.clone().take(PREFETCHED).for_each(|next| entries.prefetch_place(KeyHash(next.head.hash)));
-                ahead.by_ref().take(PREFETCHED).for_each(|next| entries.prefetch_entry(KeyHash(next.head.hash)));
+                ahead.clone().take(PREFETCHED).for_each(|hash| state.store.entries().prefetch_place(hash));
+                ahead.by_ref().take(PREFETCHED).for_each(|hash| state.store.entries().prefetch_entry(hash));
             }
             self.begin(state, &frame.expect("batches inside a node are whole"), origin);
         }

@@ -22,6 +22,8 @@ use std::sync::Arc;
 use crate::evict::EvictionPolicy;
 use crate::hash::KeyHash;
 use crate::record::MAX_KEY_LEN;
+#[cfg(doc)]
+use crate::store::StoreStats;
 use crate::store::pool::{PoolMember, ResultLimit};
 use crate::store::{StoreConfig, StoreError, StoredEntries};
 use victims::Eviction;
@@ -39,7 +41,6 @@ const BESIDES_VALUE: usize = 48;
 pub(super) const HEADROOM: u64 = 16;
 /// A write that begins below the limit may end so far above it, however small the headroom is.
 const LEAST_HEADROOM: u64 = 64 << 10;
-
 /// Bytes of overdraft for each byte of a request.
 const OVERDRAFT_FACTOR: usize = 4;
 

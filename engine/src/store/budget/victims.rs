@@ -16,6 +16,8 @@ use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::hot::splitmix;
 use crate::record::Record;
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::entries::ShardBooks;
 use crate::store::{MemoryBudget, StoredEntries, Tiers};
 
@@ -24,13 +26,10 @@ pub(in crate::store) const BUCKET: usize = 8;
 /// If more than this part of the limit is free (a 1024th), no more entries of a sample are evicted. So large
 /// values go one by one.
 const ROOM_AHEAD: u32 = 10;
-
 /// Most buckets that are prefetched for the next sample. It takes four, or more where most values are on disk.
 const BUCKETS_AHEAD: usize = 64;
-
 /// After this search cost a sample is used as it is, unless it is empty.
 const SEARCH_OF_SAMPLE: usize = 64 * BUCKET;
-
 /// Evictions between two adjustments of the room for ghosts.
 const FITTED_EVERY: u64 = 4096;
 
@@ -210,7 +209,7 @@ impl MemoryBudget {
         self.eviction.is_held = is_held;
     }
 
-    /// Whether [`Store::evict`](crate::store::Store::evict) has something to do.
+    /// Whether [`Store::evict`] has something to do.
     #[inline]
     pub fn owes_room(&self) -> bool {
         self.eviction.is_owing
@@ -318,7 +317,6 @@ impl MemoryBudget {
         }
         let aging = policy.choose(sample, now, random, leaving);
         let (Some(first), Some(last)) = (leaving.first(), leaving.iter().max()) else { return None };
-
         let mut at = 0;
         for _ in 0..steps {
             if aging == 0 && at > *last {

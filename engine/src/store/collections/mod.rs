@@ -32,6 +32,8 @@ use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::record::Meta;
+#[cfg(doc)]
+use crate::store::StoredEntries;
 
 pub use lent::LentEntry;
 pub use mirrored::MirroredChange;
@@ -165,7 +167,8 @@ impl Store {
         self.entries.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes())
     }
 
-    /// A frozen copy of [`StoredEntries::raw_collection`]. One that is only on disk stays out of memory, as a walk needs.
+    /// A frozen copy of [`StoredEntries::raw_collection`]. One that is only on disk stays out of memory, as a walk
+    /// needs.
     pub fn frozen_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<Collection> {
         let was_cold = self.entries.is_cold(hash, key);
         let frozen = self.entries.raw_collection(hash, key)?.0.freeze();

@@ -8,6 +8,8 @@ use crate::collection::{CollectionPages, CollectionView};
 use crate::hash::{KeyHash, ShardId};
 use crate::journal::JournalChange;
 use crate::record::Meta;
+#[cfg(doc)]
+use crate::store::StoredEntries;
 use crate::store::{Store, StoreError};
 
 /// Frozen collections with their keys. A walk stops at the first, so all have one hash.
@@ -50,7 +52,8 @@ impl PendingCollections {
 }
 
 impl Store {
-    /// As [`StoredEntries::changes`], but it stops behind a collection of more than so many `bytes`, and leaves that pending.
+    /// As [`StoredEntries::changes`], but it stops behind a collection of more than so many `bytes`, and leaves that
+    /// pending.
     pub fn changes_in_slices(
         &mut self,
         (shard, from): (ShardId, KeyHash),

@@ -1,6 +1,6 @@
 //! The books: counters for each shard, so that nobody has to walk it.
 //!
-//! Invariants, checked by [`Store::invariants`](crate::store::Store::invariants): `digest` equals the sum over all
+//! Invariants, checked by [`Store::invariants`]: `digest` equals the sum over all
 //! entries of the shard; `live`, `expiring`, `graves` and `databases` count them; no entry expires before
 //! `next_expiry`.
 //!
@@ -15,6 +15,8 @@ use crate::digest::Digest;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::record::{Entry, Meta};
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::{KeyCount, StoredEntries};
 
 /// The books of one shard. Only the code of this folder gets them to change.

@@ -8,6 +8,8 @@ use crate::collection::{CollectionKind, CollectionPages, CollectionView, LeafVie
 use crate::hash::KeyHash;
 use crate::journal::JournalChange;
 use crate::record::Meta;
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::{StoreError, StoredEntries};
 
 pub(in crate::store) fn unreadable(error: ColdError) -> StoreError {
@@ -68,9 +70,9 @@ impl StoredEntries {
         self.tiered()?.ask(hash, key, ticket)
     }
 
-    /// As [`StoredEntries::ask`], for the first `wanted` entries, up to the one with which keys and values reach `bytes`. If
-    /// nothing is awaited, a walk finds all their values without waiting, and leaves them out of memory. Call
-    /// [`Store::release`] after it.
+    /// As [`StoredEntries::ask`], for the first `wanted` entries, up to the one with which keys and values reach
+    /// `bytes`. If nothing is awaited, a walk finds all their values without waiting, and leaves them out of memory.
+    /// Call [`Store::release`] after it.
     ///
     /// # Errors
     /// [`ColdError`]: nothing is awaited any more, and one of the values cannot be read.

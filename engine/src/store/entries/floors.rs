@@ -8,6 +8,8 @@ use crate::backend::Backend;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
 use crate::record::Meta;
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::StoredEntries;
 
 /// What a slice of [`Store::purge_below`] did.

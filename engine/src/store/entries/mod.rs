@@ -1,7 +1,7 @@
 //! The entries of a core as they are stored: the backend, the books of each shard, and the clock of their versions.
 //!
 //! Expired entries and tombstones are entries like any other here. Nothing is refused, recorded or announced: the
-//! [`Store`](super::Store) does that around each change, so only the store may call what changes an entry.
+//! [`Store`] does that around each change, so only the store may call what changes an entry.
 //!
 //! | file | has |
 //! |---|---|
@@ -31,6 +31,8 @@ use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::{Clock, Hlc, TooFarAhead, Version};
 use crate::journal::Journal;
 use crate::record::{Entry, Meta, Record};
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::StoreConfig;
 
 pub(super) use books::{FieldDeadlines, ShardBooks, grave_bytes};
@@ -233,7 +235,8 @@ impl StoredEntries {
         tables.record(hash, key).map(|record| (record.meta(), record.collection_kind()))
     }
 
-    /// The collection under a key, even if it has expired. Counts nothing. Like [`StoredEntries::raw`] it waits for the disk.
+    /// The collection under a key, even if it has expired. Counts nothing. Like [`StoredEntries::raw`] it waits for the
+    /// disk.
     pub fn raw_collection(&mut self, hash: KeyHash, key: &[u8]) -> Option<(CollectionView<'_>, Meta)> {
         if self.is_tiered() {
             self.typed_meta(hash, key)?.1?;

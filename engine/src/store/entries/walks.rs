@@ -55,8 +55,8 @@ impl StoredEntries {
         self.backend.list(shard, from, limit, &mut |hash, entry| look(hash, entry.version))
     }
 
-    /// As [`StoredEntries::snapshot`], with the hashes, until `look` returns false. Entries with the hash of that last one are
-    /// still visited, so `look` may be called again.
+    /// As [`StoredEntries::snapshot`], with the hashes, until `look` returns false. Entries with the hash of that last
+    /// one are still visited, so `look` may be called again.
     pub fn stream(
         &mut self,
         shard: ShardId,

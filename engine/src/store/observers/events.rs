@@ -16,13 +16,15 @@ use crate::Millis;
 use crate::events::KeyEvent;
 use crate::hash::ShardId;
 use crate::record::Meta;
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::{ChangeRecorder, KeyObservers, ShardRole};
 
 /// A moment among the events of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventMark(u64);
 
-/// What [`Store::take_events`](crate::store::Store::take_events) finds.
+/// What [`Store::take_events`] finds.
 #[derive(Debug, Default)]
 pub struct TakenEvents {
     /// In order for each shard.

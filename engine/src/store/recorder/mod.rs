@@ -12,8 +12,7 @@
 //!
 //! The second byte of a `Remove` says why the key went: a [`RemovalCause`].
 //!
-//! Not here: attempts (`attempts.rs`), applying changes (`store/replay.rs`),
-//! and the log itself (the crate `gridkv-cluster`).
+//! Not here: attempts (`attempts.rs`), applying changes (`store/replay.rs`), and the log itself (`gridkv-cluster`).
 
 mod attempts;
 mod feed;
@@ -29,19 +28,18 @@ use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Version;
 use crate::journal::{Changes, JournalChange};
 use crate::record::prefetch_to_write;
+#[cfg(doc)]
+use crate::store::Store;
 use crate::store::backlog::SoloBacklog;
 use crate::store::{RemovalCause, ShardRole, StoreConfig, StoredEntries};
 use attempts::Attempt;
 
 /// Bytes of a change that are loaded ahead.
 const USUAL_CHANGE: usize = 128;
-
 /// [`ChangeRecorder::is_uncommitted`] looks through so many changes at most.
 const SEARCHED: usize = 64;
-
 /// An emptied buffer keeps this much memory. There are two for each shard.
 const KEPT_BYTES: usize = 8 << 10;
-
 /// The index of undo entries whose changes are in no record yet.
 const UNSEALED: u64 = u64::MAX;
 
@@ -307,7 +305,7 @@ impl ChangeRecorder {
 
 /// What the replicated log calls, itself or through the store.
 impl ChangeRecorder {
-    /// The part that this store plays for a shard.
+    /// The part that the store plays for a shard.
     #[inline]
     pub fn role(&self, shard: ShardId) -> ShardRole {
         self.recording(shard).map_or(ShardRole::Unlogged, |recording| recording.role)
@@ -363,7 +361,7 @@ impl ChangeRecorder {
         self.recording(shard).map_or(&[], |recording| &recording.redo)
     }
 
-    /// See [`Store::seal_changes`](super::Store::seal_changes).
+    /// See [`Store::seal_changes`].
     #[inline]
     pub(super) fn seal(&mut self, shard: ShardId, index: u64) {
         let Some(recording) = self.recording_mut(shard) else { return };
