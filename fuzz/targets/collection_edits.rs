@@ -51,5 +51,8 @@ fuzz_target!(|input: &[u8]| {
     copy.restored(Hlc::ZERO);
     store.invariants();
     let found = store.entries_mut().raw_collection(hash, KEY).inspect(|(view, _)| view.invariants());
-    assert!(found == rehearsing.raw_collection(hash, KEY) && found == copy.raw_collection(hash, KEY));
+    assert!(
+        found == rehearsing.entries_mut().raw_collection(hash, KEY)
+            && found == copy.entries_mut().raw_collection(hash, KEY)
+    );
 });
