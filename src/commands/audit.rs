@@ -3,7 +3,7 @@
 //! The lines have the target `gridkv::audit`, so `log_level` can pick them. They contain no passwords. Refused logins
 //! and commands are logged by [`crate::users::refusals`].
 
-use gridkv_engine::command::Spec;
+use gridkv_engine::command::{Flags, Property, Spec};
 
 use crate::clients::Caller;
 use crate::commands::{Answered, Refused, clients, word};
@@ -13,39 +13,18 @@ use crate::users::shown_rule;
 
 /// Whether a command about the node changes something for others than its sender.
 fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
-    const ORDERS: &[&str] = &[
-        "acl|deluser",
-        "acl|load",
-        "acl|save",
-        "acl|setuser",
-        "bgrewriteaof",
-        "bgsave",
-        "client|kill",
-        "client|pause",
-        "client|unpause",
-        "config|resetstat",
-        "config|rewrite",
-        "config|set",
-        "delprefix",
-        "latency|reset",
-        "memory|purge",
-        "replicaof",
-        "shutdown",
-        "slaveof",
-        "slowlog|reset",
-    ];
     const QUESTIONS: &[&str] =
         &["cost", "hotkeys", "members", "repair-status", "replication-status", "shards", "status"];
     match spec.name {
         "cluster|gridkv" => !QUESTIONS.iter().any(|question| word(args[2], question)),
         "acl|log" => args.len() > 2 && word(args[2], "reset"),
-        name => ORDERS.contains(&name),
+        _ => spec.has(Property::AUDITED),
     }
 }
 
 /// Logs an order.
 pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]], result: &Answered) {
-    if matches!(spec.name, "flushdb" | "flushall") {
+    if spec.has(Property::ALL_SHARDS) && spec.flags.contains(Flags::WRITE) {
         let order = spec.name.to_ascii_uppercase();
         return core.state.borrow_mut().log_flush(caller.user_name(), || sender(core, caller), &order);
     }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use futures_channel::oneshot;
-use gridkv_engine::command::Spec;
+use gridkv_engine::command::{Property, Spec};
 use gridkv_engine::events::KeyspaceEvents;
 use gridkv_engine::reply::Reply;
 
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// `PUBLISH`, `SPUBLISH` and `PUBSUB`.
 pub(super) async fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    match spec.name.ends_with("publish") {
+    match spec.has(Property::PUBLISHES) {
         true => out.integer(publish(core, TopicKind::of_command(spec.name), args[1], args[2]).await? as i64),
         false => core.state.borrow().messages.list(spec, args, out)?,
     }

@@ -27,7 +27,7 @@ use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::BackendError;
 use gridkv_engine::cold::AwaitedValues;
-use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, NumberMap};
 use gridkv_engine::store::{Store, StoreError};
 #[cfg(test)]
@@ -393,10 +393,10 @@ enum ValueNeed {
 
 impl ValueNeed {
     fn of(spec: &Spec, args: &[&[u8]]) -> ValueNeed {
-        match spec.name {
-            "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" => ValueNeed::IfCollection,
-            _ if spec.needs_values(args) => ValueNeed::Always,
-            _ => ValueNeed::Never,
+        match spec.needs_values(args) {
+            true => ValueNeed::Always,
+            false if spec.has(Property::EDITS_EXPIRY) => ValueNeed::IfCollection,
+            false => ValueNeed::Never,
         }
     }
 

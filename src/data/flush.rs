@@ -37,7 +37,7 @@ pub(crate) const NO_FLUSH: &str = "ERR FLUSHALL and FLUSHDB do not run on replic
 /// Whether a command is FLUSHALL, which empties the node on every core.
 #[inline]
 pub(crate) fn empties(spec: &Spec) -> bool {
-    spec.route == Route::Every(Merge::Ok) && spec.name == "flushall"
+    spec.route == Route::Every(Merge::Ok)
 }
 
 /// The state that the cores of a node share to coordinate FLUSHALL.

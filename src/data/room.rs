@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{CommandContext, Spec};
+use gridkv_engine::command::{CommandContext, Property, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::Store;
@@ -57,7 +57,7 @@ pub(crate) fn length(store: &mut Store, now: Millis, hash: KeyHash, key: &[u8]) 
 pub(crate) fn of_command(store: &mut Store, now: Millis, spec: &Spec, args: &[&[u8]]) -> MemoryNeed {
     // The most that the reply has of each value.
     let shown = match spec.name {
-        "get" | "mget" | "getdel" | "getex" | "getset" | "dump" => usize::MAX,
+        _ if spec.has(Property::SHOWS_VALUES) => usize::MAX,
         "set" if args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")) => usize::MAX,
         "getrange" | "substr" => longest_range(args).unwrap_or(usize::MAX),
         "keys" => return MemoryNeed::of(measured(store, now, spec, args)),

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::store::Store;
 use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep};
 
@@ -58,9 +58,8 @@ pub(crate) fn is_too_much(
 /// Whether a command can be more work than its request and its reply are long.
 fn may_work(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.name {
-        "setrange" | "setbit" | "bitfield" | "rename" | "renamenx" | "move" | "restore" => true,
         "set" | "delex" => compares_digest(args),
-        _ => spec.scans(),
+        _ => spec.scans() || spec.has(Property::FILLS),
     }
 }
 

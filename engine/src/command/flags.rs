@@ -85,6 +85,9 @@ impl Flags {
     pub const FAST: Flags = Flags::of("fast");
     /// Allowed before authentication.
     pub const NO_AUTH: Flags = Flags::of("no_auth");
+    /// Left out of the slow log.
+    #[doc(hidden)]
+    pub const SKIP_SLOWLOG: Flags = Flags::of("skip_commandlog");
     /// Not allowed in a script.
     pub const NO_SCRIPT: Flags = Flags::of("noscript");
     /// Not allowed in a transaction.
@@ -180,7 +183,7 @@ fn names<const N: usize>(bits: u32, of: &'static [&'static str; N]) -> impl Iter
 }
 
 /// The bits of the words (separated by one space) that are in `names`.
-const fn bits(words: &str, names: &[&str]) -> u32 {
+pub(super) const fn bits(words: &str, names: &[&str]) -> u32 {
     let words = words.as_bytes();
     let (mut all, mut from) = (0, 0);
     while from < words.len() {

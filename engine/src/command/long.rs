@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::failure::CommandFailure;
 use super::number::parse_i64;
 use super::table::FIRST_OF_TYPES;
-use super::{CommandContext, Flags, Spec, resolve};
+use super::{CommandContext, Spec, resolve};
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionView, Element};
 pub(super) use crate::reply::ReplyParts;
@@ -206,14 +206,7 @@ impl Spec {
     /// Whether it is a write that may be computed in slices.
     #[inline]
     pub fn may_be_prepared(&self) -> bool {
-        self.id.0 >= FIRST_OF_TYPES
-            && self.flags.contains(Flags::WRITE)
-            && (self.name.ends_with("store")
-                || self.name.starts_with("zremrange")
-                || self.name.starts_with("xgroup|de")
-                || matches!(self.name, "lrem" | "linsert" | "spop" | "sort" | "georadius" | "georadiusbymember")
-                || matches!(self.name, "xreadgroup" | "xautoclaim"))
-            || self.name == "restore"
+        self.has(super::Property::SLICED)
     }
 
     /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and

@@ -45,6 +45,7 @@ mod mirror;
 mod movable;
 pub mod number;
 mod parts;
+mod property;
 mod ranking;
 pub mod rights;
 pub mod scan;
@@ -75,6 +76,8 @@ pub use find::lookup;
 pub use flags::{Categories, Flags};
 pub use hyperloglog::test_hyperloglog;
 pub use keys::accepts_flush;
+#[doc(hidden)]
+pub use property::Property;
 #[doc(hidden)]
 pub use script::{AtomicRole, script_keys};
 #[doc(hidden)]
@@ -193,6 +196,7 @@ pub struct Spec {
     access: [KeyFlags; 2],
     /// In the words of the table.
     tips: &'static str,
+    properties: Property,
 }
 
 impl Spec {
@@ -223,8 +227,7 @@ impl Spec {
         }
     }
 
-    /// Whether it needs the present values of its keys, and not only whether they exist, or until when. Those that do
-    /// not need them are listed, so that a new command works without being listed.
+    /// Whether it needs the present values of its keys, and not only whether they exist, or until when.
     pub fn needs_values(&self, args: &[&[u8]]) -> bool {
         match self.name {
             "set" => args.iter().skip(3).any(|option| {
@@ -232,10 +235,7 @@ impl Spec {
                     |word: &[u8]| option.get(..word.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(word));
                 begins(b"get") || begins(b"if")
             }),
-            "del" | "unlink" | "exists" | "touch" | "type" | "ttl" | "pttl" | "expiretime" | "pexpiretime"
-            | "expire" | "pexpire" | "expireat" | "pexpireat" | "persist" | "strlen" | "setnx" | "setex" | "psetex"
-            | "mset" | "memory|usage" | "object|freq" => false,
-            _ => true,
+            _ => !self.has(Property::NO_VALUES),
         }
     }
 
@@ -248,7 +248,7 @@ impl Spec {
 
     /// Whether it counts for the hot keys. Commands that inspect how a key is stored do not.
     pub fn uses_keys(&self) -> bool {
-        !self.name.starts_with("object|") && self.name != "memory|usage"
+        !self.has(Property::INSPECTS)
     }
 
     /// Notes the keys of a command line for the hot keys of a store.
@@ -265,7 +265,7 @@ impl Spec {
     /// Whether the command's purpose is to go through whole values or all keys, so that a short request may take long.
     #[inline]
     pub fn scans(&self) -> bool {
-        matches!(self.name, "bitcount" | "bitpos" | "bitop" | "lcs" | "digest" | "copy" | "keys")
+        self.has(Property::SCANS)
     }
 
     /// The name without its container: `id` of `client|id`.

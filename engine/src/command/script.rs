@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::number::parse_i64;
-use super::{KeyLayout, Route, Spec};
+use super::{KeyLayout, Property, Route, Spec};
 
 /// How a command takes part in atomic work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,15 +27,14 @@ pub enum AtomicRole {
 
 #[doc(hidden)]
 impl Spec {
+    #[inline]
     pub fn atomic_role(&self) -> AtomicRole {
-        match (self.route, self.name) {
-            (Route::Session, _) => AtomicRole::Session,
-            (Route::Key | Route::Shard | Route::Split(_), _) => AtomicRole::Keyed,
+        match self.route {
+            Route::Session => AtomicRole::Session,
+            Route::Key | Route::Shard | Route::Split(_) => AtomicRole::Keyed,
             _ if self.layout == KeyLayout::Script => AtomicRole::Script,
-            (Route::Every(_), _) | (_, "flushdb" | "scan" | "randomkey") => AtomicRole::AllShards,
-            (_, "publish" | "spublish" | "time" | "info" | "role" | "lastsave" | "wait" | "waitaof")
-            | (_, "config|get" | "client|list" | "client|info" | "script|exists") => AtomicRole::Deferred,
-            (_, name) if name.starts_with("pubsub|") => AtomicRole::Deferred,
+            _ if self.has(Property::ALL_SHARDS) => AtomicRole::AllShards,
+            _ if self.has(Property::DEFERRED) => AtomicRole::Deferred,
             _ => AtomicRole::Apart,
         }
     }

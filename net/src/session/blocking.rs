@@ -5,7 +5,7 @@
 //!
 //! Not here: the wait itself ([`Backplane::block`]).
 
-use gridkv_engine::command::{Flags, Spec, blocking};
+use gridkv_engine::command::{Flags, Property, Spec, blocking};
 
 use super::replies::Loudness;
 use super::{Backplane, CommandOutcome, Session};
@@ -22,8 +22,7 @@ pub enum PausedCommands {
 
 /// Whether Redis counts a command as one that may write.
 fn may_write(spec: &Spec) -> bool {
-    spec.flags.contains(Flags::WRITE)
-        || matches!(spec.name, "pfcount" | "publish" | "spublish" | "eval" | "evalsha" | "fcall")
+    spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
 }
 
 impl Session {

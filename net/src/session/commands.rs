@@ -1,6 +1,6 @@
 //! Commands that the session itself runs: they concern the connection, not data.
 
-use gridkv_engine::command::{Spec, number};
+use gridkv_engine::command::{Property, Spec, number};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 
@@ -19,11 +19,6 @@ const LEVEL_ALL: u32 = 2;
 const LEVEL_EXACTLY: u32 = 0x100;
 /// The server version reported to clients, which decide by it what they may use.
 const REDIS_VERSION: &str = "7.2.0";
-
-/// Whether a command runs at once inside MULTI instead of being queued.
-pub(super) fn runs_inside_multi(spec: &Spec) -> bool {
-    matches!(spec.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
-}
 
 impl Session {
     /// Whether it is a `CLIENT REPLY` that changes nothing. Any other would tear the array that EXEC has announced.
@@ -161,7 +156,7 @@ impl Session {
                 }
                 self.ok(loudness, out);
             }
-            _ if super::listening::is_about_listening(spec) => self.listen(spec, args, loudness, back, out),
+            _ if spec.has(Property::LISTENS) => self.listen(spec, args, loudness, back, out),
             // A container without a subcommand, or `PING` with too many arguments.
             name => {
                 let text = format!("ERR wrong number of arguments for '{name}' command");

@@ -5,8 +5,8 @@
 
 use std::borrow::Cow;
 
+use gridkv_engine::command::Spec;
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{Route, Spec};
 use gridkv_engine::database::{Database, KeyMark};
 use gridkv_engine::together::TogetherRules;
 
@@ -32,13 +32,6 @@ pub(super) fn add_inner(mark: KeyMark, key: &[u8], inner_keys: &mut Vec<u8>) -> 
 pub fn numbered(text: &[u8]) -> Result<Database, &'static str> {
     let number = parse_i64(text).ok_or(NOT_AN_INTEGER)?;
     Database::new(number).ok_or("ERR DB index is out of range")
-}
-
-/// Whether a command can name a key of another database than the selected one.
-#[inline]
-#[doc(hidden)]
-pub fn names_another(spec: &Spec) -> bool {
-    spec.route == Route::Shard && matches!(spec.name, "move" | "copy")
 }
 
 /// The arguments of a command with inner keys of `database`.

@@ -5,7 +5,7 @@
 //!
 //! Not here: who listens to what. The core keeps that, behind [`Backplane::listen`].
 
-use gridkv_engine::command::{Flags, Spec};
+use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::EventMark;
 
@@ -83,15 +83,6 @@ impl Listening {
     }
 }
 
-/// Whether [`Session::listen`] runs a command of the session.
-pub(super) fn is_about_listening(spec: &Spec) -> bool {
-    changes_subscriptions(spec) || matches!(spec.name, "client|caching" | "client|getredir" | "client|trackinginfo")
-}
-
-fn changes_subscriptions(spec: &Spec) -> bool {
-    spec.name.ends_with("subscribe") || spec.name == "monitor"
-}
-
 impl Session {
     /// What the client listens to.
     #[inline]
@@ -148,8 +139,8 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let ends = matches!(spec.name, "quit" | "reset");
-        if self.only_listens() && !ends && spec.name != "ping" && !spec.name.ends_with("subscribe") {
+        let ends = spec.has(Property::RESETS);
+        if self.only_listens() && !ends && spec.name != "ping" && !spec.has(Property::SUBSCRIBES) {
             let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
             self.refuse(&format!("ERR Can't execute '{}': {allowed}", spec.name), loudness, back, out);
             return CommandOutcome::Done;
@@ -179,7 +170,7 @@ impl Session {
         CommandOutcome::Done
     }
 
-    /// Runs a command that [`is_about_listening`].
+    /// Runs a command with [`Property::LISTENS`].
     pub(super) fn listen(
         &mut self,
         spec: &'static Spec,
@@ -193,7 +184,7 @@ impl Session {
             Ok(listening) => self.set_listening(listening),
             Err(text) => return self.refuse(&text, loudness, back, out),
         }
-        if changes_subscriptions(spec) {
+        if spec.has(Property::SUBSCRIBES) || spec.name == "monitor" {
             let slot = self.replies.wait(self.client.protocol, Loudness::Quiet);
             back.confirm_later(slot);
             if !self.only_listens() {
@@ -201,7 +192,7 @@ impl Session {
             }
         }
         // A confirmation is a push.
-        let loudness = if spec.name.ends_with("subscribe") { Loudness::Heard } else { loudness };
+        let loudness = if spec.has(Property::SUBSCRIBES) { Loudness::Heard } else { loudness };
         self.reply(loudness, out, |out| out.extend_from_slice(&reply));
     }
 

@@ -55,7 +55,7 @@ mod user;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use gridkv_engine::command::{self, CommandId, Flags, Spec};
+use gridkv_engine::command::{self, CommandId, Flags, Property, Spec};
 use gridkv_engine::database::{Database, MARK_LEN, is_marked};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
@@ -70,7 +70,7 @@ use crate::resp::{
 
 pub use backplane::Backplane;
 pub use blocking::PausedCommands;
-pub use databases::{InnerArguments, inner_arguments, names_another, numbered};
+pub use databases::{InnerArguments, inner_arguments, numbered};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
@@ -891,7 +891,7 @@ impl Session {
             has_keys = true;
             is_plain &= back.together().mark(database, args[at]).is_none() && args[at].len() <= max_key;
         }
-        if has_keys && (spec.first_key == 0 || is_plain && !databases::names_another(spec)) {
+        if has_keys && (spec.first_key == 0 || is_plain && !spec.has(Property::OTHER_DATABASE)) {
             return self.allowed(spec, args, loudness, back, out);
         }
         self.renamed(spec, args, database, loudness, back, out)
@@ -968,7 +968,7 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        if self.multi.is_some() && !commands::runs_inside_multi(spec) {
+        if self.multi.is_some() && !spec.has(Property::UNQUEUED) {
             if spec.flags.contains(Flags::NO_MULTI) && !self.keeps_replies_on(spec, args) {
                 self.refuse("ERR Command not allowed inside a transaction", loudness, back, out);
                 return CommandOutcome::Done;

@@ -2,7 +2,7 @@
 //!
 //! Its keys are inner keys, and its user may run it. Not here: the fast path of GET and SET, and EXEC (`exec`).
 
-use gridkv_engine::command::{self, Flags, Merge, Route, Spec};
+use gridkv_engine::command::{self, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::together::apart;
 
@@ -59,7 +59,7 @@ impl Session {
             Route::Every(merge) if !back.runs_as_task(&self.client, spec) => {
                 self.every(spec, args, merge, loudness, back, out)
             }
-            Route::Node if matches!(spec.name, "publish" | "spublish") && !self.is_waiting() => {
+            Route::Node if spec.has(Property::PUBLISHES) && !self.is_waiting() => {
                 self.publish(spec, args, loudness, back, out)
             }
             Route::Every(_) | Route::Node => self.in_task(spec, args, loudness, back, out),

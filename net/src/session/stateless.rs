@@ -1,16 +1,12 @@
 //! The commands whose reply follows from their arguments alone. Sessions and scripts answer them alike.
 
-use gridkv_engine::command::{Spec, introspect, test_hyperloglog};
+use gridkv_engine::command::{Property, Spec, introspect, test_hyperloglog};
 use gridkv_engine::reply::Reply;
 
 /// Whether [`answer_stateless`] knows this command with so many arguments.
 #[doc(hidden)]
 pub fn is_stateless(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.name {
-        "ping" => args.len() <= 2,
-        "echo" | "asking" | "readonly" | "readwrite" | "pfselftest" | "command" => true,
-        name => name.ends_with("|help") || name.starts_with("command|"),
-    }
+    spec.has(Property::STATELESS) && (args.len() <= 2 || spec.name != "ping")
 }
 
 /// Writes the reply to a command that [`is_stateless`].

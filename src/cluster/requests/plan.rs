@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gridkv_engine::command::{self, CommandId, Flags, Spec};
+use gridkv_engine::command::{self, CommandId, Flags, Property, Spec};
 use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
@@ -97,39 +97,9 @@ pub(super) fn class(spec: &Spec, args: &[&[u8]]) -> CommandClass {
     if !spec.flags.contains(Flags::WRITE) && spec.key_pattern(args).is_none() {
         return CommandClass::Read;
     }
-    match spec.name {
-        "setex" | "psetex" | "mset" => CommandClass::Blind,
-        "del" | "unlink" => CommandClass::Loose,
-        // Options that set an expiry read nothing; NX, XX, GET, KEEPTTL and similar ones do.
-        "set" | "msetex" => {
-            let value = spec.keys(args).last().map_or(args.len(), |key| key + 1);
-            let mut rest = args.get(value + 1..).unwrap_or_default().iter();
-            let mut blind = true;
-            while let Some(option) = rest.next() {
-                blind &= gives_expiry(option);
-                rest.next();
-            }
-            if blind { CommandClass::Blind } else { CommandClass::Ordered }
-        }
-        _ => CommandClass::Ordered,
-    }
-}
-
-fn gives_expiry(option: &[u8]) -> bool {
-    ["EX", "PX", "EXAT", "PXAT"].iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()))
-}
-
-/// Whether a command may set an expiry, which needs a right clock.
-pub(super) fn sets_expiry(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.name {
-        "setex" | "psetex" | "expire" | "pexpire" | "expireat" | "pexpireat" => true,
-        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => true,
-        "hgetex" | "hsetex" => {
-            args.iter().skip(2).take_while(|arg| !arg.eq_ignore_ascii_case(b"fields")).any(|arg| gives_expiry(arg))
-        }
-        "restore" => args.get(2).is_some_and(|ttl| *ttl != b"0"),
-        "set" => args.iter().skip(3).any(|option| gives_expiry(option)),
-        "getex" | "increx" | "msetex" => args.iter().skip(2).any(|option| gives_expiry(option)),
-        _ => false,
+    match () {
+        () if spec.is_blind(args) => CommandClass::Blind,
+        () if spec.has(Property::REPEATABLE) => CommandClass::Loose,
+        () => CommandClass::Ordered,
     }
 }

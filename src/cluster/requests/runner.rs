@@ -295,8 +295,8 @@ fn each_key(request: &Request<'_>, each: &mut (impl FnMut(&[u8]) + ?Sized)) {
 
 fn sets_expiry(request: &Request<'_>) -> bool {
     match *request {
-        Request::Command(spec, args, _) => plan::sets_expiry(spec, args),
-        Request::Exec(packed, _) => any_step(packed, plan::sets_expiry),
+        Request::Command(spec, args, _) => spec.sets_expiry(args),
+        Request::Exec(packed, _) => any_step(packed, Spec::sets_expiry),
         _ => false,
     }
 }
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn commands_that_need_a_right_clock_are_known() {
-        let needs = |line: &str| plan::sets_expiry(command::resolve(&words(line)).unwrap(), &words(line));
+        let needs = |line: &str| command::resolve(&words(line)).unwrap().sets_expiry(&words(line));
         assert!(
             needs("HEXPIRE k 1 FIELDS 1 f") && needs("HGETEX k px 1 FIELDS 1 f") && !needs("HSETEX k FIELDS 1 ex 1")
         );

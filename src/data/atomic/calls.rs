@@ -7,13 +7,13 @@
 
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::rights::RightsDenial;
-use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Route, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Property, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::slot_of_inner;
 use gridkv_engine::reply::Reply;
 use gridkv_lua::{ScriptAbort, ScriptFlags, ScriptHost};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::{answer_stateless, inner_arguments, is_stateless, names_another, numbered};
+use gridkv_net::session::{answer_stateless, inner_arguments, is_stateless, numbered};
 
 use super::questions::NodeQuestion;
 use super::script::why_stop;
@@ -79,7 +79,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         (spec, flags): (&Spec, ScriptFlags),
         most_message_bytes: usize,
     ) -> Result<Self, String> {
-        let is_call_read_only = spec.name.ends_with("_ro");
+        let is_call_read_only = spec.flags.contains(Flags::READONLY);
         if flags.no_cluster && matches!(reach.span, KeySpan::Nothing | KeySpan::Shard(..)) {
             return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
         }
@@ -132,7 +132,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let writes = spec.flags.contains(Flags::WRITE);
         let refusal = match () {
             () if spec.flags.contains(Flags::NO_SCRIPT) => NOT_ALLOWED,
-            () if self.only_reads && (writes || spec.name.ends_with("publish")) => {
+            () if self.only_reads && (writes || spec.has(Property::PUBLISHES)) => {
                 "ERR Write commands are not allowed from read-only scripts."
             }
             () if writes && self.work.is_read_only => READ_ONLY,
@@ -191,7 +191,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let settings = &self.reach.settings;
         let is_inner =
             |key: &[u8]| key.len() <= settings.max_key && settings.together.mark(self.database, key).is_none();
-        !names_another(spec) && spec.keys(args).all(|at| is_inner(args[at]))
+        !spec.has(Property::OTHER_DATABASE) && spec.keys(args).all(|at| is_inner(args[at]))
     }
 
     fn without_keys(
@@ -203,7 +203,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     ) -> Result<(), ScriptStop> {
         let out = &mut Writer::new(protocol, reply);
         match spec.name {
-            "publish" | "spublish" => return Ok(self.publish(spec, args, out)?),
+            _ if spec.has(Property::PUBLISHES) => return Ok(self.publish(spec, args, out)?),
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
             "select" => match numbered(args[1]) {
