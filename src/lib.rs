@@ -89,6 +89,7 @@ mod clock;
 pub mod cluster;
 mod commands;
 pub mod config;
+mod coordinate;
 mod cores;
 mod data;
 mod error;

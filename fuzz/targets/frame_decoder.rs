@@ -4,24 +4,16 @@
 #![no_main]
 
 use gridkv_net::frame::{Batch, Frame, FrameKind, Frames, HEAD_LEN};
-use gridkv_net::session::transaction::{Transaction, TransactionStep};
+use gridkv_net::request::packed::{Transaction, TransactionStep};
 use libfuzzer_sys::fuzz_target;
 
 /// Steps read from a transaction.
 fn transaction(bytes: &[u8]) -> Option<u32> {
-    let mut transaction = Transaction::new(bytes);
-    let mut keys = 0;
-    transaction
-        .watched(|_, key, _| {
-            keys += key.len();
-            true
-        })
-        .ok()?;
-    assert!(keys <= bytes.len());
-    let steps = transaction.steps().ok()?;
-    let mut args = Vec::new();
-    for _ in 0..steps {
-        match transaction.step(&mut args).ok()? {
+    let mut transaction = Transaction::read(bytes).ok()?;
+    assert!(transaction.watched().map(|watched| watched.key.len()).sum::<usize>() <= bytes.len());
+    let (steps, mut args) = (transaction.steps_left() as u32, Vec::new());
+    while let Some(step) = transaction.next_step(&mut args).ok()? {
+        match step {
             TransactionStep::Raw(reply) => assert!(reply.len() <= bytes.len()),
             TransactionStep::Command(spec) => {
                 assert!(!args.is_empty() && args.iter().map(|arg| arg.len()).sum::<usize>() <= bytes.len());

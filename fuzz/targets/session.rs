@@ -8,7 +8,7 @@
 use gridkv_fuzz::{Schedule, is_large, split};
 use gridkv_net::resp::DecodeLimits as WireLimits;
 use gridkv_net::session::testing::Cores;
-use gridkv_net::session::{Backplane, Session, SessionLimits};
+use gridkv_net::session::{CoreFacts, NodeLogins, Session, SessionLimits};
 use libfuzzer_sys::fuzz_target;
 
 const QUERY_BUFFER: usize = 600;
@@ -52,7 +52,7 @@ fn talk(mut cores: Cores, bytes: &[u8], patient: bool, mut next: impl FnMut(usiz
         }
         let answers = next(3);
         for _ in 0..answers {
-            cores.serve(next(3) % cores.cores(), &mut session, &mut out);
+            cores.serve(next(3) % cores.placement().cores(), &mut session, &mut out);
             check(&session);
         }
         if next(2) == 0 {

@@ -32,6 +32,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::reply::LongReply;
@@ -49,7 +50,8 @@ pub struct FrameHead {
     /// Who waits for the reply: a connection or a local waiter. The receiver does not interpret it, and sends it
     /// back.
     pub conn: u64,
-    /// Hash of the key, computed once by the sender. The owner uses it to find shard and bucket.
+    /// Hash of the key, computed once by the sender. The owner uses it to find shard and bucket. A `Reply` has
+    /// nanoseconds here: [`Frame::took`].
     pub hash: u64,
     /// Kind-specific number (expiry of a `Set`, the number of a `Reply`).
     pub aux: i64,
@@ -419,9 +421,15 @@ impl Batch {
     /// Appends a `Reply` to the sender of `to`.
     #[inline]
     pub fn push_reply(&mut self, to: &FrameHead, status: ReplyStatus, aux: i64, payload: &[u8]) {
+        self.push_timed_reply(to, status, aux, payload, Duration::ZERO);
+    }
+
+    /// The same for a part of a command, with the time that it has taken; see [`Frame::took`].
+    #[inline]
+    pub fn push_timed_reply(&mut self, to: &FrameHead, status: ReplyStatus, aux: i64, payload: &[u8], took: Duration) {
         let head = FrameHead {
             conn: to.conn,
-            hash: 0,
+            hash: took.as_nanos() as u64,
             aux,
             slot: to.slot,
             index: to.index,
@@ -586,6 +594,12 @@ pub struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
+    /// How long the part of a command has taken that this is the reply to; zero if it was not timed.
+    #[inline]
+    pub fn took(&self) -> Duration {
+        Duration::from_nanos(self.head.hash)
+    }
+
     /// Offset of the frame in the batch.
     #[inline]
     pub fn at(&self) -> usize {

@@ -15,7 +15,7 @@
 //! | [`line`](mod@line) | how the text of others is kept on its line |
 //! | [`mesh`] | lanes between cores, their bounds and their back-pressure |
 //! | [`peer`] | links between cores of different nodes: who may connect, frames, when a silent peer is given up |
-//! | [`request`] | what one core asks of another |
+//! | [`request`] | whether a command may run and where; what one core asks of another |
 //! | [`resp`] | the bytes of Redis's protocol: where a command ends, how a reply looks |
 //! | [`returns`] | how a request waits whose reply has no room on another core |
 //! | [`ring`] | the sockets of one core: accept, receive, send, close, on io_uring or epoll |

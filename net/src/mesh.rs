@@ -43,17 +43,7 @@ use crate::request::Request;
 use crate::returns::Returning;
 use crate::signal::Signal;
 
-/// One pinned executor of a node, counted from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct CoreId(pub u16);
-
-impl CoreId {
-    /// As an index.
-    #[inline]
-    pub fn index(self) -> usize {
-        self.0 as usize
-    }
-}
+pub use crate::request::CoreId;
 
 /// Batches that a lane holds before its producer keeps the open one.
 pub const LANE_BATCHES: usize = 64;

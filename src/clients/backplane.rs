@@ -7,21 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{AtomicRole, Spec};
-use gridkv_engine::hash::{KeyHash, Keyspace};
+use gridkv_engine::command::{AtomicRole, CommandId, Spec};
+use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::EventMark;
-use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
 use gridkv_net::frame::{FrameHead, GroupKey};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::Request;
+use gridkv_net::request::{
+    AccessRefusal, CallEnd, ClientAccess, KeyPlacement, PartedCall, Request, SessionUser, ShardSharing,
+};
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::ring::ConnId;
 use gridkv_net::session::{
-    AccessRefusal, Backplane, Blame, Client, ClientAccess, Listening, MemoryVerdict, PausedCommands, SessionLimits,
-    SessionUser,
+    CallAccounts, Client, CoreFacts, Dispatch, Listeners, Listening, MemoryVerdict, NodeLogins, OwnData,
+    PausedCommands, ReplyMemory, SessionLimits, SessionNote,
 };
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
@@ -29,17 +30,17 @@ use crate::clients::memory::ConnectionMemory;
 use crate::clients::{About, Caller, Clients, CoreParts, Question, ScriptCall, listening};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
-use crate::data::blocked::callers::CallRecipient;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{ReplySink, RespReply};
-use crate::data::room::{self, TransactionRoom};
-use crate::data::run::{Asker, AskingClient, Way, is_fine, is_heavy};
+use crate::data::room;
+use crate::data::run::{CallSender, Way};
 use crate::data::terms::ReplyTerms;
 use crate::messages::Confirmation;
 use crate::messages::topics::{Subscriber, TopicKind};
 use crate::metrics::Watch;
 use crate::users::User;
+use crate::users::address::ClientLabel;
 
 /// A core, borrowed by one session for one call.
 pub(crate) struct CoreBackplane<'a> {
@@ -83,21 +84,22 @@ fn free_in(out: &Vec<u8>) -> usize {
     out.capacity().min(KEEP_BUFFER).saturating_sub(out.len())
 }
 
-/// The client of a connection, as the sender of requests to this core.
-#[inline]
-fn asker(client: &ConnectedClient) -> Asker<'_> {
-    Asker::client(AskingClient::Here(&client.addr, &client.name))
+impl CoreBackplane<'_> {
+    /// The label of the session's client, with a name that it has only just set.
+    fn label_of(&self, client: &Client) -> Arc<ClientLabel> {
+        let label = &self.client.label;
+        if label.name == client.name {
+            label.clone()
+        } else {
+            ClientLabel { name: client.name.clone(), ..(**label).clone() }.into()
+        }
+    }
 }
 
-impl Backplane for CoreBackplane<'_> {
+impl CoreFacts for CoreBackplane<'_> {
     #[inline]
-    fn keyspace(&self) -> Keyspace {
-        self.core.owners.keyspace()
-    }
-
-    #[inline]
-    fn together(&self) -> &TogetherRules {
-        &self.core.owners.together
+    fn placement(&self) -> &KeyPlacement {
+        self.core.owners
     }
 
     #[inline]
@@ -105,58 +107,15 @@ impl Backplane for CoreBackplane<'_> {
         self.core.id
     }
 
-    #[inline]
-    fn cores(&self) -> usize {
-        self.core.owners.cores()
-    }
-
-    #[inline]
-    fn owner(&self, hash: KeyHash) -> CoreId {
-        self.core.owners.owner_of(hash)
-    }
-
-    #[inline]
-    fn runs(&self, core: CoreId) -> bool {
-        self.state.way_to(core) == Way::Here
-    }
-
-    #[inline]
-    fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
-        self.state.waits(hash, request)
-    }
-
-    fn finish_later(&mut self, slot: u32) {
-        self.unfinished.extend(self.rest.take().map(|rest| UnfinishedReply::new(self.conn, slot, rest)));
-    }
-
     // Requests sent to siblings before the node began to share its shards are not considered: they end within a turn,
     // or before their core shares (`cluster/sharing.rs`).
     #[inline]
-    fn may_overtake(&self) -> bool {
-        self.core.flushes.is_shared()
-    }
-
-    #[inline]
-    fn orders_writes(&self) -> bool {
-        !self.state.solo && self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged)
-    }
-
-    fn holds_cores(&self) -> bool {
-        !self.core.flushes.is_shared()
-    }
-
-    fn is_loose(&self) -> bool {
-        self.together().is_loose()
-    }
-
-    fn count_split_transaction(&mut self) {
-        self.state.metrics.split_transactions += 1;
-        if !self.is_loose()
-            && let Some(left_out) = self.state.split_lines.due(self.state.now)
-        {
-            tracing::warn!(from = %self.client.addr, left_out,
-hint = "keep its keys in one shard with `together`, and send commands about the node apart",
-"a transaction runs in parts: other clients may see some of its writes before the rest");
+    fn sharing(&self) -> ShardSharing {
+        let is_logged = || self.core.cluster_part.borrow().as_ref().is_some_and(ClusterPart::is_logged);
+        match self.core.flushes.is_shared() {
+            false => ShardSharing::Alone,
+            true if !self.state.solo && is_logged() => ShardSharing::Logged,
+            true => ShardSharing::Unordered,
         }
     }
 
@@ -170,6 +129,33 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     }
 
     #[inline]
+    fn access(&self) -> ClientAccess {
+        self.state.following.access()
+    }
+
+    #[inline]
+    fn paused(&self) -> Option<PausedCommands> {
+        self.state.blocked.pause.map(|pause| pause.commands)
+    }
+
+    #[inline]
+    fn has_time(&mut self, spec: &'static Spec, args: &[&[u8]]) -> bool {
+        self.pace.allows(may_take_long(spec, args))
+    }
+}
+
+impl OwnData for CoreBackplane<'_> {
+    #[inline]
+    fn runs(&self, core: CoreId) -> bool {
+        self.state.way_to(core) == Way::Here
+    }
+
+    #[inline]
+    fn waits(&mut self, hash: KeyHash, request: &Request<'_>) -> bool {
+        self.state.waits(hash, request)
+    }
+
+    #[inline]
     fn prefetch_place(&self, hash: KeyHash) {
         self.state.store.entries().prefetch_place(hash);
     }
@@ -180,12 +166,7 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     }
 
     #[inline]
-    fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
-        self.state.short().get(hash, key, asker(self.client), &mut RespReply::new(protocol, out));
-    }
-
-    #[inline]
-    fn try_get(
+    fn get(
         &mut self,
         hash: KeyHash,
         key: &[u8],
@@ -194,7 +175,7 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         is_ahead: bool,
     ) -> MemoryVerdict {
         let (free, now, mut verdict) = (free_in(out), self.state.now, MemoryVerdict::Granted);
-        self.state.short().get_if(hash, key, asker(self.client), &mut RespReply::new(protocol, out), |len| {
+        self.state.short().get_if(hash, key, &mut RespReply::new(protocol, out), |len| {
             is_free(len, free) || {
                 verdict = self.memory.reserve(MemoryNeed::of_value(len), is_ahead || self.is_sending, now);
                 verdict == MemoryVerdict::Granted
@@ -219,10 +200,9 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
             return 0;
         }
         let mut lacks_room = false;
-        let read = self.state.runner().get_many(
+        let read = self.state.short().get_many(
             keys,
             located,
-            asker(self.client),
             #[inline(always)]
             |_, value| {
                 match value {
@@ -249,107 +229,54 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     #[inline]
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         let reply = &mut RespReply::new(Protocol::Resp2, out);
-        self.state.short().set(hash, key, value, 0, asker(self.client), reply);
+        self.state.short().set(hash, key, value, 0, reply);
     }
 
-    fn runs_as_task(&self, client: &Client, spec: &Spec) -> bool {
-        self.core.flushes.is_shared()
-            && (empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster())
-    }
-
-    fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str> {
-        if !empties(spec) {
-            return Ok(());
-        }
-        self.state.log_flush(client.user_name(), || self.client.addr.to_string(), "FLUSHALL");
-        let may = self.core.flushes.begin(self.cores());
-        if may { Ok(()) } else { Err(NO_FLUSH) }
-    }
-
-    fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64 {
-        let (mut runner, mut terms) =
-            (self.state.runner().at_time_of(self.level), ReplyTerms::new(self.memory.limit(), true));
-        let aux = runner.command(spec, args, asker(self.client), &mut terms, &mut RespReply::new(protocol, out));
+    fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> bool {
+        let mut terms = ReplyTerms::new(self.memory.limit(), true);
+        self.state.runner().of(CallSender::Known(&self.client.label), self.level).command(
+            spec,
+            args,
+            &mut terms,
+            &mut RespReply::new(protocol, out),
+        );
         self.rest = terms.rest;
+        self.rest.is_some()
+    }
+
+    fn finish_later(&mut self, slot: u32) {
+        self.unfinished.extend(self.rest.take().map(|rest| UnfinishedReply::new(self.conn, slot, rest)));
+    }
+
+    fn run_part(&mut self, call: &mut PartedCall, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64 {
+        let terms = &mut ReplyTerms::new(self.memory.limit(), false);
+        let (watch, reply) = (call.is_sample.map(|_| Watch::each()), &mut RespReply::new(protocol, out));
+        let aux = self
+            .state
+            .runner()
+            .of(CallSender::Known(&self.client.label), self.level)
+            .call(call.spec, args, terms, reply);
+        call.took = watch.map(|watch| watch.elapsed()).unwrap_or_default();
         aux
     }
 
     fn exec(&mut self, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
-        let (asker, reply) = (asker(self.client), &mut RespReply::new(protocol, out));
-        let serving = &mut self.state.serving(Some(self.core.id));
-        let room = serving.room.as_ref().filter(|_| !self.memory.is_unlimited());
-        let room = room.map(|room| TransactionRoom::new(room.budget, std::mem::take(&mut self.granted)));
-        serving.runner.exec_within(room, packed, protocol, asker, reply);
-    }
-
-    #[inline]
-    fn need_of(&mut self, to: CoreId, hash: KeyHash, request: &Request<'_>) -> MemoryNeed {
-        let CoreState { store, now, solo, .. } = &mut *self.state;
-        match request {
-            // It walks this core's own copies, wherever the others are.
-            Request::Command(spec, ..) if spec.first_key == 0 => room::need_of(store, *now, hash, request),
-            _ if *solo && to == self.core.id => room::need_of(store, *now, hash, request),
-            _ if *solo || self.memory.is_beyond() => MemoryNeed::default(),
-            _ => cluster::requests::need_of_copies(request),
-        }
-    }
-
-    fn need_of_node(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
-        let reply = match spec.name {
-            "client|list" | "client|kill" => {
-                let [open, names] = [&self.clients.open, &self.clients.names].map(|sum| sum.load(Ordering::Relaxed));
-                open as usize * PER_CLIENT + names as usize * COPIES_IN_TASK
-            }
-            "pubsub|channels" | "pubsub|shardchannels" => self.state.messages.topics().subscription_bytes(),
-            "slowlog|get" => {
-                let count = args.get(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
-                // The other cores' logs are taken to be as long as this one.
-                count.unwrap_or(usize::MAX).min(self.state.slowlog.len() + 1) * self.cores() * PER_SLOW_COMMAND
-            }
-            "script|show" | "function|list" | "function|dump" => 1 << 20,
-            "acl|list" | "acl|users" => self.state.users.all().map(User::shown_bytes).sum::<usize>() * COPIES_IN_TASK,
-            "acl|getuser" => {
-                args.get(2).and_then(|name| self.state.users.get(name)).map_or(0, User::shown_bytes) * COPIES_IN_TASK
-            }
-            // The other cores' logs are taken to be as long as this one.
-            "acl|log" => self.state.refusals.count() * self.cores() * PER_CLIENT * COPIES_IN_TASK,
-            _ => 0,
-        };
-        let copies: usize = args.iter().map(|arg| (arg.len() + size_of::<Vec<u8>>()) * COPIES_IN_TASK).sum();
-        MemoryNeed::of(reply + copies)
-    }
-
-    fn reserve(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
-        let verdict = self.memory.reserve(need, is_ahead || self.is_sending, self.state.now);
-        self.granted = if verdict == MemoryVerdict::Granted { need.bytes } else { 0 };
-        verdict
-    }
-
-    fn reserve_input(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
-        let is_ahead = is_ahead || self.is_sending;
-        if is_ahead && self.memory.take(need, Urgency::Next) {
-            return MemoryVerdict::Granted;
-        }
-        self.memory.reserve(need, is_ahead, self.state.now)
-    }
-
-    fn is_short_of_memory(&self) -> bool {
-        self.state.mesh.budget().is_tight()
-    }
-
-    fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>> {
-        if self.memory.take(need, Urgency::Arrived) { Ok(()) } else { Err(self.memory.refusal(need)) }
+        let reply = &mut RespReply::new(protocol, out);
+        let terms = &mut ReplyTerms::new(self.memory.limit(), false).with_promise(std::mem::take(&mut self.granted));
+        self.state.runner().of(CallSender::Known(&self.client.label), self.level).run(
+            KeyHash::MIN,
+            Request::Exec(packed, protocol),
+            terms,
+            reply,
+        );
     }
 
     fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
         self.state.store.version(hash, key, self.state.now)
     }
+}
 
-    #[inline]
-    fn has_time(&mut self, spec: &'static Spec, args: &[&[u8]]) -> bool {
-        self.pace.allows(may_take_long(spec, args))
-    }
-
+impl Dispatch for CoreBackplane<'_> {
     fn set_level(&mut self, level: u32) {
         self.level = level;
     }
@@ -394,7 +321,7 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         self.state.mesh.keys(to, &head, [GroupKey { hash: hash.0, index: head.index, bytes: key }].into_iter());
     }
 
-    fn node(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+    fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
         let is_script = spec.atomic_role() == AtomicRole::Script;
         if is_script
             && let Some(Question { conn, about: About::Scripts(_, calls), .. }) = self.questions.last_mut()
@@ -402,10 +329,17 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         {
             return calls.push(ScriptCall::new(slot, spec, args));
         }
-        let Client { id, protocol, database, scans_cluster, ref user, .. } = *client;
+        let Client { protocol, database, scans_cluster, ref user, .. } = *client;
         let is_at_core = client.is_at_core && !scans_cluster;
-        let caller =
-            Caller { client: id, protocol, level: self.level, database, is_at_core, scans_cluster, user: user.clone() };
+        let caller = Caller {
+            client: self.label_of(client),
+            protocol,
+            level: self.level,
+            database,
+            is_at_core,
+            scans_cluster,
+            user: user.clone(),
+        };
         let about = match is_script {
             true => About::Scripts(caller, vec![ScriptCall::new(slot, spec, args)]),
             false => About::Command { caller, spec, args: args.iter().map(|arg| arg.to_vec()).collect() },
@@ -413,29 +347,89 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         self.questions.push(Question { conn: self.conn, slot, about });
     }
 
-    fn batches_scripts(&self) -> bool {
-        // A monitor sees the commands of each script before the next one.
-        !self.is_short_of_memory() && !self.is_monitored()
-    }
-
-    fn can_block(&self) -> bool {
-        true
-    }
-
     fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
-        self.state.block(CallRecipient::Client(self.conn, slot), client, spec, args);
+        self.state.block(self.conn, slot, client, spec, args);
     }
 
+    fn needs_task(&self, client: &Client, spec: &Spec) -> bool {
+        self.core.flushes.is_shared()
+            && (empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster())
+    }
+
+    fn begin_every(&mut self, client: &Client, spec: &'static Spec) -> Result<(), &'static str> {
+        if !empties(spec) {
+            return Ok(());
+        }
+        self.state.log_flush(client.user_name(), || self.client.label.addr.to_string(), "FLUSHALL");
+        let may = self.core.flushes.begin(self.core.owners.cores());
+        if may { Ok(()) } else { Err(NO_FLUSH) }
+    }
+}
+
+impl ReplyMemory for CoreBackplane<'_> {
     #[inline]
-    fn paused(&self) -> Option<PausedCommands> {
-        self.state.blocked.pause.map(|pause| pause.commands)
+    fn need_of(&mut self, to: CoreId, hash: KeyHash, request: &Request<'_>) -> MemoryNeed {
+        let CoreState { store, now, solo, .. } = &mut *self.state;
+        match request {
+            // It walks this core's own copies, wherever the others are.
+            Request::Command(spec, ..) if spec.first_key == 0 => room::need_of(store, *now, hash, request),
+            _ if *solo && to == self.core.id => room::need_of(store, *now, hash, request),
+            _ if *solo || self.memory.is_beyond() => MemoryNeed::default(),
+            _ => cluster::requests::need_of_copies(request),
+        }
     }
 
-    #[inline]
-    fn access(&self) -> ClientAccess {
-        self.state.following.access()
+    fn need_of_task(&mut self, spec: &'static Spec, args: &[&[u8]]) -> MemoryNeed {
+        let reply = match spec.name {
+            "client|list" | "client|kill" => {
+                let [open, names] = [&self.clients.open, &self.clients.names].map(|sum| sum.load(Ordering::Relaxed));
+                open as usize * PER_CLIENT + names as usize * COPIES_IN_TASK
+            }
+            "pubsub|channels" | "pubsub|shardchannels" => self.state.messages.topics().subscription_bytes(),
+            "slowlog|get" => {
+                let count = args.get(2).and_then(|count| usize::try_from(parse_i64(count)?).ok());
+                // The other cores' logs are taken to be as long as this one.
+                count.unwrap_or(usize::MAX).min(self.state.logs.slow.len() + 1)
+                    * self.core.owners.cores()
+                    * PER_SLOW_COMMAND
+            }
+            "script|show" | "function|list" | "function|dump" => 1 << 20,
+            "acl|list" | "acl|users" => self.state.users.all().map(User::shown_bytes).sum::<usize>() * COPIES_IN_TASK,
+            "acl|getuser" => {
+                args.get(2).and_then(|name| self.state.users.get(name)).map_or(0, User::shown_bytes) * COPIES_IN_TASK
+            }
+            // The other cores' logs are taken to be as long as this one.
+            "acl|log" => self.state.logs.refusals.count() * self.core.owners.cores() * PER_CLIENT * COPIES_IN_TASK,
+            _ => 0,
+        };
+        let copies: usize = args.iter().map(|arg| (arg.len() + size_of::<Vec<u8>>()) * COPIES_IN_TASK).sum();
+        MemoryNeed::of(reply + copies)
     }
 
+    fn reserve(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
+        let verdict = self.memory.reserve(need, is_ahead || self.is_sending, self.state.now);
+        self.granted = if verdict == MemoryVerdict::Granted { need.bytes } else { 0 };
+        verdict
+    }
+
+    fn reserve_input(&mut self, need: MemoryNeed, is_ahead: bool) -> MemoryVerdict {
+        let is_ahead = is_ahead || self.is_sending;
+        if is_ahead && self.memory.take(need, Urgency::Next) {
+            return MemoryVerdict::Granted;
+        }
+        self.memory.reserve(need, is_ahead, self.state.now)
+    }
+
+    fn reserve_arrived(&mut self, need: MemoryNeed) -> Result<(), Box<str>> {
+        if self.memory.take(need, Urgency::Arrived) { Ok(()) } else { Err(self.memory.refusal(need)) }
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.state.mesh.budget().is_tight()
+    }
+}
+
+impl Listeners for CoreBackplane<'_> {
     fn listen(&mut self, client: &Client, spec: &Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Result<Listening, String> {
         let out = &mut Writer::new(client.protocol, out);
         listening::run(&mut self.state.messages, self.conn.to_bits(), spec, args, out)
@@ -473,24 +467,18 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
         self.state.messages.is_monitored()
     }
 
-    #[inline]
-    fn logs_all(&self) -> bool {
-        // On replicated data every request is timed.
-        self.state.solo && self.state.settings.config.slowlog_threshold.is_some_and(|least| least.is_zero())
-    }
-
     fn show_to_monitors(&mut self, client: &Client, args: &[&[u8]]) {
-        self.state.messages.show_to_monitors(crate::clock::unix_us(), client.database, &self.client.addr, args);
+        self.state.messages.show_to_monitors(crate::clock::unix_us(), client.database, &self.client.label.addr, args);
     }
+}
 
-    fn refused_sentinel(&mut self, why: &'static str) {
-        if let Some(left_out) = self.state.sentinel_lines.due(self.state.now) {
-            tracing::warn!(from = %self.client.addr, why, left_out, "the order of a Sentinel was refused");
-        }
-    }
-
+impl NodeLogins for CoreBackplane<'_> {
     fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>> {
         self.state.users.login(user, password)
+    }
+
+    fn refuse_later(&mut self, slot: u32, text: &'static str) {
+        self.questions.push(Question { conn: self.conn, slot, about: About::RefusedLogin(text) });
     }
 
     fn needs_password(&self) -> bool {
@@ -505,52 +493,63 @@ hint = "keep its keys in one shard with `together`, and send commands about the 
     fn user(&self, known: Option<&SessionUser>) -> Option<Arc<SessionUser>> {
         self.state.users.present(known).cloned()
     }
+}
 
-    fn refused(&mut self, client: &Client, refusal: AccessRefusal<'_>) {
-        let CoreState { refusals, now, settings, users, .. } = &mut *self.state;
-        // Name and password may have been exchanged.
-        let user = if users.get(refusal.user).is_some() { refusal.user } else { b"(unknown)" };
-        let refusal = AccessRefusal { user, ..refusal };
-        refusals.record(*now, refusal, (client.id, &self.client.addr, &client.name), settings.config.acllog_len);
+impl CallAccounts for CoreBackplane<'_> {
+    fn begin(&mut self, spec: &'static Spec, args: &[&[u8]]) {
+        self.watch = self.state.accounts().begin(spec, args);
     }
 
-    fn refuse_later(&mut self, slot: u32, blame: Blame, text: &'static str) {
-        if let Blame::Refused(id) | Blame::Failed(id) = blame {
-            self.state.metrics.record_failed(id);
+    fn end(&mut self, spec: &'static Spec, args: &[&[u8]], end: CallEnd<'_>) {
+        self.state.accounts().end(CallSender::Known(&self.client.label), spec, args, self.watch.take(), end);
+    }
+
+    fn begin_parts(&mut self, spec: &'static Spec, args: &[&[u8]]) -> PartedCall {
+        self.state.accounts().begin_parts(spec, args)
+    }
+
+    fn end_parts(&mut self, call: &PartedCall, end: CallEnd<'_>) {
+        self.state.accounts().end_parts(CallSender::Known(&self.client.label), call, end);
+    }
+
+    fn refuse(&mut self, command: Option<CommandId>, text: &[u8]) {
+        self.state.accounts().refuse(command, text);
+    }
+
+    fn deny(&mut self, client: &Client, refusal: AccessRefusal<'_>) {
+        self.state.deny(&self.label_of(client), refusal);
+    }
+
+    #[inline]
+    fn logs_all(&self) -> bool {
+        // On replicated data every request is timed.
+        self.state.solo && self.state.settings.config.slowlog_threshold.is_some_and(|least| least.is_zero())
+    }
+
+    #[cold]
+    fn note(&mut self, note: SessionNote<'_>) {
+        let (state, from) = (&mut *self.state, &self.client.label.addr);
+        match note {
+            SessionNote::Error(text) if text.starts_with(NO_ROOM.as_bytes()) => {
+                self.clients.note_no_room(from, text, state.now);
+            }
+            SessionNote::Error(_) => {}
+            SessionNote::CutOff(why) => state.log_stranger(from, why),
+            SessionNote::SentinelRefused(why) => {
+                if let Some(left_out) = state.sentinel_lines.due(state.now) {
+                    tracing::warn!(%from, why, left_out, "the order of a Sentinel was refused");
+                }
+            }
+            SessionNote::TransactionInParts => {
+                state.metrics.split_transactions += 1;
+                let hint = "keep its keys in one shard with `together`, and send commands about the node apart";
+                if !self.core.owners.together.is_loose()
+                    && let Some(left_out) = state.split_lines.due(state.now)
+                {
+                    let text = "a transaction runs in parts: other clients may see some of its writes before the rest";
+                    tracing::warn!(%from, left_out, hint, "{text}");
+                }
+            }
         }
-        self.questions.push(Question { conn: self.conn, slot, about: About::RefusedLogin(text) });
-    }
-
-    fn begin(&mut self, spec: &'static Spec) {
-        self.watch = if is_fine(&self.state.settings) || is_heavy(spec, &[]) {
-            Some(Watch::each())
-        } else {
-            self.state.metrics.is_next_due(spec.id).then(Watch::sample)
-        };
-    }
-
-    fn count(&mut self, spec: &'static Spec, args: &[&[u8]]) {
-        self.state.metrics.record_command(spec, 1);
-        if let Some(watch) = self.watch.take() {
-            let took = self.state.metrics.record_time(spec.id, &watch, 1);
-            self.state.runner().note(spec, took, args, asker(self.client));
-        }
-    }
-
-    fn count_error(&mut self, blame: Blame, text: &[u8]) {
-        if text.starts_with(NO_ROOM.as_bytes()) {
-            self.clients.note_no_room(&self.client.addr, text, self.state.now);
-        }
-        let (text, metrics) = (text.trim_ascii_end(), &mut self.state.metrics);
-        metrics.record_error(text);
-        match blame {
-            Blame::Refused(id) => metrics.record_rejected(id),
-            Blame::Failed(id) => metrics.record_failed(id),
-            Blame::Counted => {}
-        }
-    }
-
-    fn cut_off(&mut self, why: &str) {
-        self.state.log_stranger(&self.client.addr, why);
     }
 }

@@ -19,27 +19,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::database::Database;
+use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::peer::LinkProtection;
+use gridkv_net::request::packed::{fields, joined};
+use gridkv_net::request::{KeyPlacement, RequestSource, Requester, SessionUser};
 use gridkv_net::resp::Protocol;
 use gridkv_net::ring::{ConnId, Encryption, LocalSocket};
-use gridkv_net::session::SessionUser;
 use gridkv_net::trust::TlsKeys;
 
 use crate::cluster::ClusterPart;
 use crate::config::TlsMode;
 use crate::data::CoreState;
-use crate::data::atomic::{fields, joined};
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
-use crate::data::owners::Owners;
+use crate::data::run::CallSender;
 use crate::users::DEFAULT_USER;
-use crate::users::address::ClientAddress;
+use crate::users::address::{APPLICATION, ClientAddress, ClientLabel};
 
 /// The parts of a core that its connections borrow.
 pub(crate) struct CoreParts<'a> {
     pub(crate) id: CoreId,
-    pub(crate) owners: &'a Owners,
+    pub(crate) owners: &'a KeyPlacement,
     pub(crate) lifecycle: &'a Lifecycle,
     pub(crate) flushes: &'a Flushes,
     pub(crate) state: &'a RefCell<CoreState>,
@@ -91,8 +92,7 @@ impl ScriptCall {
 /// The sender of a command.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// The id in `CLIENT ID`.
-    pub(crate) client: u64,
+    pub(crate) client: Arc<ClientLabel>,
     pub(crate) protocol: Protocol,
     /// The consistency level of its requests, in the encoding of a frame head.
     pub(crate) level: u32,
@@ -107,6 +107,29 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// One who may do everything, in the first database and in RESP2.
+    pub(crate) fn trusted(client: ClientLabel, level: u32) -> Caller {
+        let (client, protocol, database) = (Arc::new(client), Protocol::Resp2, Database::FIRST);
+        Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None }
+    }
+
+    /// The application that embeds the node.
+    pub(crate) fn application(level: u32) -> Caller {
+        Caller::trusted(APPLICATION.clone(), level)
+    }
+
+    /// For admitting its commands.
+    pub(crate) fn requester(&self) -> Requester<'_> {
+        let is_trusted = self.client.id == 0 || self.level == OF_PRIMARY;
+        let source = if is_trusted { RequestSource::Trusted } else { RequestSource::Client };
+        Requester { source, user: self.user.as_deref().filter(|_| !is_trusted), database: self.database }
+    }
+
+    /// For accounting them.
+    pub(crate) fn sender(&self) -> CallSender<'_> {
+        CallSender::Known(&self.client)
+    }
+
     /// The name of the user.
     pub(crate) fn user_name(&self) -> &str {
         self.user.as_ref().map_or(DEFAULT_USER, |user| &user.name)

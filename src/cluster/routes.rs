@@ -13,8 +13,7 @@ use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{ShardCount, ShardId};
 use gridkv_net::peer::{LinkId, Links};
-
-use crate::data::owners::shards_of;
+use gridkv_net::request::shards_of;
 
 /// How long a node that has left gets answers: while it may still wait for them, for its last clients.
 const LAST_ANSWERS_MS: Millis = 2000;

@@ -289,7 +289,7 @@ async fn log(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let count = match args {
         [_, _] => SHOWN,
         [_, _, reset] if word(reset, "reset") => {
-            each_core(core, |core| core.state.borrow_mut().refusals.clear()).await;
+            each_core(core, |core| core.state.borrow_mut().logs.refusals.clear()).await;
             out.ok();
             return Ok(());
         }
@@ -298,7 +298,7 @@ async fn log(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     };
     let most = count.min(core.state.borrow().settings.config.acllog_len);
     // Entries of several cores may become one, so each gives all that it has.
-    let found = each_core(core, |core| core.state.borrow().refusals.newest(usize::MAX)).await;
+    let found = each_core(core, |core| core.state.borrow().logs.refusals.newest(usize::MAX)).await;
     let (found, now) = (refusals::merge(found, most), core.state.borrow().now);
     out.array(found.len());
     found.iter().for_each(|entry| entry.write(now, out));

@@ -6,7 +6,7 @@
 use gridkv_engine::command::{Flags, Property, Spec};
 
 use crate::clients::Caller;
-use crate::commands::{Answered, Refused, clients, word};
+use crate::commands::{Answered, Refused, word};
 use crate::cores::CoreRc;
 use crate::metrics::slowlog;
 use crate::users::shown_rule;
@@ -26,12 +26,12 @@ fn is_order(spec: &Spec, args: &[&[u8]]) -> bool {
 pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]], result: &Answered) {
     if spec.has(Property::ALL_SHARDS) && spec.flags.contains(Flags::WRITE) {
         let order = spec.name.to_ascii_uppercase();
-        return core.state.borrow_mut().log_flush(caller.user_name(), || sender(core, caller), &order);
+        return core.state.borrow_mut().log_flush(caller.user_name(), || sender(caller), &order);
     }
     if !is_order(spec, args) {
         return;
     }
-    let (user, from, order) = (caller.user_name(), sender(core, caller), shown(spec, args));
+    let (user, from, order) = (caller.user_name(), sender(caller), shown(spec, args));
     match result {
         Ok(()) => tracing::info!(target: "gridkv::audit", user, from, order, "an order was carried out"),
         // The error quotes an unknown name, which may be a part of a password.
@@ -46,12 +46,8 @@ pub(crate) fn order(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]],
 }
 
 /// The address that an order came from.
-fn sender(core: &CoreRc, caller: &Caller) -> String {
-    if caller.client == 0 {
-        return "the application".to_owned();
-    }
-    let (address, _) = clients::names(core, caller.client);
-    if address.is_empty() { format!("client {}, now gone", caller.client) } else { address }
+fn sender(caller: &Caller) -> String {
+    if caller.client.id == 0 { "the application".to_owned() } else { caller.client.addr.to_string() }
 }
 
 /// The command line without passwords. Of `ACL SETUSER` the slow log shows nothing; here the rules matter.

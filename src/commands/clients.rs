@@ -198,7 +198,7 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
 pub(crate) async fn info(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let now = core.state.borrow().now;
     let mut line = String::new();
-    if let Some(mut view) = views(core).into_iter().find(|view| view.id == caller.client) {
+    if let Some(mut view) = views(core).into_iter().find(|view| view.id == caller.client.id) {
         under_way(&mut view, caller, args);
         line = view.line(now);
         line.push('\n');
@@ -213,7 +213,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
     let old_form = args.len() == 3;
     let filter = match args {
         [_, _, addr] => Filter { addr: Some(String::from_utf8_lossy(addr).into_owned()), ..Filter::default() },
-        _ => Filter::of_kill(&args[2..], caller.client, &core.state.borrow().users)?,
+        _ => Filter::of_kill(&args[2..], caller.client.id, &core.state.borrow().users)?,
     };
     let now = core.state.borrow().now;
     // Close the caller's own connection last, so that the others are closed in any case.
@@ -247,16 +247,9 @@ fn views(core: &CoreRc) -> Vec<ClientView> {
     views
 }
 
-/// Address and name of a client of this core; empty if it has disconnected.
-pub(crate) fn names(core: &CoreRc, client: u64) -> (String, String) {
-    let views = core.connections.borrow().as_ref().map(|connections| connections.views(core.id.index()));
-    let found = views.into_iter().flatten().find(|view| view.id == client);
-    found.map_or_else(Default::default, |view| (view.addr.to_string(), view.name))
-}
-
 /// As in Redis, the caller's own line shows this command and its bytes.
 fn under_way(view: &mut ClientView, caller: &Caller, args: &[&[u8]]) {
-    if view.id == caller.client {
+    if view.id == caller.client.id {
         let digits = |number: usize| number.checked_ilog10().unwrap_or(0) as usize + 1;
         let header = 1 + digits(args.len()) + 2;
         let parts: usize = args.iter().map(|arg| 1 + digits(arg.len()) + 2 + arg.len() + 2).sum();
@@ -300,15 +293,7 @@ mod tests {
     }
 
     fn me() -> Caller {
-        Caller {
-            client: 3,
-            protocol: Protocol::Resp2,
-            level: 0,
-            database: Database::FIRST,
-            is_at_core: false,
-            scans_cluster: false,
-            user: None,
-        }
+        Caller::trusted(crate::users::address::ClientLabel { id: 3, ..crate::users::address::APPLICATION.clone() }, 0)
     }
 
     #[test]

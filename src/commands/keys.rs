@@ -14,6 +14,7 @@ use gridkv_engine::record::Entry;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::ValueType;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
+use gridkv_net::request::shards_of;
 
 use crate::clients::Caller;
 use crate::clock;
@@ -21,7 +22,6 @@ use crate::commands::{Answered, Refused};
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, each_core, on_core};
 use crate::cores::topology::Topology;
-use crate::data::owners::shards_of;
 use crate::data::{CoreState, scan_cursor};
 
 /// A step reserves memory for its keys whenever they have grown by this much.

@@ -95,7 +95,7 @@ pub(super) async fn tracking(core: &CoreRc, caller: &Caller, args: &[&[u8]], out
     }
     {
         let (mut connections, messages) = (core.connections.borrow_mut(), &mut core.state.borrow_mut().messages);
-        let found = connections.as_mut().and_then(|all| all.session_of(caller.client));
+        let found = connections.as_mut().and_then(|all| all.session_of(caller.client.id));
         let (conn, session) =
             found.ok_or("ERR 'client tracking' is about a connection, and an application has none")?;
         match is_on {

@@ -17,7 +17,7 @@
 //! | `config` | `CONFIG` |
 //! | `info` | `INFO` |
 //! | `acl` | `ACL`: users and their rights |
-//! | `atomic`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
+//! | `coordinated`, `scripts` | scripts, and transactions or commands over several cores; `SCRIPT` |
 //! | `script_batch` | the scripts of a pipeline |
 //! | `functions` | `FUNCTION` |
 //! | `audit` | the log's lines about orders |
@@ -49,7 +49,6 @@
 pub(crate) mod acl;
 pub(crate) mod admin;
 mod advice;
-pub(crate) mod atomic;
 mod audit;
 pub(crate) mod backup_part;
 mod blocked;
@@ -59,6 +58,7 @@ pub(crate) mod cluster;
 mod cluster_backup;
 pub(crate) mod cluster_metrics;
 pub(crate) mod config;
+pub(crate) mod coordinated;
 mod cost;
 pub(crate) mod databases;
 pub(crate) mod debug;
@@ -93,18 +93,19 @@ use std::fmt;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{AtomicRole, Spec};
+use gridkv_engine::command::{AtomicRole, CommandId, Spec};
 use gridkv_engine::reply::Reply;
-use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::request::CallEnd;
+use gridkv_net::resp::Writer;
 
 use crate::clients::Caller;
-
-pub(crate) use slow::note_later;
-
 use crate::cluster::control::ControlInput;
 use crate::cluster::requests::level_of;
+use crate::coordinate::PlacedWork;
 use crate::cores::CoreRc;
+use crate::data::replies::error_reply;
 use crate::error::PANIC_REPLY;
+use crate::metrics::slowlog;
 
 /// The longest wait of `WAIT` and `DEBUG SLEEP`, whatever the client asks for; limits forgotten tasks.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -137,58 +138,38 @@ impl fmt::Display for Refused {
 /// The result of a command that writes its reply itself.
 type Answered = Result<(), Refused>;
 
-/// Runs a command about the node. Returns exactly one reply in the caller's protocol. The command is counted here
-/// when it ends, because only then is it known whether it counts as a call. Slow ones are recorded.
+/// Runs and accounts a command about the node, or coordinated work. Returns exactly one reply in the caller's protocol.
+/// The one argument of an EXEC is its packed transaction.
 pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mut args: Vec<Vec<u8>>) -> Vec<u8> {
-    if spec.name == "exec" {
-        // Its session has counted it.
-        return atomic::exec(&core, &caller, args.swap_remove(1)).await;
-    }
-    let mut out = Vec::new();
+    let (began, mut out) = (Instant::now(), Vec::new());
+    let transaction =
+        args.pop_if(|_| spec.id == CommandId::EXEC).map(|packed| PlacedWork::transaction(&core, &caller, &packed));
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    let started = Instant::now();
-    let result = dispatch(&core, &caller, spec, &args, &mut out).await;
-    audit::order(&core, &caller, spec, &args, &result);
-    if let Err(refused) = result {
-        debug_assert!(out.is_empty(), "a refused command has written nothing");
-        Writer::new(caller.protocol, &mut out).error(&refused.0);
+    let is_work = matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script);
+    if let Some(work) = transaction.or_else(|| is_work.then(|| PlacedWork::command(&core, &caller, spec, &args))) {
+        out = coordinated::answer(&core, &caller, work).await;
+    } else {
+        let result = dispatch(&core, &caller, spec, &args, &mut out).await;
+        audit::order(&core, &caller, spec, &args, &result);
+        if let Err(refused) = result {
+            debug_assert!(out.is_empty(), "a refused command has written nothing");
+            out = error_reply(&refused.0);
+        }
     }
-    count(&core, &caller, spec, || args, started.elapsed(), &out);
+    let (shown, took) = (|| slowlog::shown(&args), Some(began.elapsed().into()));
+    core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&out));
     out
 }
 
 /// Counts the panic of a task, and returns the reply for its client.
 fn after_panic(core: &CoreRc) -> Vec<u8> {
-    core.state.borrow_mut().metrics.panics += 1;
-    let mut out = Vec::new();
-    Writer::new(Protocol::Resp2, &mut out).error(PANIC_REPLY);
-    out
-}
-
-fn count<'a>(
-    core: &CoreRc,
-    caller: &Caller,
-    spec: &'static Spec,
-    args: impl FnOnce() -> Vec<&'a [u8]>,
-    took: Duration,
-    reply: &[u8],
-) {
-    let is_slow = {
-        let state = &mut *core.state.borrow_mut();
-        state.metrics.record_call(spec.id, took, reply.strip_prefix(b"-"));
-        state.settings.is_slow(took)
-    };
-    if is_slow {
-        let (addr, name) = clients::names(core, caller.client);
-        core.state.borrow_mut().notes().note(spec, took, &args(), &addr, &name);
-    }
+    let state = &mut *core.state.borrow_mut();
+    state.metrics.panics += 1;
+    state.accounts().refuse(None, PANIC_REPLY.as_bytes());
+    error_reply(PANIC_REPLY)
 }
 
 async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Answered {
-    if matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script) {
-        *out = atomic::command(core, caller, spec, args).await;
-        return Ok(());
-    }
     if spec.name == "debug" {
         return debug::debug(core, caller, args, out).await;
     }
@@ -319,20 +300,16 @@ fn unix_us() -> u64 {
 mod tests {
     use futures_lite::future::block_on;
     use gridkv_engine::command;
-    use gridkv_engine::database::Database;
 
     use super::*;
     use crate::GridKv;
-    use gridkv_net::resp::Protocol;
 
     fn ask(db: &GridKv, core: usize, line: &str) -> String {
         let args: Vec<Vec<u8>> = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let spec = command::resolve(&words).unwrap_or_else(|refusal| panic!("{refusal}"));
         let answered = db.on_core(core, move |handle| async move {
-            let (protocol, database) = (Protocol::Resp2, Database::FIRST);
-            let caller =
-                Caller { client: 1, protocol, level: 0, database, is_at_core: false, scans_cluster: false, user: None };
+            let caller = Caller::application(0);
             answer(handle.core().clone(), caller, spec, args).await
         });
         String::from_utf8(block_on(answered).expect("the node runs")).expect("the replies asked for are text")

@@ -13,7 +13,7 @@ use gridkv_net::session::sentinel;
 
 use crate::Error;
 use crate::clients::Caller;
-use crate::commands::{Answered, Refused, clients, following, word};
+use crate::commands::{Answered, Refused, following, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core, on_core};
 use crate::follow::{LinkSettings, LinkStart, LinkState, PrimaryLink};
@@ -29,7 +29,7 @@ const LONGEST_HOST: usize = 255;
 
 /// `REPLICAOF host port` and `REPLICAOF NO ONE`.
 pub(crate) async fn follow(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let is_sentinel = sentinel::is_name(&clients::names(core, caller.client).1);
+    let is_sentinel = sentinel::is_name(&caller.client.name);
     let _turn = core.topology.following_orders.take().await;
     let old = core.state.borrow().following.link().cloned();
     let is_for_cluster = following::is_for_cluster(core);

@@ -1,48 +1,26 @@
-//! `SCRIPT`, and which script a call means.
+//! `SCRIPT`.
 //!
-//! Not here: running one (`atomic`).
+//! Not here: running one (`coordinated`).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 
 use super::{Answered, Refused, word};
+use crate::coordinate::source_of;
 use crate::cores::CoreRc;
-use crate::data::atomic::script;
-use crate::data::atomic::sources::ScriptSource;
-
-const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
-
-/// The script that this command names by its text or by its hash; or the library of a function.
-pub(super) fn source_of(core: &CoreRc, spec: &Spec, script: &[u8]) -> Result<Arc<ScriptSource>, Refused> {
-    let known = &core.topology.scripts;
-    if spec.name.starts_with("fcall") {
-        return Ok(known.functions.load().source_of(script)?);
-    }
-    if spec.name.starts_with("evalsha") {
-        return known.get(script).ok_or(UNKNOWN.into());
-    }
-    let name = script::name_of(script)?;
-    if let Some(source) = known.get(&name) {
-        return Ok(source);
-    }
-    let source = ScriptSource::new(name, script);
-    script::check(&source, &core.state.borrow().settings.for_work())?;
-    known.remember(&source);
-    Ok(source)
-}
+use crate::data::atomic::sources::UNKNOWN_SCRIPT;
 
 pub(super) fn answer(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let known = &core.topology.scripts;
     match (spec.last_name(), &args[2..]) {
         ("load", [text]) => {
-            let source = source_of(core, spec, text)?;
+            let source = source_of(core, spec, text).map_err(Refused)?;
             known.load(&source)?;
             out.bulk(&source.name);
         }
-        ("show", [name]) => out.bulk(&known.get(name).ok_or(UNKNOWN)?.text),
+        ("show", [name]) => out.bulk(&known.get(name).ok_or(UNKNOWN_SCRIPT)?.text),
         ("exists", names) => {
             out.array(names.len());
             names.iter().for_each(|name| out.integer(known.get(name).is_some().into()));

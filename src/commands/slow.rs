@@ -1,12 +1,7 @@
 //! `SLOWLOG` and `LATENCY`: slow commands of all cores.
 //!
-//! All code that runs commands records slow ones through [`Notes`](crate::metrics::notes::Notes). Each core has
-//! its own slow log and latency monitor; the commands here merge copies of them.
-//!
-//! On a core that shares no data, they do not see a plain GET or SET, or the time that a request waits for its
-//! core. The slow log has the commands of a transaction, but not EXEC, as in Redis. On data that other nodes hold
-//! too, they see every command of a client, and EXEC as a whole, from start to reply, including the wait for other
-//! nodes. The core that runs or coordinates the command records it.
+//! Each core has its own slow log and latency monitor; the commands here merge copies of them.
+//! [`crate::data::run::account`] says which core records a command.
 //!
 //! `LATENCY HISTOGRAM` covers all calls, slow or not; `metrics/commands.rs` says which ones are timed.
 
@@ -15,11 +10,11 @@ use std::time::Duration;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, Spec};
 use gridkv_engine::reply::Reply;
+use gridkv_net::mesh::CoreId;
 
 use crate::commands::{Answered, integer};
 use crate::cores::gather::{each_core, on_core};
 use crate::cores::{CoreRc, Counted};
-use crate::data::run::SlowRequest;
 use crate::executor;
 use crate::metrics::latency::{self, EVENTS, Series};
 use crate::metrics::slowlog::{self, Slow};
@@ -28,24 +23,23 @@ use crate::metrics::{Called, CoreMetrics, NodeMetrics};
 /// Entries shown by a plain `SLOWLOG GET`.
 const SHOWN: usize = 10;
 
-/// As [`Notes::note`](crate::metrics::notes::Notes::note), for commands and EXEC on data that other nodes hold
-/// too. If the client belongs to another core, asks that core for its name.
-pub(crate) fn note_later(core: &CoreRc, slow: SlowRequest) {
-    let core = core.clone();
-    let counted = Counted::new(&core);
+/// Has a task ask for the addresses and names that this core's slow log lacks, before their clients leave.
+pub(crate) fn name_later(core: &CoreRc) {
+    let (core, counted) = (core.clone(), Counted::new(core));
+    let unnamed = core.state.borrow_mut().logs.slow.take_unnamed();
     executor::spawn_later(async move {
         let _counted = counted;
-        let SlowRequest { core: of, conn, spec, took, shown } = slow;
-        let of = of.unwrap_or(core.id).index();
-        let who = on_core(&core, of, move |core| core.connections.borrow_mut().as_mut()?.who(conn)).await;
-        let (addr, name) = who.flatten().unwrap_or_default();
-        let state = &mut *core.state.borrow_mut();
-        let mut notes = state.notes();
-        if !shown.is_empty() {
-            notes.keep(took, shown, &addr, &name);
+        for connection in unnamed {
+            let client = who(&core, connection).await;
+            core.state.borrow_mut().logs.slow.name(connection, &client);
         }
-        notes.sample(spec, took);
     });
+}
+
+/// The address and the name of a connection; both are empty if it has ended.
+async fn who(core: &CoreRc, (of, conn): (CoreId, u64)) -> (String, String) {
+    let who = on_core(core, of.index(), move |core| core.connections.borrow_mut().as_mut()?.who(conn));
+    who.await.flatten().unwrap_or_default()
 }
 
 /// `SLOWLOG GET [count]`, newest first.
@@ -60,10 +54,13 @@ pub(crate) async fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> A
         Some(count) => usize::try_from(count).map_err(|_| REFUSAL)?,
     };
     let most = count.min(core.state.borrow().settings.config.slowlog_len);
-    let found: Vec<Vec<Slow>> = each_core(core, move |core| core.state.borrow().slowlog.newest(most)).await;
+    let found: Vec<Vec<Slow>> = each_core(core, move |core| core.state.borrow().logs.slow.newest(most)).await;
     let found = slowlog::merge(found, most);
     out.array(found.len());
-    for entry in &found {
+    for mut entry in found {
+        if let Some(connection) = entry.unnamed {
+            (entry.client_addr, entry.client_name) = who(core, connection).await;
+        }
         entry.write(out);
     }
     Ok(())
@@ -71,21 +68,21 @@ pub(crate) async fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> A
 
 /// `SLOWLOG LEN`: the number of entries that `SLOWLOG GET -1` shows.
 pub(crate) async fn len(core: &CoreRc, out: &mut dyn Reply) -> Answered {
-    let kept: usize = each_core(core, |core| core.state.borrow().slowlog.len()).await.into_iter().sum();
+    let kept: usize = each_core(core, |core| core.state.borrow().logs.slow.len()).await.into_iter().sum();
     out.integer(kept.min(core.state.borrow().settings.config.slowlog_len) as i64);
     Ok(())
 }
 
 /// `SLOWLOG RESET`.
 pub(crate) async fn reset(core: &CoreRc, out: &mut dyn Reply) -> Answered {
-    each_core(core, |core| core.state.borrow_mut().slowlog.clear()).await;
+    each_core(core, |core| core.state.borrow_mut().logs.slow.clear()).await;
     out.ok();
     Ok(())
 }
 
 /// The samples of each event, merged from all cores.
 async fn merged(core: &CoreRc) -> [Series; EVENTS.len()] {
-    let cores = each_core(core, |core| core.state.borrow().latency.series()).await;
+    let cores = each_core(core, |core| core.state.borrow().logs.latency.series()).await;
     std::array::from_fn(|event| latency::merge(cores.iter().map(|series| &series[event])))
 }
 
@@ -126,7 +123,7 @@ pub(crate) async fn reset_latency(core: &CoreRc, args: &[&[u8]], out: &mut dyn R
     };
     let events = wanted.clone();
     let cores = each_core(core, move |core| {
-        let latency = &mut core.state.borrow_mut().latency;
+        let latency = &mut core.state.borrow_mut().logs.latency;
         events.iter().map(|event| latency.reset(*event)).collect::<Vec<bool>>()
     })
     .await;

@@ -24,6 +24,7 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::mesh::CoreId;
+use gridkv_net::request::KeysByOwner;
 use gridkv_net::signal::Signal;
 
 use crate::clients::CoreParts;
@@ -36,7 +37,6 @@ use crate::cores::permits::TaskPermits;
 use crate::cores::topology::Topology;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
-use crate::data::owners::KeysByOwner;
 use crate::executor::CoreSleep;
 use crate::metrics::CoreMetrics;
 use crate::metrics::timeline::CoreTotals;

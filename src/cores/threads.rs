@@ -51,7 +51,8 @@ impl Core {
     /// Adds the reads in caches since the last call to the metrics. A hit counts as the read that it has replaced.
     pub(crate) fn count_cached_reads(&self) {
         let Some(cache) = &self.topology.read_cache else { return };
-        let CoreState { store, metrics, cached_reads, .. } = &mut *self.state.borrow_mut();
+        let state = &mut *self.state.borrow_mut();
+        let CoreState { store, metrics, cached_reads, .. } = state;
         let now = cache.reads(self.id);
         let before = std::mem::replace(cached_reads, now);
         let (found, absent) = (now.found - before.found, now.absent - before.absent);
@@ -60,7 +61,7 @@ impl Core {
         metrics.read_cache.misses += now.missed - before.missed;
         metrics.gets_in_place += now.gets - before.gets;
         if let Some(exists) = command::lookup(b"EXISTS").filter(|_| now.exists > before.exists) {
-            metrics.record_command(exists, now.exists - before.exists);
+            state.accounts().count_cached(exists, now.exists - before.exists);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use gridkv_engine::hash::Keyspace;
+use gridkv_net::request::KeyPlacement;
 
 use crate::clients::http::shared::WebShared;
 use crate::cluster::control::ControlInput;
@@ -12,14 +13,13 @@ use crate::cores::permits::TaskPermits;
 use crate::data::atomic::sources::KnownScripts;
 use crate::data::flush::Flushes;
 use crate::data::lifecycle::Lifecycle;
-use crate::data::owners::Owners;
 use crate::data::read_cache::ReadCache;
 use crate::executor;
 use crate::messages::post::PostOffice;
 
 /// The cores of a running node, shared by all of them.
 pub(crate) struct Topology {
-    pub(crate) owners: Owners,
+    pub(crate) owners: KeyPlacement,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) inboxes: Box<[CoreInbox]>,
     /// Whether FLUSHALL may run.
@@ -44,7 +44,7 @@ impl Topology {
         let signals = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
         let post_office = PostOffice::new(crate::clock::random_seed(), inboxes.iter().map(|it| it.signal.clone()));
         Topology {
-            owners: Owners::new(keyspace, inboxes.len()),
+            owners: KeyPlacement::new(keyspace, inboxes.len()),
             lifecycle: Lifecycle::new(signals, !clustered),
             web: Box::new(WebShared::new(inboxes.len())),
             post_office: Arc::new(post_office),

@@ -35,7 +35,7 @@ use gridkv_net::frame::FrameHead;
 use gridkv_net::frame::{Batch, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
-use gridkv_net::session::transaction::{Transaction, TransactionStep};
+use gridkv_net::request::packed::Transaction;
 
 use crate::data::exchange::ReplyTo;
 use crate::data::run::time_of;
@@ -364,21 +364,7 @@ fn each_key(
         Request::Get(key) => look(hash, key, ValueNeed::Always),
         Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => look(hash, key, ValueNeed::Never),
         Request::Command(spec, args, _) => of_command(spec, args),
-        Request::Exec(packed, _) => {
-            // A malformed transaction gets its error when it runs.
-            let mut transaction = Transaction::new(packed);
-            let mut args = Vec::new();
-            if transaction.watched(|_, _, _| true).is_err() {
-                return;
-            }
-            for _ in 0..transaction.steps().unwrap_or(0) {
-                match transaction.step(&mut args) {
-                    Ok(TransactionStep::Command(spec)) => of_command(spec, &args),
-                    Ok(TransactionStep::Raw(_)) => {}
-                    Err(_) => return,
-                }
-            }
-        }
+        Request::Exec(packed, _) => Transaction::each_command(packed, of_command),
     }
 }
 

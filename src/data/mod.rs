@@ -13,7 +13,6 @@ pub(crate) mod gate;
 pub(crate) mod keep;
 pub(crate) mod lease;
 pub(crate) mod lifecycle;
-pub(crate) mod owners;
 pub(crate) mod pace;
 pub(crate) mod read_cache;
 pub(crate) mod replies;
@@ -24,7 +23,6 @@ pub(crate) mod scan_cursor;
 pub(crate) mod serve;
 mod space;
 pub(crate) mod terms;
-pub(crate) mod transaction;
 pub(crate) mod values;
 pub(crate) mod waiters;
 mod work;
@@ -44,11 +42,12 @@ use gridkv_engine::store::Store;
 use gridkv_net::budget::FREE_BYTES;
 use gridkv_net::frame::{Batch, FrameHead, Mark};
 use gridkv_net::mesh::{CoreId, Mesh};
-use gridkv_net::request::Request;
+use gridkv_net::request::{AccessRefusal, Request};
 use keep::{CoreLog, JointMoment};
 use read_cache::CachedReads;
 use room::ReplyRoom;
-use run::{OwnShards, Runner, ShortRunner, SlowRequest, Way};
+use run::account::CallLogs;
+use run::{CallSender, CoreAccounts, Runner, ShortRunner, StoreRole, Way};
 use serve::Serving;
 use waiters::Waiters;
 
@@ -56,12 +55,9 @@ use crate::config::settings::Settings;
 use crate::follow::{CopyMark, Following, PrimaryLink};
 use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
-use crate::metrics::latency::Monitor;
-use crate::metrics::notes::Notes;
 use crate::metrics::seldom::Seldom;
-use crate::metrics::slowlog::Slowlog;
 use crate::users::NodeUsers;
-use crate::users::refusals::Refusals;
+use crate::users::address::ClientLabel;
 
 /// `FrameHead::conn` of requests that a future of this core waits for. No connection has this number.
 pub(crate) const LOCAL: u64 = u64::MAX;
@@ -102,13 +98,9 @@ pub(crate) struct CoreState {
     pub(crate) now: Millis,
     /// This core's copy of the settings that may change.
     pub(crate) settings: Settings,
-    pub(crate) slowlog: Slowlog,
-    pub(crate) latency: Monitor,
-    /// Slow requests from clients of siblings. The turn asks for the clients' names.
-    pub(crate) slow: Vec<SlowRequest>,
+    pub(crate) logs: CallLogs,
     /// The users of the node; the same on all cores.
     pub(crate) users: Arc<NodeUsers>,
-    pub(crate) refusals: Refusals,
     /// Limits log lines about connections that speak another protocol.
     pub(crate) strangers: Seldom,
     /// The same for FLUSHALL and FLUSHDB.
@@ -195,28 +187,41 @@ impl CoreState {
         ShortRunner { store: &mut self.store, metrics: &mut self.metrics, now: self.now }
     }
 
-    /// The parts of this core that running a request needs.
+    /// The parts of this core that running a request of the application needs.
     #[inline]
     pub(crate) fn runner(&mut self) -> Runner<'_> {
-        self.serving(None).runner
+        self.runner_and_messages().0
     }
 
     /// The same, beside the subscriptions that it knows.
+    #[inline]
     pub(crate) fn runner_and_messages(&mut self) -> (Runner<'_>, &CoreMessages) {
-        let CoreState { store, metrics, now, settings, slowlog, latency, slow, solo, flushes, messages, .. } = self;
-        let notes = Notes { settings, now: *now, slowlog, latency };
-        (Runner { store, metrics, now: *now, own: Some(OwnShards { flushes, solo: *solo, notes, slow }) }, messages)
+        let CoreState { store, metrics, now, settings, logs, solo, flushes, messages, .. } = self;
+        let (role, accounts) = (StoreRole::Own { flushes, solo: *solo }, CoreAccounts { metrics, logs, settings });
+        (Runner { store, role, now: *now, sender: CallSender::APPLICATION, accounts }, messages)
+    }
+
+    /// The parts of this core that accounting a command needs.
+    #[inline]
+    pub(crate) fn accounts(&mut self) -> CoreAccounts<'_> {
+        self.runner().accounts
     }
 
     /// The parts of this core that serving a batch needs; `from` is the sibling that sent the batch.
     #[inline]
     pub(crate) fn serving(&mut self, from: Option<CoreId>) -> Serving<'_> {
-        let CoreState { store, metrics, buffer, now, settings, slowlog, latency, slow, solo, flushes, cold, .. } = self;
+        let CoreState { store, metrics, buffer, now, settings, logs, solo, flushes, cold, .. } = self;
         let (here, (budget, returning)) = (self.mesh.here(), self.mesh.reply_room());
         let room = from.map(|_| ReplyRoom { budget, returning, here });
-        let notes = Notes { settings, now: *now, slowlog, latency };
-        let own = Some(OwnShards { flushes, solo: *solo, notes, slow });
-        Serving { runner: Runner { store, metrics, now: *now, own }, buffer, from, cold: Some(cold), room, pace: None }
+        let (role, accounts) = (StoreRole::Own { flushes, solo: *solo }, CoreAccounts { metrics, logs, settings });
+        Serving {
+            runner: Runner { store, role, now: *now, sender: CallSender::APPLICATION, accounts },
+            buffer,
+            from,
+            cold: Some(cold),
+            room,
+            pace: None,
+        }
     }
 
     /// Applies the settings to the store, and to the link to a primary.
@@ -284,6 +289,13 @@ impl CoreState {
         }
     }
 
+    /// Adds an entry to `ACL LOG`.
+    pub(crate) fn deny(&mut self, client: &ClientLabel, refusal: AccessRefusal<'_>) {
+        // Name and password may have been exchanged.
+        let user = if self.users.get(refusal.user).is_some() { refusal.user } else { b"(unknown)" };
+        self.accounts().deny(client, AccessRefusal { user, ..refusal });
+    }
+
     /// Logs that a client empties a database, or all. Tests of applications do that all the time, so not each is
     /// logged.
     pub(crate) fn log_flush(&mut self, user: &str, from: impl FnOnce() -> String, order: &str) {
@@ -291,12 +303,6 @@ impl CoreState {
             let from = from();
             tracing::info!(target: "gridkv::audit", user, from, order, left_out, "an order to delete all keys");
         }
-    }
-
-    /// Where slow commands are recorded.
-    pub(crate) fn notes(&mut self) -> Notes<'_> {
-        let CoreState { settings, now, slowlog, latency, .. } = self;
-        Notes { settings, now: *now, slowlog, latency }
     }
 
     pub(crate) fn has_work(&self) -> bool {

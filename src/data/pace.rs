@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::command::Spec;
 
-use crate::data::run::is_heavy;
+use crate::data::run::account::is_heavy;
 
 /// How long one connection, or one sibling, may run commands in a turn. A command that has begun runs to its end.
 pub(crate) const SLICE: Duration = Duration::from_millis(1);

@@ -3,15 +3,23 @@
 use bytes::Bytes;
 use gridkv_engine::reply::Reply;
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, ReplyStatus};
+use gridkv_net::request::CallEnd;
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::transaction::MalformedTransaction;
 
 use crate::Error;
+use crate::metrics::Watch;
 
 /// The protocol number of a `Command` frame that wants a [`ReplyStatus`] and bytes instead of RESP.
 const NATIVE: u8 = 0;
 /// A larger buffer for RESP is freed after its reply.
 const KEPT_BUFFER: usize = 256 << 10;
+
+/// An error in RESP.
+pub(crate) fn error_reply(text: &str) -> Vec<u8> {
+    let mut reply = Vec::new();
+    Writer::new(Protocol::Resp2, &mut reply).error(text);
+    reply
+}
 
 /// Receives the reply to one request.
 pub(crate) trait ReplySink {
@@ -22,17 +30,17 @@ pub(crate) trait ReplySink {
     /// Lets `run` write the reply of a command. Returns what `run` returns; after an error, take the reply back.
     fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String>;
     /// Lets `write` append RESP to a buffer.
-    ///
-    /// # Errors
-    /// The error of `write`.
-    fn put_encoded(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
-    ) -> Result<(), MalformedTransaction>;
+    fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>));
     /// Discards a partial reply after its request has failed.
     fn take_back(&mut self);
     /// The error text, if the reply is an error.
     fn error_text(&self) -> Option<&[u8]>;
+
+    /// How the request has ended.
+    #[inline]
+    fn end(&self) -> CallEnd<'_> {
+        self.error_text().map_or(CallEnd::Done, CallEnd::Failed)
+    }
 }
 
 /// A RESP reply for a client, behind earlier ones.
@@ -77,11 +85,8 @@ impl ReplySink for RespReply<'_> {
     fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         run(&mut self.writer())
     }
-    fn put_encoded(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
-    ) -> Result<(), MalformedTransaction> {
-        write(self.out)
+    fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(self.out);
     }
     fn take_back(&mut self) {
         self.out.truncate(self.start);
@@ -100,17 +105,20 @@ pub(crate) struct FrameReply<'a> {
     buffer: &'a mut Vec<u8>,
     start: usize,
     is_error: bool,
+    /// Times a part of a command, whose reply tells how long it has taken.
+    pub(crate) watch: Option<Watch>,
 }
 
 impl<'a> FrameReply<'a> {
     #[inline]
     pub(crate) fn new(to: &'a FrameHead, replies: &'a mut Batch, buffer: &'a mut Vec<u8>) -> FrameReply<'a> {
-        FrameReply { to, start: replies.bytes().len(), replies, buffer, is_error: false }
+        FrameReply { to, start: replies.bytes().len(), replies, buffer, is_error: false, watch: None }
     }
 
     fn put_buffer(&mut self, aux: i64) {
         self.is_error = self.buffer.first() == Some(&b'-');
-        self.replies.push_reply(self.to, ReplyStatus::Encoded, aux, self.buffer);
+        let took = self.watch.map(|watch| watch.elapsed()).unwrap_or_default();
+        self.replies.push_timed_reply(self.to, ReplyStatus::Encoded, aux, self.buffer, took);
         if self.buffer.capacity() > KEPT_BUFFER {
             *self.buffer = Vec::new();
         }
@@ -151,14 +159,10 @@ impl ReplySink for FrameReply<'_> {
         self.put_buffer(aux);
         Ok(aux)
     }
-    fn put_encoded(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
-    ) -> Result<(), MalformedTransaction> {
+    fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.buffer.clear();
-        write(self.buffer)?;
+        write(self.buffer);
         self.put_buffer(0);
-        Ok(())
     }
     fn take_back(&mut self) {
         *self.buffer = Vec::new();
@@ -221,22 +225,24 @@ impl ReplySink for AppendedReply<'_> {
         self.out.extend_from_slice(&reply.bytes);
         Ok(aux)
     }
-    fn put_encoded(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
-    ) -> Result<(), MalformedTransaction> {
+    fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.status = ReplyStatus::Encoded;
-        write(self.out)
+        write(self.out);
     }
     fn take_back(&mut self) {
         (self.status, self.aux) = (ReplyStatus::Nil, 0);
         self.out.truncate(self.start);
     }
     fn error_text(&self) -> Option<&[u8]> {
-        match (self.status, &self.out[self.start..]) {
-            (ReplyStatus::Error, text) | (ReplyStatus::Encoded, [b'-', text @ ..]) => Some(text.trim_ascii_end()),
-            _ => None,
-        }
+        error_in(self.status, &self.out[self.start..])
+    }
+}
+
+#[inline]
+fn error_in(status: ReplyStatus, bytes: &[u8]) -> Option<&[u8]> {
+    match (status, bytes) {
+        (ReplyStatus::Error, text) | (ReplyStatus::Encoded, [b'-', text @ ..]) => Some(text.trim_ascii_end()),
+        _ => None,
     }
 }
 
@@ -308,21 +314,17 @@ impl ReplySink for OwnedReply {
         *self = OwnedReply { status: reply.status, aux: reply.aux, bytes: Bytes::from(reply.bytes) };
         Ok(aux)
     }
-    fn put_encoded(
-        &mut self,
-        write: impl FnOnce(&mut Vec<u8>) -> Result<(), MalformedTransaction>,
-    ) -> Result<(), MalformedTransaction> {
+    fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
-        write(&mut bytes)?;
+        write(&mut bytes);
         (self.status, self.bytes) = (ReplyStatus::Encoded, Bytes::from(bytes));
-        Ok(())
     }
     fn take_back(&mut self) {
         *self = OwnedReply::default();
     }
     #[inline]
     fn error_text(&self) -> Option<&[u8]> {
-        if self.status == ReplyStatus::Error { Some(&self.bytes) } else { None }
+        error_in(self.status, &self.bytes)
     }
 }
 

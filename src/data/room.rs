@@ -17,8 +17,8 @@ use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urge
 use gridkv_net::frame::{FrameHead, OF_PRIMARY};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
+use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::returns::Returning;
-use gridkv_net::session::transaction::{Transaction, TransactionStep};
 
 use crate::data::LOCAL;
 use crate::data::work::MOST_PAIRS;
@@ -107,15 +107,12 @@ pub(super) fn longest_range(args: &[&[u8]]) -> Option<usize> {
 
 pub(super) fn of_transaction(store: &mut Store, now: Millis, packed: &[u8]) -> MemoryNeed {
     // A malformed transaction gets its error when it runs.
-    let (mut transaction, mut args, mut need) = (Transaction::new(packed), Vec::new(), MemoryNeed::default());
-    for _ in 0..transaction.watched(|_, _, _| true).and_then(|_| transaction.steps()).unwrap_or(0) {
-        need = need.and(match transaction.step(&mut args) {
-            Ok(TransactionStep::Command(spec)) => of_command(store, now, spec, &args),
-            Ok(TransactionStep::Raw(reply)) => MemoryNeed::of(reply.len()),
-            Err(_) => break,
-        });
-    }
-    need
+    let (Ok(mut steps), mut args) = (Transaction::read(packed), Vec::new()) else { return MemoryNeed::default() };
+    let needs = std::iter::from_fn(|| match steps.next_step(&mut args).ok()?? {
+        TransactionStep::Command(spec) => Some(of_command(store, now, spec, &args)),
+        TransactionStep::Raw(reply) => Some(MemoryNeed::of(reply.len())),
+    });
+    needs.fold(MemoryNeed::default(), MemoryNeed::and)
 }
 
 /// The length of the reply to a command that changes nothing and answers with byte strings.
@@ -177,7 +174,7 @@ pub(crate) struct ReplyRoom<'a> {
 
 /// The memory for the reply to a running transaction. Its commands may read what earlier ones have made larger.
 pub(crate) struct TransactionRoom<'a> {
-    pub(super) budget: &'a Arc<ClientBudget>,
+    budget: &'a Arc<ClientBudget>,
     /// Granted before it began, and not used yet.
     left: usize,
     more: Reservation,

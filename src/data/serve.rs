@@ -7,19 +7,20 @@ use gridkv_engine::command::{self, CommandId};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::{READ_WINDOW, Store};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
-use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HAS_REST, HEAD_LEN, Mark, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, Frames, GroupKey, HEAD_LEN, Mark, ReplyStatus};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::Request;
+use gridkv_net::request::packed::discarded;
+use gridkv_net::request::{CallEnd, PartIndex, Request};
 use gridkv_net::returns;
-use gridkv_net::session::transaction::discarded;
 
 use crate::data::cold::{ColdRequests, ReplyWay};
 use crate::data::pace::{TurnPace, may_take_long};
 use crate::data::replies::{FrameReply, ReplySink};
-use crate::data::room::{self, ReplyRoom, TransactionRoom};
-use crate::data::run::{Asker, AskingClient, Runner, time_of};
+use crate::data::room::{self, ReplyRoom};
+use crate::data::run::{CallSender, Runner, account, time_of};
 use crate::data::terms::ReplyTerms;
-use crate::data::{LOCAL, buffers};
+use crate::data::{blocked, buffers};
+use crate::metrics::Watch;
 
 /// The parts of a core that serving frames needs. Borrowed separately, so that the reply batch can be a lane of
 /// the mesh.
@@ -99,13 +100,12 @@ impl Serving<'_> {
 
     #[cold]
     fn refuse(&mut self, frame: &Frame<'_>, text: &str, replies: &mut Batch) {
-        let (asker, answer) =
-            (asker_of(&frame.head, self.from), &mut FrameReply::new(&frame.head, replies, self.buffer));
-        match frame.kind {
-            FrameKind::Exec => answer.put_error(&discarded(text)),
-            FrameKind::Command => self.runner.refuse(CommandId(frame.head.spec), text, asker, answer),
-            _ => self.runner.refuse(self.runner.metrics.get_id(), text, asker, answer),
+        let (accounts, head) = (&mut self.runner.accounts, &frame.head);
+        let text = if frame.kind == FrameKind::Exec { &discarded(text) } else { text };
+        if let Some(spec) = account::command_of(frame.kind, head).filter(|_| PartIndex::is_timed(head).is_none()) {
+            accounts.end(CallSender::of(head, self.from), spec, &[], None, CallEnd::Failed(text.as_bytes()));
         }
+        replies.push_reply(head, ReplyStatus::Error, 0, text.as_bytes());
     }
 
     /// Whether a request of a sibling has to wait for the disk.
@@ -228,7 +228,6 @@ fn group(
     replies: &mut Batch,
 ) -> Option<usize> {
     let mut keys = frame.keys(done).map(|key| key.expect("groups are made inside a node"));
-    let asker = asker_of(&frame.head, serving.from);
     let is_limited = room::is_limited(&frame.head);
     let may_wait = serving.cold.as_ref().is_some_and(|cold| cold.may_hold(serving.runner.store));
     let mut window = [GroupKey { hash: 0, index: 0, bytes: b"" }; READ_WINDOW];
@@ -257,10 +256,9 @@ fn group(
             {
                 let budget = serving.room.as_ref().filter(|_| is_limited).map(|room| room.budget);
                 let mut lacks_room = false;
-                read = serving.runner.get_many(
+                read = serving.runner.short().get_many(
                     &rest[..at_once.min(rest.len())],
                     |key| (KeyHash(key.hash), key.bytes),
-                    asker,
                     #[inline(always)]
                     |key, value| {
                         match value {
@@ -330,38 +328,51 @@ fn one_of<'f>(
         }
     }
     let Serving { runner, buffer, from, room, .. } = serving;
-    let asker = asker_of(&frame.head, *from);
-    let mut answer = FrameReply::new(&frame.head, replies, buffer);
-    let now = runner.now;
-    runner.now = time_of(frame.head.level, now);
-    match (request, room) {
-        (Request::Exec(packed, protocol), Some(room)) if is_limited => {
-            let room = TransactionRoom::new(room.budget, need.bytes);
-            runner.exec_within(Some(room), packed, protocol, asker, &mut answer);
+    let (head, now) = (&frame.head, runner.now);
+    runner.now = time_of(head.level, now);
+    match request {
+        Request::Get(key) => runner.short().get(hash, key, &mut FrameReply::new(head, replies, buffer)),
+        Request::Set(key, value, at) => {
+            runner.short().set(hash, key, value, at, &mut FrameReply::new(head, replies, buffer))
         }
-        (Request::Command(spec, args, _), Some(room)) if is_limited => {
-            let mut terms = ReplyTerms::new(Some(room.budget), true);
-            if runner.command(spec, args, asker, &mut terms, &mut answer) == HAS_REST {
-                replies.rests().extend(terms.rest);
-            }
+        _ => {
+            let budget = room.as_ref().filter(|_| is_limited).map(|room| room.budget);
+            let terms = ReplyTerms::new(budget, is_limited).with_promise(need.bytes);
+            runner.sender = CallSender::of(head, *from);
+            answer(runner, (head, request), terms, buffer, replies);
         }
-        _ => _ = runner.run(hash, request, asker, &mut answer),
     }
     runner.now = now;
 }
 
-/// The sender of a frame with this head.
-#[inline]
-fn asker_of(head: &FrameHead, from: Option<CoreId>) -> Asker<'static> {
-    match from {
-        Some(core) if head.conn != LOCAL => Asker::client(AskingClient::There(core, head.conn)),
-        _ => Asker::APPLICATION,
+/// Runs a request that has its memory. The sender of a part, or of an attempt of a blocking command, accounts it.
+fn answer(
+    runner: &mut Runner<'_>,
+    (head, request): (&FrameHead, Request<'_>),
+    mut terms: ReplyTerms<'_>,
+    buffer: &mut Vec<u8>,
+    replies: &mut Batch,
+) {
+    let (hash, mut reply) = (KeyHash(head.hash), FrameReply::new(head, replies, buffer));
+    match PartIndex::is_timed(head) {
+        Some(is_timed) => {
+            reply.watch = is_timed.then(Watch::each);
+            runner.run_for_sender(hash, request, &mut terms, &mut reply);
+        }
+        None if blocked::is_attempt(head) => runner.run_for_sender(hash, request, &mut terms, &mut reply),
+        None => runner.run(hash, request, &mut terms, &mut reply),
+    }
+    if let Some(rest) = terms.rest {
+        replies.rests().push(rest);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::settings::tests::settings;
+    use crate::data::run::account::CallLogs;
+    use crate::data::run::{CoreAccounts, StoreRole};
     use crate::metrics::CoreMetrics;
     use gridkv_engine::Millis;
     use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
@@ -420,7 +431,10 @@ mod tests {
                 let head = FrameHead { hash: store.locate(key.as_bytes()).0, slot: EARLIER, ..FrameHead::default() };
                 cold.keep(&mut store, CoreId(1), head, Request::Get(key.as_bytes()));
             }
-            let runner = Runner { store: &mut store, metrics: &mut metrics, now: NOW, own: None };
+            let (logs, settings) = (&mut CallLogs::new(0, 1), &settings());
+            let accounts = CoreAccounts { metrics: &mut metrics, logs, settings };
+            let (role, sender) = (StoreRole::Scratch, CallSender::APPLICATION);
+            let runner = Runner { store: &mut store, role, now: NOW, sender, accounts };
             let from = Some(CoreId(1));
             let mut serving =
                 Serving { runner, buffer: &mut buffer, from, cold: Some(&mut cold), room: None, pace: None };

@@ -25,8 +25,10 @@ const WASTED_PER_STEP: usize = 16 << 10;
 /// See the file's head. By default a reply is written whole, however long.
 #[derive(Default)]
 pub(crate) struct ReplyTerms<'a> {
-    budget: Option<&'a Arc<ClientBudget>>,
+    pub(crate) budget: Option<&'a Arc<ClientBudget>>,
     takes_rest: bool,
+    /// For a transaction: the bytes that were granted for its reply before it began.
+    pub(crate) promised: usize,
     /// Of all replies under these terms.
     written: usize,
     steps: usize,
@@ -38,6 +40,18 @@ impl<'a> ReplyTerms<'a> {
     #[inline]
     pub(crate) fn new(budget: Option<&'a Arc<ClientBudget>>, takes_rest: bool) -> ReplyTerms<'a> {
         ReplyTerms { budget, takes_rest, ..ReplyTerms::default() }
+    }
+
+    /// The same with `bytes` that are [promised](ReplyTerms::promised).
+    #[inline]
+    pub(crate) fn with_promise(mut self, bytes: usize) -> ReplyTerms<'a> {
+        self.promised = bytes;
+        self
+    }
+
+    /// The terms for the commands of a transaction, whose replies are written whole.
+    pub(crate) fn for_transaction(&self) -> ReplyTerms<'a> {
+        ReplyTerms::new(self.budget, false).with_promise(self.promised)
     }
 
     /// Lets `write` reply under these terms.

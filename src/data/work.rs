@@ -13,7 +13,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{Flags, Property, Spec};
 use gridkv_engine::store::Store;
-use gridkv_net::session::transaction::{MalformedTransaction, Transaction, TransactionStep};
+use gridkv_net::request::packed::Transaction;
 
 use crate::data::room;
 
@@ -31,28 +31,15 @@ const MOST_EXPANSION: usize = 88;
 const LONGEST_NUMBER: usize = 330;
 
 /// Whether the remaining commands of a transaction are more than [`MOST_WORK`].
-pub(crate) fn is_too_much(
-    store: &mut Store,
-    now: Millis,
-    mut transaction: Transaction<'_>,
-) -> Result<bool, MalformedTransaction> {
-    let (steps, mut args) = (transaction.steps()?, Vec::new());
-    let (mut first_look, mut has_work) = (transaction.clone(), false);
-    for _ in 0..steps {
-        has_work |= matches!(first_look.step(&mut args)?, TransactionStep::Command(spec) if may_work(spec, &args));
-    }
-    if !has_work {
-        return Ok(false);
+pub(crate) fn is_too_much(store: &mut Store, now: Millis, transaction: Transaction<'_>) -> bool {
+    if !transaction.any(may_work) {
+        return false;
     }
     let (mut forecast, mut work) = (Forecast { store, now, lengths: HashMap::new() }, 0usize);
-    for _ in 0..steps {
-        if let TransactionStep::Command(spec) = transaction.step(&mut args)?
-            && spec.accepts(args.len())
-        {
-            work = work.saturating_add(forecast.follow(spec, &args));
-        }
-    }
-    Ok(work > MOST_WORK)
+    transaction.any(|spec, args| {
+        work = work.saturating_add(if spec.accepts(args.len()) { forecast.follow(spec, args) } else { 0 });
+        work > MOST_WORK
+    })
 }
 
 /// Whether a command can be more work than its request and its reply are long.
@@ -192,7 +179,7 @@ mod tests {
     use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
     use gridkv_engine::command;
     use gridkv_engine::store::StoreConfig;
-    use gridkv_net::session::transaction::packed;
+    use gridkv_net::request::packed::packed;
 
     use super::*;
 
@@ -205,9 +192,7 @@ mod tests {
         let lines = first.split_terminator("; ").chain((0..2000).flat_map(|_| repeated.split("; ")));
         let lines: Vec<Vec<&[u8]>> = lines.map(|line| line.split(' ').map(str::as_bytes).collect()).collect();
         let bytes = packed(&lines.iter().map(|args| (command::resolve(args).unwrap(), &args[..])).collect::<Vec<_>>());
-        let mut transaction = Transaction::new(&bytes);
-        transaction.watched(|_, _, _| true).unwrap();
-        is_too_much(&mut store, 1, transaction).unwrap()
+        is_too_much(&mut store, 1, Transaction::read(&bytes).unwrap())
     }
 
     #[test]

@@ -42,7 +42,7 @@ use arc_swap::ArcSwap;
 use gridkv_cluster::map::ClusterFollowing;
 use gridkv_engine::Millis;
 use gridkv_engine::together::TogetherRules;
-use gridkv_net::session::ClientAccess;
+use gridkv_net::request::ClientAccess;
 
 use crate::Error;
 use crate::clock::unix_ms;

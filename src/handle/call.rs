@@ -1,30 +1,30 @@
 //! [`GridKv::command`]: runs any Redis command from an application.
 //!
-//! A request takes the route of the command table, as a client's request does. Its reply is read as RESP2. A
+//! A request is admitted and planned as a client's request is. Its reply is read as RESP2. A
 //! command does the same for applications and clients, in a cluster too.
 //!
 //! Commands about a connection do not work here: they belong to client sessions ([`gridkv_net::session`]).
 
-use std::borrow::Cow;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 
 use bytes::Bytes;
-use gridkv_engine::command::{self, Flags, Merge, Route, Spec};
+use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::together::apart;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
-use gridkv_net::request::Request;
+use gridkv_net::request::{
+    AdmittedCall, CallEnd, ClientAccess, CommandPart, Gathering, NodeRules, PartIndex, RemoteAnswer, Request,
+    RequestPlan, RequestSource, Requester, ShardSharing, SplitCommand,
+};
 use gridkv_net::resp::Protocol;
-use gridkv_net::session::PART_WRITTEN;
 
 use crate::clients::Caller;
 use crate::cluster::requests::level_word;
+use crate::cores::inbox::CoreMessage;
 use crate::data::flush::{NO_FLUSH, empties};
-use crate::data::replies::{OwnedReply, RespReply};
-use crate::data::run::Asker;
-use crate::data::terms::ReplyTerms;
+use crate::data::replies::OwnedReply;
+use crate::data::run::{CallSender, CoreAccounts, account};
 use crate::data::{LOCAL, buffers};
 use crate::handle::on_core::CoreHandle;
 use crate::handle::{check_key, check_value};
@@ -120,24 +120,6 @@ pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply,
     }))
 }
 
-/// The command that an application names, if it may send it.
-pub(super) fn checked_command(words: &[&[u8]]) -> Result<&'static Spec, Error> {
-    let spec = command::resolve(words).map_err(|refusal| Error::Reply(refusal.text().to_owned()))?;
-    spec.keys(words).try_for_each(|at| check_key(words[at]))?;
-    words.iter().try_for_each(|word| check_value(word))?;
-    let names_database = spec.name == "copy" && words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
-    if spec.name == "move" || names_database {
-        return Err(Error::Reply("ERR an application has one database; give its keys prefixes instead".into()));
-    }
-    Ok(spec)
-}
-
-/// An application as the sender of a command.
-pub(super) fn application(level: Level) -> Caller {
-    let (level, database) = (level_word(level), Database::FIRST);
-    Caller { client: 0, protocol: PROTOCOL, level, database, is_at_core: false, scans_cluster: false, user: None }
-}
-
 /// A command under construction; made by [`GridKv::command`]. It runs when it is awaited, or by [`CommandCall::wait`].
 #[derive(Clone, Debug)]
 #[must_use = "a command runs when it is awaited"]
@@ -171,6 +153,61 @@ impl GridKv {
     pub(super) fn command_of(&self, words: Vec<Vec<u8>>) -> CommandCall<'_> {
         CommandCall { db: self, words, level: Level::default() }
     }
+
+    /// Admits a command of the application.
+    pub(super) async fn admit<'a>(&self, words: &'a [&'a [u8]]) -> Result<(&'static Spec, AdmittedCall<'a>), Error> {
+        let spec = match command::resolve(words) {
+            Ok(spec) => spec,
+            Err(refusal) => return Err(self.refuse(refusal.command(), refusal.to_string()).await),
+        };
+        spec.keys(words).try_for_each(|at| check_key(words[at]))?;
+        words.iter().try_for_each(|word| check_value(word))?;
+        let names_database =
+            || spec.name == "move" || words.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"db"));
+        let who = Requester { source: RequestSource::Trusted, user: None, database: Database::FIRST };
+        let rules =
+            NodeRules { access: ClientAccess::Full, together: &self.topology().owners.together, max_key: usize::MAX };
+        let admitted = match CommandRefusal::keyless(spec, words) {
+            Some(refusal) => Err(refusal.to_string().into()),
+            None if spec.has(Property::OTHER_DATABASE) && names_database() => {
+                Err("ERR an application has one database; give its keys prefixes instead".into())
+            }
+            None => who.admit(&rules, spec, words),
+        };
+        match admitted {
+            Ok(call) => Ok((spec, call)),
+            Err(refusal) => Err(self.refuse(Some(spec.id), refusal.text().to_owned()).await),
+        }
+    }
+
+    /// Accounts a command that does not run, and returns its error.
+    async fn refuse(&self, command: Option<CommandId>, text: String) -> Error {
+        let error = Error::Reply(text.clone());
+        self.account(0, move |mut accounts| accounts.refuse(command, text.as_bytes())).await;
+        error
+    }
+
+    /// Has a core account what has ended on this thread. A node that has closed has no accounts.
+    async fn account(&self, core: usize, account: impl FnOnce(CoreAccounts<'_>) + Send + 'static) {
+        let _ = self.tell(core, CoreMessage::Run(Box::new(|core| account(core.state.borrow_mut().accounts())))).await;
+    }
+
+    /// For planning. An application awaits each request, so their order does not matter.
+    pub(super) fn sharing(&self) -> ShardSharing {
+        if self.topology().flushes.is_shared() { ShardSharing::Unordered } else { ShardSharing::Alone }
+    }
+
+    /// Has a task of that core run a command about the node, or coordinated work. Returns its reply.
+    pub(super) async fn in_task(
+        &self,
+        core: usize,
+        level: Level,
+        spec: &'static Spec,
+        words: Vec<Vec<u8>>,
+    ) -> Result<Vec<u8>, Error> {
+        let caller = Caller::application(level_word(level));
+        self.on_core(core, move |core| commands::answer(core.core().clone(), caller, spec, words)).await
+    }
 }
 
 impl<'a> CommandCall<'a> {
@@ -202,29 +239,40 @@ impl<'a> CommandCall<'a> {
 
     async fn run(self) -> Result<CommandReply, Error> {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
-        let spec = checked_command(&words)?;
-        let mut names: Vec<Cow<'_, [u8]>> = words.iter().map(|word| Cow::Borrowed(*word)).collect();
-        spec.keys(&words).for_each(|at| names[at] = self.db.names().inner(words[at]));
-        let words: Vec<&[u8]> = names.iter().map(|name| &**name).collect();
-        match spec.route_of(&words) {
-            Route::Shard
-                if spec.awaits_keys()
-                    && (command::blocking::may_wait(spec, &words)
-                        || self.db.topology().flushes.is_shared() && spec.keys(&words).count() > 1) =>
-            {
-                CommandReply::read(self.db.block(spec, &words, level_word(self.level)).await?)
+        let (db, (spec, call), mut list) = (self.db, self.db.admit(&words).await?, Vec::new());
+        let (words, owners, level) = (call.args(&mut list), &db.topology().owners, level_word(self.level));
+        let reply = match owners.plan(db.sharing(), spec, words, true) {
+            Ok(RequestPlan::Owner(hash)) => {
+                let key = words[spec.keys(words).next().expect("it has an owner")];
+                let request = Request::Command(spec, words, Some(PROTOCOL));
+                return CommandReply::of(db.hop((owners.owner_of(hash), hash, key), level, &request, false).await?.0);
             }
-            Route::Key | Route::Shard => self.one(spec, &words).await,
-            Route::Split(merge) => self.split(spec, &words, merge).await,
-            Route::Every(_) if self.is_for_cluster(spec).await? => self.node(spec).await,
-            Route::Every(merge) => self.every(spec, merge).await,
-            Route::Node if spec.name == "shutdown" => Err(Error::Reply("ERR an application calls `close`".into())),
-            Route::Node => self.node(spec).await,
-            Route::Session => {
+            Ok(RequestPlan::Wait) => db.block(spec, words, level).await?,
+            Ok(RequestPlan::Split(merge)) => {
+                let split = SplitCommand::new(spec, words, owners.keyspace(), |hash| owners.owner_of(hash).0);
+                self.in_parts(spec, words, split.parts().collect(), split.gathering(merge)).await?
+            }
+            Ok(RequestPlan::Every(merge)) if !self.is_for_cluster(spec).await? => {
+                if empties(spec) && !db.topology().flushes.begin(db.cores()) {
+                    return Err(db.refuse(Some(spec.id), NO_FLUSH.into()).await);
+                }
+                let part = |place| CommandPart { place, hash: KeyHash::MIN, args: words.to_vec() };
+                let gathering = Gathering::new(merge, db.cores(), Vec::new(), spec.flags.contains(Flags::WRITE));
+                self.in_parts(spec, words, (0..db.cores() as u16).map(part).collect(), gathering).await?
+            }
+            Ok(RequestPlan::Node) if spec.name == "shutdown" => {
+                return Err(Error::Reply("ERR an application calls `close`".into()));
+            }
+            Ok(RequestPlan::Every(_) | RequestPlan::Node | RequestPlan::Coordinated) => {
+                db.in_task(0, self.level, spec, words.iter().map(|word| word.to_vec()).collect()).await?
+            }
+            Ok(RequestPlan::Session) => {
                 let name = spec.name.replace('|', " ");
-                Err(Error::Reply(format!("ERR '{name}' is about a connection, and an application has none")))
+                return Err(Error::Reply(format!("ERR '{name}' is about a connection, and an application has none")));
             }
-        }
+            Err(text) => return Err(db.refuse(Some(spec.id), text).await),
+        };
+        CommandReply::read(reply)
     }
 
     /// Whether a command for all cores concerns other nodes, too.
@@ -233,106 +281,42 @@ impl<'a> CommandCall<'a> {
         Ok(self.db.topology().flushes.is_shared() && (empties(spec) || self.db.call(0, covers_cluster).await?))
     }
 
-    /// Runs a command that is one step, whatever its keys.
-    async fn one(&self, spec: &'static Spec, words: &[&[u8]]) -> Result<CommandReply, Error> {
-        let keyspace = self.db.topology().owners.keyspace();
-        let mut keys = spec.keys(words).map(|at| words[at]);
-        let refusal =
-            || command::CommandRefusal::keyless(spec, words).unwrap_or_else(|| command::CommandRefusal::arity(spec));
-        let first = keys.next().ok_or_else(|| Error::Reply(refusal().to_string()))?;
-        let shard = keyspace.shard(keyspace.locate(first));
-        if !self.db.topology().flushes.is_shared() {
-            if spec.may_leave_shard(words, keyspace, &self.db.topology().owners.together)
-                || keys.any(|key| self.db.locate(key).0 != self.db.locate(first).0)
-            {
-                return CommandCall { words: words.iter().map(|word| word.to_vec()).collect(), ..*self }
-                    .node(spec)
-                    .await;
-            }
-        } else if let Some(other) = keys.find(|key| keyspace.shard(keyspace.locate(key)) != shard) {
-            return Err(Error::Reply(apart(first, other)));
+    /// Sends each core its part of a command. Returns the merged reply.
+    async fn in_parts(
+        &self,
+        spec: &'static Spec,
+        words: &[&[u8]],
+        parts: Vec<CommandPart<'_>>,
+        mut gathering: Gathering,
+    ) -> Result<Vec<u8>, Error> {
+        let (mut call, level) = (account::parted(spec, words, Some(false), true), level_word(self.level));
+        let mut batches: Vec<Batch> = (0..self.db.cores()).map(|_| buffers::take()).collect();
+        for (number, CommandPart { place, hash, args }) in parts.iter().enumerate() {
+            let head = FrameHead {
+                conn: LOCAL,
+                hash: hash.0,
+                index: PartIndex::of(&call, number),
+                level,
+                ..FrameHead::default()
+            };
+            Request::Command(spec, args, Some(PROTOCOL)).write(head, &mut batches[usize::from(*place)]);
         }
-        let request = Request::Command(spec, words, Some(PROTOCOL));
-        CommandReply::of(self.db.hop(self.db.locate(first), level_word(self.level), &request, false).await?.0)
-    }
-
-    /// Runs a command with independent keys: each core gets the keys that it owns.
-    async fn split(&self, spec: &'static Spec, words: &[&[u8]], merge: Merge) -> Result<CommandReply, Error> {
-        let (first, step, keys) = (spec.first_key as usize, spec.step.max(1) as usize, spec.keys(words).count());
-        if keys == 0 || first == 1 && !(words.len() - 1).is_multiple_of(step) {
-            return Err(Error::Reply(command::CommandRefusal::arity(spec).text().to_owned()));
-        }
-        let (groups, options) = words[first..].split_at(keys * step);
-        let owners = &self.db.topology().owners;
-        let hashes = groups.chunks(step).map(|group| owners.keyspace().locate(group[0]));
-        let order: Vec<usize> = hashes.clone().map(|hash| owners.owner_of(hash).index()).collect();
-        // If the command has a key count in front of its keys, each part gets its own count.
-        let mut counts = vec![0; self.db.cores()];
-        order.iter().for_each(|core| counts[*core] += 1);
-        let counts: Vec<String> = counts.iter().map(usize::to_string).collect();
-        let head = [words[0]].into_iter().chain((first > 1).then_some(&b""[..]));
-        let mut parts: Vec<(KeyHash, Vec<&[u8]>)> = vec![(KeyHash::MIN, head.collect()); self.db.cores()];
-        parts.iter_mut().zip(&counts).filter(|_| first > 1).for_each(|(part, count)| part.1[1] = count.as_bytes());
-        for ((group, hash), core) in groups.chunks(step).zip(hashes).zip(&order) {
-            parts[*core].0 = hash;
-            parts[*core].1.extend(group);
-        }
-        let (mut batches, level) = (Vec::with_capacity(parts.len()), level_word(self.level));
-        for (core, (hash, part)) in parts.iter().enumerate() {
-            let mut batch: Batch = buffers::take();
-            if part.len() > first {
-                let part = &[part, options].concat();
-                let head = FrameHead { conn: LOCAL, hash: hash.0, index: core as u32, level, ..FrameHead::default() };
-                Request::Command(spec, part, Some(PROTOCOL)).write(head, &mut batch);
-            }
-            batches.push(batch);
-        }
-        let mut replies: Vec<Option<CommandReply>> = vec![None; parts.len()];
-        let mut errors = Vec::new();
         for batch in self.db.ask_all(batches).await? {
-            for frame in batch.frames() {
-                let frame = frame.expect("batches inside a node are whole");
-                match CommandReply::of(OwnedReply::copied(&frame)) {
-                    Ok(reply) => replies[frame.head.index as usize] = Some(reply),
-                    Err(error) => errors.push(error),
-                }
+            for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
+                let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
+                gathering.add(PartIndex::number(frame.head.index), &answer);
+                call.took = call.took.max(frame.took());
             }
             buffers::keep(batch);
         }
-        // A deletion that found nothing changed nothing.
-        let changed = |reply: &CommandReply| spec.flags.contains(Flags::WRITE) && reply.as_i64() != Some(0);
-        let is_part_done = replies.iter().flatten().any(changed);
-        match errors.iter().position(|error| matches!(error, Error::Unknown(_))).or(errors.first().map(|_| 0)) {
-            None => Ok(merged(merge, replies, &order)),
-            Some(at) => Err(match errors.swap_remove(at) {
-                // The refusal alone would suggest that nothing was done.
-                error if is_part_done && !matches!(error, Error::Unknown(_)) => {
-                    Error::Unknown(format!("{PART_WRITTEN}{error}"))
-                }
-                error => error,
-            }),
-        }
-    }
-
-    /// Runs a command on all cores.
-    async fn every(self, spec: &'static Spec, merge: Merge) -> Result<CommandReply, Error> {
-        if empties(spec) && !self.db.topology().flushes.begin(self.db.cores()) {
-            return Err(Error::Reply(NO_FLUSH.into()));
-        }
-        let words = self.words;
-        let run = move |core: CoreHandle| async move { CommandReply::read(core.run_part(spec, &words, merge)) };
-        let replies = self.db.on_each_core(run);
-        let replies: Vec<_> = replies.await?.into_iter().map(|reply| reply.map(Some)).collect::<Result<_, _>>()?;
-        Ok(merged(merge, replies, &[]))
-    }
-
-    /// Runs a command about the node.
-    async fn node(self, spec: &'static Spec) -> Result<CommandReply, Error> {
-        let (caller, words) = (application(self.level), self.words);
-        let answer = self
-            .db
-            .on_core(0, move |core| async move { commands::answer(core.core().clone(), caller, spec, words).await });
-        CommandReply::read(answer.await?)
+        let mut reply = Vec::new();
+        gathering.finish(PROTOCOL, &mut reply);
+        let error = if reply.starts_with(b"-") { reply.clone() } else { Vec::new() };
+        let end = move |mut accounts: CoreAccounts<'_>| {
+            accounts.end_parts(CallSender::APPLICATION, &call, CallEnd::of_reply(&error))
+        };
+        self.db.account(parts[0].place.into(), end).await;
+        Ok(reply)
     }
 }
 
@@ -342,44 +326,6 @@ impl<'a> IntoFuture for CommandCall<'a> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
-    }
-}
-
-impl CoreHandle {
-    /// Runs this core's part of a command that runs on all cores; returns the reply as bytes.
-    fn run_part(&self, spec: &'static Spec, words: &[Vec<u8>], merge: Merge) -> Vec<u8> {
-        let (words, mut out): (Vec<&[u8]>, _) = (words.iter().map(Vec::as_slice).collect(), Vec::new());
-        let reply = &mut RespReply::new(PROTOCOL, &mut out);
-        let count = self.core().state.borrow_mut().runner().command(
-            spec,
-            &words,
-            Asker::APPLICATION,
-            &mut ReplyTerms::default(),
-            reply,
-        );
-        if merge == Merge::Concat && !out.starts_with(b"-") {
-            // A part is written without its list head.
-            out.splice(..0, format!("*{count}\r\n").into_bytes());
-        }
-        out
-    }
-}
-
-/// Merges the replies of several cores; `order` says which core has the value of each key.
-fn merged(merge: Merge, replies: Vec<Option<CommandReply>>, order: &[usize]) -> CommandReply {
-    let list = |reply: Option<CommandReply>| match reply {
-        Some(CommandReply::List(replies)) => replies,
-        _ => Vec::new(),
-    };
-    match merge {
-        Merge::Sum => CommandReply::Integer(replies.iter().flatten().filter_map(CommandReply::as_i64).sum()),
-        Merge::Ok => CommandReply::Status("OK".into()),
-        Merge::One => CommandReply::Integer(1),
-        Merge::Concat => CommandReply::List(replies.into_iter().flat_map(list).collect()),
-        Merge::Array => {
-            let mut rest: Vec<_> = replies.into_iter().map(|reply| list(reply).into_iter()).collect();
-            CommandReply::List(order.iter().map(|core| rest[*core].next().unwrap_or(CommandReply::Nil)).collect())
-        }
     }
 }
 

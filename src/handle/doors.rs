@@ -427,7 +427,7 @@ fn a_slow_command_is_noted_on_every_core() {
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let noted = block_on(db.on_core(0, |handle| async move {
-                let of = |core: &crate::cores::CoreRc| core.state.borrow().slowlog.newest(100);
+                let of = |core: &crate::cores::CoreRc| core.state.borrow().logs.slow.newest(100);
                 crate::cores::gather::each_core(handle.core(), of).await.concat()
             }));
             let noted = noted.unwrap();

@@ -42,8 +42,8 @@ use gridkv_engine::command::{self, Spec};
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
+use gridkv_net::request::packed::packed;
 use gridkv_net::resp::Protocol;
-use gridkv_net::session::transaction::packed;
 
 use crate::cluster::requests::level_word;
 use crate::cluster::{ClusterEvent, ClusterView, Level};

@@ -20,7 +20,8 @@ use crate::commands::databases;
 use crate::cores::{CoreRc, gather, spawn_guarded};
 use crate::data::flush::NO_FLUSH;
 use crate::data::replies::OwnedReply;
-use crate::data::run::{Asker, Way};
+use crate::data::run::Way;
+use crate::data::terms::ReplyTerms;
 use crate::data::waiters::Waiters;
 use crate::data::{CoreState, LOCAL};
 use crate::handle::names::KeyNames;
@@ -359,10 +360,9 @@ impl CoreHandle {
         // Taken out while it is written, so that the rest of the state can be borrowed.
         let mut group = std::mem::take(state.waiters.group(slot));
         group.missing += (end - next - own.len()) as u32;
-        state.runner().get_many(
+        state.short().get_many(
             own,
             |&(hash, index)| (hash, bytes(index)),
-            Asker::APPLICATION,
             #[inline(always)]
             |&(_, index), value| {
                 match value {
@@ -519,8 +519,8 @@ impl CoreHandle {
                 state.store.entries().prefetch_entry(hash);
                 let mut reply = OwnedReply::default();
                 match request {
-                    Request::Get(key) => state.short().get(hash, key, Asker::APPLICATION, &mut reply),
-                    _ => _ = state.runner().run(hash, request, Asker::APPLICATION, &mut reply),
+                    Request::Get(key) => state.short().get(hash, key, &mut reply),
+                    _ => state.runner().run(hash, request, &mut ReplyTerms::default(), &mut reply),
                 }
                 return BegunRequest::Ended(Ok(reply));
             }

@@ -1,20 +1,20 @@
 //! Transactions of an application: commands that run as one step, if no watched key has changed.
 //!
-//! Not here: running them ([`crate::commands::atomic`]).
+//! Not here: running them ([`crate::data::run::exec`]).
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gridkv_engine::command::{self, AtomicRole, Spec};
+use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::database::Database;
-use gridkv_net::request::Request;
+use gridkv_net::request::packed::{Packer, QueuedCommand, Watched, WatchedState};
+use gridkv_net::request::{Request, TransactionPlan};
 use gridkv_net::resp::Protocol;
-use gridkv_net::session::transaction::{Packer, Watched, WatchedState};
 
 use super::collections::{CollectionCall, ReplyReader};
 use super::{call, check_key};
 use crate::cluster::requests::level_word;
-use crate::{Blocking, CommandReply, Error, GridKv, Level, commands};
+use crate::{Blocking, CommandReply, Error, GridKv, Level};
 
 /// As for a connection.
 const MOST_WATCHED: usize = 4096;
@@ -154,29 +154,22 @@ impl TransactionBuilder {
     pub fn commit(self) -> CollectionCall<TransactionReplies> {
         let TransactionBuilder { db, identity, watched, commands, level } = self;
         CollectionCall::of(async move {
-            let (owners, mut packer) = (&db.topology().owners, Packer::new(&watched, commands.len()));
-            let (mut keys, mut are_keyed): (Vec<_>, _) = (watched.iter().map(|it| it.key.clone()).collect(), true);
-            let mut strays = false;
+            let (mut queue, mut packer) = (Vec::with_capacity(commands.len()), Packer::new(&watched));
             for words in commands {
-                let (spec, words) = checked(&db, words?)?;
-                are_keyed &= spec.first_key != 0;
-                strays |= spec.may_leave_shard(&words, owners.keyspace(), &owners.together);
-                keys.extend(spec.keys(&words).map(|at| words[at].clone()));
-                packer.command_in(Database::FIRST, spec, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
+                let step = queued(&db, words?).await?;
+                packer.command_in(Database::FIRST, step.spec, &step.args);
+                queue.push(step);
             }
-            let (packed, shard) = (packer.into_bytes(), |key: &[u8]| owners.keyspace().shard(db.locate(key).1));
-            let reply = match keys.first().map(|first| (first, keys.iter().all(|key| shard(key) == shard(first)))) {
-                Some((first, true)) if are_keyed && (!strays || db.topology().flushes.is_shared()) => {
-                    let request = Request::Exec(&packed, Protocol::Resp2);
-                    db.hop(db.locate(first), level_word(level), &request, false).await?.0.bytes
+            let (packed, first) =
+                (packer.into_bytes(), QueuedCommand::keys(&queue, &watched).next().map(|key| db.locate(key)));
+            let reply = match (db.topology().owners.plan_transaction(db.sharing(), &queue, &watched, false), first) {
+                (Err(_), _) => return Err(Error::CrossShard),
+                (Ok(TransactionPlan::Owner(_)), Some(first)) => {
+                    db.hop(first, level_word(level), &Request::Exec(&packed, Protocol::Resp2), false).await?.0.bytes
                 }
-                Some((_, false)) if are_keyed && db.topology().flushes.is_shared() => return Err(Error::CrossShard),
-                first => {
-                    let (home, caller) =
-                        (first.map_or(0, |(key, _)| db.locate(key).0.index()), call::application(level));
-                    let run =
-                        async move |core: crate::CoreHandle| commands::atomic::exec(core.core(), &caller, packed).await;
-                    db.on_core(home, run).await?.into()
+                _ => {
+                    let home = first.map_or(0, |(core, ..)| core.index());
+                    db.in_task(home, level, CommandId::EXEC.spec(), vec![b"exec".to_vec(), packed]).await?.into()
                 }
             };
             Ok(TransactionReplies { identity, replies: read_exec(&reply)? })
@@ -185,20 +178,13 @@ impl TransactionBuilder {
 }
 
 /// A command with inner keys, if a transaction may have it.
-fn checked(db: &GridKv, words: Vec<Vec<u8>>) -> Result<(&'static Spec, Vec<Vec<u8>>), Error> {
+async fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
     let args: Vec<&[u8]> = if words.is_empty() { vec![b""] } else { words.iter().map(Vec::as_slice).collect() };
-    let spec = call::checked_command(&args)?;
-    if let Some(refusal) = command::CommandRefusal::keyless(spec, &args) {
-        return Err(Error::Reply(refusal.to_string()));
-    }
+    let (spec, call) = db.admit(&args).await?;
     if matches!(spec.atomic_role(), AtomicRole::Session | AtomicRole::Apart) {
         return Err(Error::Reply(format!("ERR a transaction cannot have '{}'; nothing was done", spec.name)));
     }
-    let mut words = words;
-    for at in spec.keys(&words).filter(|_| spec.first_key != 0) {
-        words[at] = db.names().inner(&words[at]).into_owned();
-    }
-    Ok((spec, words))
+    Ok(QueuedCommand { spec, args: call.args(&mut Vec::new()).iter().map(|arg| arg.to_vec()).collect() })
 }
 
 fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {

@@ -15,8 +15,7 @@
 //! only rise, as counters must. But the calls since the last sample, at most twice [`MEAN_INTERVAL`] per core,
 //! have no time yet.
 //!
-//! Invariant: the times of a command stand for no more calls than it had. One exception: if a core runs what
-//! another one has counted (EXEC), it has more times than calls, but the sum over all cores is right.
+//! Invariant: the times of a command stand for no more calls than it had.
 
 use std::time::{Duration, Instant};
 
@@ -144,6 +143,20 @@ impl Watch {
     }
 }
 
+/// How long a call has taken.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallTime {
+    pub(crate) took: Duration,
+    /// Whether it also stands for the untimed calls before it.
+    pub(crate) is_sample: bool,
+}
+
+impl From<Duration> for CallTime {
+    fn from(took: Duration) -> CallTime {
+        CallTime { took, is_sample: false }
+    }
+}
+
 /// The statistics of all commands on one core.
 #[derive(Clone, Debug)]
 pub(crate) struct Commands {
@@ -154,8 +167,8 @@ pub(crate) struct Commands {
     random: u64,
 }
 
-impl Commands {
-    pub(crate) fn new() -> Commands {
+impl Default for Commands {
+    fn default() -> Commands {
         Commands {
             tallies: vec![CommandTally { calls: 0, due: 1 }; command::count()].into(),
             rare: vec![Rare::default(); command::count()].into(),
@@ -163,7 +176,9 @@ impl Commands {
             random: 0x9e37_79b9_7f4a_7c15,
         }
     }
+}
 
+impl Commands {
     /// Counts calls. Returns whether the last of them should be timed as a sample.
     #[inline]
     pub(crate) fn count(&mut self, at: usize, calls: u64) -> bool {
@@ -177,18 +192,27 @@ impl Commands {
         self.tallies[at].calls + 1 >= self.tallies[at].due
     }
 
-    /// Ends a timed call. Returns its time without that for reading the clock.
-    #[cold]
-    pub(crate) fn stop(&mut self, at: usize, watch: &Watch, together: u64) -> Duration {
+    /// The time of a call that ends now, without that for reading the clock.
+    pub(crate) fn time_of(&mut self, watch: &Watch) -> CallTime {
         let took = watch.elapsed();
-        if let Some(reading) = watch.reading {
-            self.reading = self.reading.min(reading);
-        }
+        self.reading = self.reading.min(watch.reading.unwrap_or(Duration::MAX));
         let took = if self.reading == Duration::MAX { took } else { took.saturating_sub(self.reading) };
+        CallTime { took, is_sample: watch.reading.is_some() }
+    }
+
+    /// Ends a timed call that is counted, or so many that ran `together`.
+    #[cold]
+    pub(crate) fn stop(&mut self, at: usize, watch: &Watch, together: u64) {
+        let time = self.time_of(watch);
+        self.add_time(at, time, together);
+    }
+
+    /// Adds the time of such calls.
+    pub(crate) fn add_time(&mut self, at: usize, time: CallTime, together: u64) {
         let calls = self.tallies[at].calls;
         let open = calls.saturating_sub(self.rare[at].times.as_ref().map_or(0, |times| times.calls));
-        let each = took / u32::try_from(together.max(1)).unwrap_or(u32::MAX);
-        if watch.reading.is_some() {
+        let each = time.took / u32::try_from(together.max(1)).unwrap_or(u32::MAX);
+        if time.is_sample {
             self.record(at, each, open);
             let mean = (calls / SHARE).clamp(1, MEAN_INTERVAL);
             // xorshift64: its low bits are good enough to spread samples.
@@ -199,7 +223,6 @@ impl Commands {
         } else {
             self.record(at, each, open.min(together));
         }
-        took
     }
 
     /// Records `calls` calls that took this long each.
@@ -251,11 +274,11 @@ impl Commands {
     }
 }
 
-/// Whether an error with this prefix means that the command did nothing at all. Redis counts such commands as rejected.
-pub(crate) fn is_refusal(prefix: &[u8]) -> bool {
+/// Whether an error means that the command did nothing at all. Redis counts such commands as rejected.
+pub(crate) fn is_refusal(text: &[u8]) -> bool {
     const REFUSALS: [&[u8]; 9] =
         [b"OOM", b"MISCONF", b"NOAUTH", b"CROSSSLOT", b"CLUSTERDOWN", b"TRYAGAIN", b"LOADING", b"OVERLOADED", b"CLOCK"];
-    REFUSALS.contains(&prefix)
+    REFUSALS.contains(&super::prefix_of(text))
 }
 
 /// The index of a command in the statistics.
@@ -294,7 +317,7 @@ mod tests {
     #[test]
     fn samples_stand_for_all_calls_before_them() {
         const AT: usize = 3;
-        let mut commands = Commands::new();
+        let mut commands = Commands::default();
         let (mut samples, mut longest, mut last) = (0, 0, 0);
         for call in 1..=200_000u64 {
             assert_eq!(commands.is_next_due(AT), commands.count(AT, 1));
@@ -314,7 +337,7 @@ mod tests {
     /// A call that is timed for itself tells nothing about the calls around it.
     #[test]
     fn a_call_timed_for_itself_stands_for_one() {
-        let mut commands = Commands::new();
+        let mut commands = Commands::default();
         commands.count(0, 100);
         commands.stop(0, &Watch::each(), 1);
         assert_eq!(commands.called(0).times.map(Times::calls), Some(1));
@@ -326,7 +349,7 @@ mod tests {
 
     #[test]
     fn what_was_refused_is_no_call() {
-        let mut commands = Commands::new();
+        let mut commands = Commands::default();
         commands.count(1, 2);
         commands.take_back(1);
         commands.reject(1);

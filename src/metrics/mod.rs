@@ -20,7 +20,6 @@
 pub(crate) mod commands;
 mod error_codes;
 pub(crate) mod latency;
-pub(crate) mod notes;
 pub(crate) mod rates;
 mod read_cache;
 mod report;
@@ -38,9 +37,9 @@ use gridkv_engine::store::StoreStats;
 use gridkv_net::mesh::CoreId;
 use hdrhistogram::Histogram;
 
-pub(crate) use commands::Watch;
+pub(crate) use commands::{CallTime, Watch, is_refusal};
 pub use commands::{Called, Times};
-use commands::{Commands, is_refusal, place};
+use commands::{Commands, place};
 #[doc(hidden)]
 pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
 use error_codes::{ErrorCodes, LONGEST_CODE};
@@ -103,20 +102,16 @@ const LATENCY_BOUNDS: [u64; 19] = [
 ];
 
 /// The metrics of one core. Only its core changes them, without any sharing; a copy may go anywhere.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct CoreMetrics {
     commands: Commands,
-    get: usize,
-    set: usize,
-    delete: usize,
-    exec: usize,
     /// Calls by code on the core that are not in `commands` yet, so that counting one is a single addition.
     pub(crate) gets_in_place: u64,
     pub(crate) sets_in_place: u64,
     errors: [u64; ERROR_KINDS.len()],
     /// The errors of the last kind, by their codes.
     other_errors: ErrorCodes,
-    latency: Histogram<u64>,
+    latency: RequestLatency,
     latency_sum_ns: u64,
     rates: Rates,
     /// Number of requests in each batch from siblings.
@@ -191,56 +186,8 @@ pub struct CoreMetrics {
 
 impl CoreMetrics {
     /// Creates metrics that are all zero.
-    #[expect(deprecated, reason = "every field needs a value")]
     pub fn new() -> CoreMetrics {
-        let id = |name: &[u8]| command::lookup(name).map_or(0, |spec| usize::from(spec.id.0));
-        CoreMetrics {
-            commands: Commands::new(),
-            get: id(b"GET"),
-            set: id(b"SET"),
-            delete: id(b"DEL"),
-            exec: id(b"EXEC"),
-            gets_in_place: 0,
-            sets_in_place: 0,
-            errors: [0; ERROR_KINDS.len()],
-            other_errors: ErrorCodes::default(),
-            latency: Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 2).expect("the bounds are in order"),
-            latency_sum_ns: 0,
-            rates: Rates::default(),
-            batch_sizes: Sizes::default(),
-            hops: 0,
-            hops_served: 0,
-            foreign: 0,
-            read_cache: ReadCacheStats::default(),
-            disk: OnDisk::default(),
-            batches: 0,
-            wakes: 0,
-            busy_turns: 0,
-            idle_turns: 0,
-            longest_turn: Duration::ZERO,
-            long_turns: 0,
-            sleeps: 0,
-            panics: 0,
-            holds: 0,
-            split_transactions: 0,
-            feed_changes: 0,
-            feed_resets: 0,
-            connections: 0,
-            connections_total: 0,
-            connections_refused: 0,
-            bytes_in: 0,
-            bytes_out: 0,
-            inbox_depth: 0,
-            lane_depth: 0,
-            output_bytes: 0,
-            client_memory_bytes: 0,
-            memory_overhead_bytes: 0,
-            table_bytes: 0,
-            max_memory: 0,
-            store: StoreStats::default(),
-            hot_keys: Vec::new(),
-            evicted: 0,
-        }
+        CoreMetrics::default()
     }
 
     /// Counts `count` calls of `spec`. Returns whether the last of them should be timed as a sample, with
@@ -255,57 +202,33 @@ impl CoreMetrics {
     #[inline]
     #[doc(hidden)]
     pub fn record_gets(&mut self, count: u64) -> bool {
-        self.commands.count(self.get, count)
+        self.commands.count(place(CommandId::GET), count)
     }
 
     /// Uncounts a read that was begun and has to wait: it is counted again when it runs.
     #[doc(hidden)]
     pub fn take_back_get(&mut self) {
-        self.commands.take_back(self.get);
+        self.commands.take_back(place(CommandId::GET));
     }
 
     /// Counts `count` writes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
     #[doc(hidden)]
     pub fn record_sets(&mut self, count: u64) -> bool {
-        self.commands.count(self.set, count)
+        self.commands.count(place(CommandId::SET), count)
     }
 
     /// Counts `count` deletes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
     #[doc(hidden)]
     pub fn record_deletes(&mut self, count: u64) -> bool {
-        self.commands.count(self.delete, count)
+        self.commands.count(place(CommandId::DEL), count)
     }
 
     /// Adds the calls in place to those of their commands. Must run before the metrics are read.
     pub(crate) fn count_in_place(&mut self) {
-        self.commands.count(self.get, std::mem::take(&mut self.gets_in_place));
-        self.commands.count(self.set, std::mem::take(&mut self.sets_in_place));
-    }
-
-    /// The command that [`CoreMetrics::record_gets`] counts.
-    #[inline]
-    pub(crate) fn get_id(&self) -> CommandId {
-        CommandId(self.get as u16)
-    }
-
-    /// The command that [`CoreMetrics::record_sets`] counts.
-    #[inline]
-    pub(crate) fn set_id(&self) -> CommandId {
-        CommandId(self.set as u16)
-    }
-
-    /// The command that [`CoreMetrics::record_deletes`] counts.
-    #[inline]
-    pub(crate) fn delete_id(&self) -> CommandId {
-        CommandId(self.delete as u16)
-    }
-
-    /// EXEC, which the client's session counts.
-    #[inline]
-    pub(crate) fn exec_id(&self) -> CommandId {
-        CommandId(self.exec as u16)
+        self.commands.count(place(CommandId::GET), std::mem::take(&mut self.gets_in_place));
+        self.commands.count(place(CommandId::SET), std::mem::take(&mut self.sets_in_place));
     }
 
     /// Whether the next call of this command should be timed as a sample.
@@ -314,14 +237,19 @@ impl CoreMetrics {
         self.commands.is_next_due(place(id))
     }
 
-    /// Records the end of a counted and timed call, or of `together` calls. Returns how long it took.
-    pub(crate) fn record_time(&mut self, id: CommandId, watch: &Watch, together: u64) -> Duration {
-        self.commands.stop(place(id), watch, together)
+    /// Records the end of a counted and timed call, or of `together` calls.
+    pub(crate) fn record_time(&mut self, id: CommandId, watch: &Watch, together: u64) {
+        self.commands.stop(place(id), watch, together);
     }
 
-    /// Records the time of a call that was counted elsewhere.
-    pub(crate) fn record_took(&mut self, id: CommandId, took: Duration) {
-        self.commands.record(place(id), took, 1);
+    /// The time of a call that ends now.
+    pub(crate) fn time_of(&mut self, watch: &Watch) -> CallTime {
+        self.commands.time_of(watch)
+    }
+
+    /// Records the time of a counted call.
+    pub(crate) fn record_took(&mut self, id: CommandId, time: impl Into<CallTime>) {
+        self.commands.add_time(place(id), time.into(), 1);
     }
 
     /// Counts a request that was refused before it ran. [`CoreMetrics::record_error`] counts its error text.
@@ -342,7 +270,7 @@ impl CoreMetrics {
     #[cold]
     #[doc(hidden)]
     pub fn record_end(&mut self, id: CommandId, text: &[u8]) -> bool {
-        let ran = !is_refusal(prefix_of(text));
+        let ran = !is_refusal(text);
         if ran {
             self.commands.fail(place(id));
         } else {
@@ -352,29 +280,26 @@ impl CoreMetrics {
         ran
     }
 
-    /// Records a finished call that was not counted before: its time, and its error if there was one.
-    pub(crate) fn record_call(&mut self, id: CommandId, took: Duration, error: Option<&[u8]>) {
-        self.commands.count(place(id), 1);
-        if error.is_none_or(|text| self.record_end(id, text)) {
-            self.record_took(id, took);
-        }
-    }
-
     /// Counts an error reply to a client; `text` begins with its prefix.
     #[cold]
     #[doc(hidden)]
     pub fn record_error(&mut self, text: &[u8]) {
+        self.record_errors(text, 1);
+    }
+
+    /// Counts so many, or takes back one that nobody has seen yet.
+    pub(crate) fn record_errors(&mut self, text: &[u8], errors: i64) {
         let (prefix, other) = (prefix_of(text), ERROR_KINDS.len() - 1);
         let kind = match ERROR_KINDS[..other].iter().position(|kind| kind.as_bytes() == prefix) {
             Some(kind) => kind,
             // An error without a code counts as `ERR`.
             None if prefix.len() == text.len() || prefix.len() > LONGEST_CODE => 0,
             None => {
-                self.other_errors.count(prefix, 1);
+                self.other_errors.count(prefix, errors);
                 other
             }
         };
-        self.errors[kind] += 1;
+        self.errors[kind] = self.errors[kind].saturating_add_signed(errors);
     }
 
     /// Records that `count` requests of clients were answered, each `elapsed` after it was read.
@@ -383,7 +308,7 @@ impl CoreMetrics {
     pub fn record_latency(&mut self, elapsed: Duration, count: u64) {
         let ns = (elapsed.as_nanos() as u64).max(1);
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(ns.saturating_mul(count));
-        self.latency.saturating_record_n(ns, count);
+        self.latency.0.saturating_record_n(ns, count);
     }
 
     /// Records the end of a turn: whether it had work, the batches sent, and the siblings woken.
@@ -456,7 +381,7 @@ impl CoreMetrics {
 
     /// Time from reading a request to having its answer, in nanoseconds.
     pub fn latency(&self) -> &Histogram<u64> {
-        &self.latency
+        &self.latency.0
     }
 
     /// Records the present totals now and then, for [`CoreMetrics::per_second`].
@@ -488,8 +413,8 @@ impl CoreMetrics {
         for (sum, part) in self.errors.iter_mut().zip(other.errors) {
             *sum += part;
         }
-        other.other_errors.iter().for_each(|(code, errors)| self.other_errors.count(code, errors));
-        self.latency.add(&other.latency).expect("all cores use the same bounds");
+        other.other_errors.iter().for_each(|(code, errors)| self.other_errors.count(code, errors as i64));
+        self.latency.0.add(&other.latency.0).expect("all cores use the same bounds");
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(other.latency_sum_ns);
         self.longest_turn = self.longest_turn.max(other.longest_turn);
         self.disk.log.longest_append = self.disk.log.longest_append.max(other.disk.log.longest_append);
@@ -518,9 +443,13 @@ fn prefix_of(text: &[u8]) -> &[u8] {
     text.split(|&byte| byte == b' ').next().unwrap_or_default()
 }
 
-impl Default for CoreMetrics {
-    fn default() -> CoreMetrics {
-        CoreMetrics::new()
+/// Times in nanoseconds, up to [`LONGEST`].
+#[derive(Clone, Debug)]
+struct RequestLatency(Histogram<u64>);
+
+impl Default for RequestLatency {
+    fn default() -> RequestLatency {
+        RequestLatency(Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 2).expect("the bounds are in order"))
     }
 }
 
@@ -792,7 +721,7 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
     ] {
         page.family(name, kind, help);
         for quantile in QUANTILES {
-            let ns = total.latency.value_at_quantile(quantile);
+            let ns = total.latency.0.value_at_quantile(quantile);
             page.sample(name, &[("quantile", &quantile.to_string())], ns as f64 / 1e9);
         }
     }

@@ -34,7 +34,7 @@ impl Serialize for CoreMetrics {
             &Entries(|| self.commands().map(|(spec, called)| (spec.name, Counts(called)))),
         )?;
         core.serialize_entry("errors", &Entries(|| self.errors().filter(|(_, count)| *count > 0)))?;
-        let seconds = |quantile: f64| self.latency.value_at_quantile(quantile) as f64 / 1e9;
+        let seconds = |quantile: f64| self.latency.0.value_at_quantile(quantile) as f64 / 1e9;
         let quantiles = || QUANTILES.iter().map(|quantile| (quantile.to_string(), seconds(*quantile)));
         core.serialize_entry("request_latency_seconds", &Entries(quantiles))?;
         core.end()

@@ -4,13 +4,14 @@
 //! Passwords are never stored. Ids are unique in the node: each core counts in steps of the number of cores.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, Route};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
+use gridkv_net::mesh::CoreId;
 
 use crate::config::settings::Parameter;
 
@@ -35,6 +36,8 @@ pub(crate) struct Slow {
     pub(crate) args: Vec<Vec<u8>>,
     pub(crate) client_addr: String,
     pub(crate) client_name: String,
+    /// The core and the connection of a client whose address and name are not known yet.
+    pub(crate) unnamed: Option<(CoreId, u64)>,
 }
 
 impl Slow {
@@ -59,37 +62,47 @@ pub(crate) struct Slowlog {
     entries: VecDeque<Slow>,
     next_id: u64,
     step: u64,
+    /// Whether entries have come that [`Slowlog::take_unnamed`] has not seen.
+    pub(crate) has_unnamed: bool,
 }
 
 impl Slowlog {
     /// Creates the slow log of core `core` of `cores`.
     pub(crate) fn new(core: usize, cores: usize) -> Slowlog {
-        Slowlog { entries: VecDeque::new(), next_id: core as u64, step: cores as u64 }
+        Slowlog { entries: VecDeque::new(), next_id: core as u64, step: cores as u64, has_unnamed: false }
     }
 
-    /// Records a command in the form of [`shown`]. Removes the oldest entries beyond `most`.
+    /// Records a command in the form of [`shown`]. Removes the oldest entries beyond `most`. `client` is its
+    /// address and its name, or else where to ask for them.
     pub(crate) fn record(
         &mut self,
         now: Millis,
         took: Duration,
         shown: Vec<Vec<u8>>,
-        client_addr: &str,
-        client_name: &str,
+        client: Result<(String, String), (CoreId, u64)>,
         most: usize,
     ) {
         let id = self.next_id;
         self.next_id += self.step;
-        self.entries.push_back(Slow {
-            id,
-            at: now,
-            recorded: Instant::now(),
-            took,
-            args: shown,
-            client_addr: client_addr.to_owned(),
-            client_name: client_name.to_owned(),
-        });
+        let unnamed = client.as_ref().err().copied();
+        let ((client_addr, client_name), recorded) = (client.unwrap_or_default(), Instant::now());
+        self.has_unnamed |= unnamed.is_some();
+        self.entries.push_back(Slow { id, at: now, recorded, took, args: shown, client_addr, client_name, unnamed });
         while self.entries.len() > most {
             self.entries.pop_front();
+        }
+    }
+
+    /// The connections whose addresses and names are missing.
+    pub(crate) fn take_unnamed(&mut self) -> BTreeSet<(CoreId, u64)> {
+        self.has_unnamed = false;
+        self.entries.iter().filter_map(|entry| entry.unnamed).collect()
+    }
+
+    /// Takes the address and the name of such a connection.
+    pub(crate) fn name(&mut self, connection: (CoreId, u64), client: &(String, String)) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.unnamed == Some(connection)) {
+            ((entry.client_addr, entry.client_name), entry.unnamed) = (client.clone(), None);
         }
     }
 
@@ -117,16 +130,26 @@ pub(crate) fn merge(cores: Vec<Vec<Slow>>, most: usize) -> Vec<Slow> {
 
 /// The arguments as the log shows them: trimmed, without passwords, and with the keys as the client named them.
 pub(crate) fn shown(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    let mut shown = Vec::new();
+    show(args, |word| shown.push(word.to_vec()));
+    shown
+}
+
+/// Passes each of those arguments to `put`.
+pub(crate) fn show(args: &[&[u8]], mut put: impl FnMut(&[u8])) {
     let args = &as_sent(args);
     let secret = secrets(args);
     let kept = if args.len() > MAX_ARGS { MAX_ARGS - 1 } else { args.len() };
-    let mut shown: Vec<Vec<u8>> = (args[..kept].iter().enumerate())
-        .map(|(at, arg)| if secret(at) { REDACTED.to_vec() } else { trimmed(arg) })
-        .collect();
-    if kept < args.len() {
-        shown.push(format!("... ({} more arguments)", args.len() - kept).into_bytes());
+    for (at, arg) in args[..kept].iter().enumerate() {
+        match arg.split_at_checked(MAX_ARG_LEN) {
+            _ if secret(at) => put(REDACTED),
+            None | Some((_, [])) => put(arg),
+            Some((begin, rest)) => put(&[begin, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()),
+        }
     }
-    shown
+    if kept < args.len() {
+        put(format!("... ({} more arguments)", args.len() - kept).as_bytes());
+    }
 }
 
 /// The arguments with keys as the client sent them, without the mark of their database.
@@ -136,22 +159,13 @@ pub(crate) fn as_sent<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     if let Some(sub) = args.get(1).and_then(|name| spec.subcommand(name)) {
         spec = sub;
     }
-    spec.keys(args).for_each(|at| sent[at] = Database::of(args[at]).1);
+    spec.keys(args).filter(|_| spec.first_key != 0).for_each(|at| sent[at] = Database::of(args[at]).1);
     if spec.name == "move" && args.len() > 2 {
         sent[2] = DATABASES[Database::of(args[2]).0.index()].as_bytes();
     } else if matches!(spec.route, Route::Every(_)) && !spec.accepts(args.len()) {
         sent.pop();
     }
     sent
-}
-
-fn trimmed(arg: &[u8]) -> Vec<u8> {
-    if arg.len() <= MAX_ARG_LEN {
-        return arg.to_vec();
-    }
-    let mut shown = arg[..MAX_ARG_LEN].to_vec();
-    shown.extend_from_slice(format!("... ({} more bytes)", arg.len() - MAX_ARG_LEN).as_bytes());
-    shown
 }
 
 /// Which arguments are passwords, or user names that belong to them.
@@ -193,7 +207,7 @@ mod tests {
 
     fn recorded(words: &[&[u8]]) -> Vec<String> {
         let mut log = Slowlog::new(0, 1);
-        log.record(1, Duration::from_millis(20), shown(words), "127.0.0.1:1", "", 8);
+        log.record(1, Duration::from_millis(20), shown(words), Ok(Default::default()), 8);
         args(&log.newest(1)[0])
     }
 
@@ -237,7 +251,7 @@ mod tests {
         for (core, word) in [(1, "a"), (1, "b"), (0, "c"), (1, "d"), (0, "e")] {
             let before = Instant::now();
             while Instant::now() == before {}
-            logs[core].record(7, Duration::ZERO, vec![word.into()], "", "", 8);
+            logs[core].record(7, Duration::ZERO, vec![word.into()], Ok(Default::default()), 8);
         }
         let merged = merge(logs.iter().map(|log| log.newest(8)).collect(), 8);
         assert_eq!(merged.iter().flat_map(args).collect::<String>(), "edcba");
@@ -248,7 +262,7 @@ mod tests {
         let mut logs = [Slowlog::new(0, 2), Slowlog::new(1, 2)];
         for at in 0..10u64 {
             let word = at.to_string();
-            logs[(at % 2) as usize].record(at, Duration::ZERO, vec![word.into_bytes()], "", "", 3);
+            logs[(at % 2) as usize].record(at, Duration::ZERO, vec![word.into_bytes()], Ok(Default::default()), 3);
         }
         assert_eq!((logs[0].len(), logs[1].len()), (3, 3));
         let merged = merge(logs.iter().map(|log| log.newest(4)).collect(), 4);
@@ -256,7 +270,7 @@ mod tests {
         let mut ids: Vec<u64> = logs.iter().flat_map(|log| log.newest(9)).map(|entry| entry.id).collect();
         ids.sort_unstable();
         assert_eq!(ids, [4, 5, 6, 7, 8, 9]);
-        logs[0].record(20, Duration::ZERO, Vec::new(), "", "", 0);
+        logs[0].record(20, Duration::ZERO, Vec::new(), Ok(Default::default()), 0);
         assert_eq!(logs[0].len(), 0, "a length of zero keeps nothing");
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct CoreTotals {
 impl CoreTotals {
     pub(crate) fn new(uptime: Duration, metrics: &CoreMetrics, store: StoreStats, memory_limit: u64) -> CoreTotals {
         let mut latencies = Vec::new();
-        for found in metrics.latency.iter_recorded() {
+        for found in metrics.latency.0.iter_recorded() {
             let class = class_of(found.value_iterated_to());
             latencies.resize(class + 1, 0);
             latencies[class] += found.count_at_value();

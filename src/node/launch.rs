@@ -39,20 +39,18 @@ use crate::data::cold::ColdRequests;
 use crate::data::gate::{Gate, GatedQueue};
 use crate::data::keep::CoreLog;
 use crate::data::read_cache::CachedReads;
+use crate::data::run::account::CallLogs;
 use crate::data::waiters::Waiters;
 use crate::error::StartError;
 use crate::executor::{CoreSleep, WokenBy};
 use crate::follow::Following;
 use crate::messages::CoreMessages;
 use crate::metrics::CoreMetrics;
-use crate::metrics::latency::Monitor;
 use crate::metrics::seldom::Seldom;
-use crate::metrics::slowlog::Slowlog;
 use crate::node::Alive;
 use crate::node::threads::ExecutorThread;
 use crate::turn::{background, peers, watch};
 use crate::users::NodeUsers;
-use crate::users::refusals::Refusals;
 
 /// What one core needs to start.
 pub(crate) struct CoreStart {
@@ -233,11 +231,8 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
             unfinished: (0..start.topology.cores()).map(|_| None).collect(),
             now: unix_ms(),
             settings: Settings::new(&start.config, start.facts),
-            slowlog: Slowlog::new(start.id.index(), start.topology.cores()),
-            latency: Monitor::default(),
-            slow: Vec::new(),
+            logs: CallLogs::new(start.id.index(), start.topology.cores()),
             users: start.users,
-            refusals: Refusals::new(start.id.index(), start.topology.cores()),
             strangers: Seldom::default(),
             following: Following::default(),
             copy_mark: start.topology.lifecycle.copy.clone(),

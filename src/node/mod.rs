@@ -35,7 +35,6 @@ use crate::config::LinkProtection;
 use crate::config::settings::Facts;
 use crate::cores::inbox::{CoreInbox, CoreMessage, Listen};
 use crate::cores::topology::Topology;
-use crate::data::owners::shards_of;
 use crate::data::read_cache::{self, ReadCache};
 use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
@@ -45,6 +44,7 @@ use crate::node::probes::StartProbes;
 use crate::turn::watch;
 use crate::users::NodeUsers;
 use crate::{Config, Error, cores};
+use gridkv_net::request::shards_of;
 
 /// Held by the thread of a core while it runs. If that thread ends for any reason, including a panic of the loop,
 /// the whole node stops: without some of its shards, their clients would wait for ever.

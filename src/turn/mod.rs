@@ -86,9 +86,8 @@ impl Core {
         if self.state.borrow().may_hold_requests() {
             work |= self.serve_cold();
         }
-        if !self.state.borrow().slow.is_empty() {
-            let slow = std::mem::take(&mut self.state.borrow_mut().slow);
-            slow.into_iter().for_each(|slow| commands::note_later(self, slow));
+        if self.state.borrow().logs.slow.has_unnamed {
+            commands::slow::name_later(self);
         }
         if self.clustered {
             work |= peers::turn(self, clock_due);

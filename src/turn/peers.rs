@@ -175,10 +175,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         core.topology.tell_control(adopted);
     }
     if !core.state.borrow().shelf.is_empty() {
-        commands::atomic::attend_shelf(core);
+        commands::coordinated::attend_shelf(core);
     }
-    let Some(EndedRequests { mut here, slow, _reserved }) = ended else { return work };
-    slow.into_iter().for_each(|slow| commands::note_later(core, slow));
+    let Some(EndedRequests { mut here, _reserved }) = ended else { return work };
     core.give(&mut here);
     core.state.borrow_mut().mesh.recycle(here);
     true

@@ -157,7 +157,7 @@ impl NodeUsers {
         for (name, user) in &mut next.by_name {
             if let Some(known) = self.by_name.get(name) {
                 let user = Arc::make_mut(user);
-                let seen = gridkv_net::session::SessionUser {
+                let seen = gridkv_net::request::SessionUser {
                     id: known.seen.id,
                     name: name.clone(),
                     rights: user.seen.rights.clone(),

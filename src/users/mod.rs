@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use gridkv_engine::command::rights::{Rights, RuleError, has_spaces};
-use gridkv_net::session::SessionUser;
+use gridkv_net::request::SessionUser;
 use gridkv_net::text;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 use gridkv_engine::reply::Reply;
-use gridkv_net::session::{AccessRefusal, RefusalKind};
+use gridkv_net::request::{AccessRefusal, RefusalContext, RefusalKind};
 
 use crate::metrics::seldom::Seldom;
-use crate::users::address::ClientAddress;
+use crate::users::address::ClientLabel;
 
 /// Refusals of the same kind within this time are one entry.
 const SAME_WITHIN_MS: Millis = 60_000;
@@ -26,7 +26,7 @@ pub(crate) struct RefusalEntry {
     id: u64,
     count: u64,
     kind: RefusalKind,
-    in_transaction: bool,
+    context: RefusalContext,
     object: Vec<u8>,
     user: Vec<u8>,
     first_at: Millis,
@@ -38,7 +38,7 @@ pub(crate) struct RefusalEntry {
 
 impl RefusalEntry {
     fn is_like(&self, other: &RefusalEntry) -> bool {
-        let key = |entry: &RefusalEntry| (entry.kind, entry.in_transaction);
+        let key = |entry: &RefusalEntry| (entry.kind, entry.context);
         key(self) == key(other)
             && self.object == other.object
             && self.user == other.user
@@ -51,7 +51,11 @@ impl RefusalEntry {
         out.map(10);
         out.bulk(b"count");
         out.integer(self.count as i64);
-        let context = if self.in_transaction { "multi" } else { "toplevel" };
+        let context = match self.context {
+            RefusalContext::Alone => "toplevel",
+            RefusalContext::Transaction => "multi",
+            RefusalContext::Script => "lua",
+        };
         for (field, value) in [
             ("reason", reason.as_bytes()),
             ("context", context.as_bytes()),
@@ -111,11 +115,11 @@ impl Refusals {
         &mut self,
         now: Millis,
         refusal: AccessRefusal<'_>,
-        (id, from, name): (u64, &ClientAddress, &str),
+        ClientLabel { id, addr: from, name }: &ClientLabel,
         most: usize,
     ) {
         let cut = |text: &[u8]| text[..text.len().min(LONGEST)].to_vec();
-        let AccessRefusal { kind, in_transaction, object, user } = refusal;
+        let AccessRefusal { kind, context, object, user } = refusal;
         let (object, user) = (cut(object), cut(user));
         let (what, by) = (String::from_utf8_lossy(&object), String::from_utf8_lossy(&user));
         if kind == RefusalKind::Login {
@@ -128,7 +132,7 @@ impl Refusals {
         }
         let client = format!("id={id} addr={from} name={name} user={by}");
         let (id, at, first_at) = (self.next_id, now, now);
-        let mut new = RefusalEntry { id, count: 1, kind, in_transaction, object, user, first_at, at, client };
+        let mut new = RefusalEntry { id, count: 1, kind, context, object, user, first_at, at, client };
         let same = (0..self.entries.len().min(COMPARED)).find(|at| self.entries[*at].is_like(&new));
         match same.and_then(|at| self.entries.remove(at)) {
             Some(known) => new.join(&known),
@@ -174,9 +178,14 @@ mod tests {
     use super::*;
 
     fn record(log: &mut Refusals, at: Millis, object: &str) {
-        let refusal =
-            AccessRefusal { kind: RefusalKind::Key, in_transaction: false, object: object.as_bytes(), user: b"ann" };
-        log.record(at, refusal, (7, &ClientAddress::Tcp(([127, 0, 0, 1], 5).into()), "me"), 5);
+        let refusal = AccessRefusal {
+            kind: RefusalKind::Key,
+            context: RefusalContext::Alone,
+            object: object.as_bytes(),
+            user: b"ann",
+        };
+        let addr = std::net::SocketAddr::from(([127, 0, 0, 1], 5)).into();
+        log.record(at, refusal, &ClientLabel { id: 7, addr, name: "me".into() }, 5);
     }
 
     fn counts(entries: &[RefusalEntry]) -> Vec<(String, u64)> {

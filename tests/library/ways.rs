@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::support::resp::{Client, Reply, ask, text};
-use futures_lite::future::block_on;
+use crate::support::resp::{Client, Reply, ask, encode, text};
+use crate::support::until;
 use gridkv::{Builder, CommandReply, Config, GridKv};
 
 /// Each has a name of its own. Keys with the tag share a shard; the others lie on several cores and nodes.
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 15] = [
     "SET a 1",
     "GET a",
     "INCR b",
@@ -23,45 +23,30 @@ const COMMANDS: [&str; 14] = [
     "EXPIRE c 1000",
     "MSET {t}x 1 {t}y 2",
     "MGET a b d e f g",
+    "PUBLISH news text",
     "ECHO text",
     "APPEND secret text",
 ];
+/// A cluster refuses these, or runs them on the keys of one node.
+const ON_ONE_NODE: [&str; 6] =
+    ["DBSIZE", "KEYS a", "EXISTS a d e f g", "SUNIONSTORE d e f g a", "MSETNX d 1 e 2 f 3 g 4", "UNLINK d e f g"];
 const KEYS: [&str; 9] = ["a", "b", "c", "{t}list", "{t}sorted", "{t}moved", "{t}x", "{t}y", "secret"];
 /// The user may use all keys but `secret`.
 const USER: &str = "ACL SETUSER ann on nopass +@all &* ~? ~{t}*";
 const CALL: &str = "return redis.pcall(unpack(ARGV))";
 
-/// What still depends on the way, as `aspect, deployment, way: commands`. This list may only shrink.
+/// What depends on the way, as `aspect, deployment, way: commands`. This list may only shrink.
+///
+/// All have one cause, which `docs/COMMANDS.md` and `docs/TRANSACTIONS.md` state: in a cluster, scripts and the
+/// crate's transactions refuse keys of several shards.
 const KNOWN_DIFFERENCES: &str = "
-    ACL LOG, cluster, Script: append
-    ACL LOG, cluster, ScriptInMulti: append
-    ACL LOG, four cores, Script: append
-    ACL LOG, four cores, ScriptInMulti: append
-    ACL LOG, one core, Script: append
-    ACL LOG, one core, ScriptInMulti: append
-    SLOWLOG, cluster, Crate: blpop expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, cluster, Multi: blpop expire get hset incr lpush mset rename rpush set sort
-    SLOWLOG, cluster, Script: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, cluster, ScriptInMulti: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, four cores, Alone: mget
-    SLOWLOG, four cores, Crate: blpop expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, four cores, Multi: mget
-    SLOWLOG, four cores, Pipeline: mget
-    SLOWLOG, four cores, Script: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, four cores, ScriptInMulti: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, four cores, WideMulti: blpop expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, one core, Crate: blpop expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, one core, Script: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    SLOWLOG, one core, ScriptInMulti: blpop echo expire get hset incr lpush mget mset rename rpush set sort
-    commandstats, cluster, Script: append mget
-    commandstats, cluster, ScriptInMulti: append mget
-    commandstats, four cores, Alone: mget
-    commandstats, four cores, Crate: mget
-    commandstats, four cores, Pipeline: mget
-    commandstats, four cores, Script: append
-    commandstats, four cores, ScriptInMulti: append
-    commandstats, one core, Script: append
-    commandstats, one core, ScriptInMulti: append
+    SLOWLOG, cluster, CrateTransaction: mget
+    SLOWLOG, cluster, Script: mget
+    SLOWLOG, cluster, ScriptInMulti: mget
+    commandstats, cluster, CrateTransaction: mget
+    commandstats, cluster, Script: mget
+    commandstats, cluster, ScriptInMulti: mget
+    reply, cluster, CrateTransaction: mget
     reply, cluster, Script: mget
     reply, cluster, ScriptInMulti: mget
 ";
@@ -76,6 +61,7 @@ enum Way {
     Script,
     ScriptInMulti,
     Crate,
+    CrateTransaction,
 }
 
 /// For each aspect and command, what was seen.
@@ -105,13 +91,15 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
-fn as_reply(reply: CommandReply) -> Reply {
+fn as_reply(reply: Result<CommandReply, gridkv::Error>) -> Reply {
     match reply {
-        CommandReply::Nil => Reply::Null,
-        CommandReply::Status(word) => Reply::Simple(word),
-        CommandReply::Integer(number) => Reply::Integer(number),
-        CommandReply::Value(value) => Reply::bulk(value),
-        CommandReply::List(items) => Reply::Array(items.into_iter().map(as_reply).collect()),
+        Ok(CommandReply::Nil) => Reply::Null,
+        Ok(CommandReply::Status(word)) => Reply::Simple(word),
+        Ok(CommandReply::Integer(number)) => Reply::Integer(number),
+        Ok(CommandReply::Value(value)) => Reply::bulk(value),
+        Ok(CommandReply::List(items)) => Reply::Array(items.into_iter().map(Ok).map(as_reply).collect()),
+        Err(gridkv::Error::WrongType) => Reply::Error("WRONGTYPE".into()),
+        Err(error) => Reply::Error(error.to_string()),
     }
 }
 
@@ -141,11 +129,12 @@ fn send(way: Way, node: &GridKv, lines: &[&str]) -> Vec<Reply> {
             Way::WideMulti => in_multi(client, &[&["TOUCH", "h", "i", "j", "k", "l", "m", "n", "o"], &words]),
             Way::Script => client.call(&script),
             Way::ScriptInMulti => in_multi(client, &[&script]),
-            Way::Crate => match block_on(node.command(words[0]).args(&words[1..]).into_future()) {
-                Ok(reply) => as_reply(reply),
-                Err(gridkv::Error::WrongType) => Reply::Error("WRONGTYPE".into()),
-                Err(error) => Reply::Error(error.to_string()),
-            },
+            Way::Crate => as_reply(node.command(words[0]).args(&words[1..]).wait()),
+            Way::CrateTransaction => {
+                let mut transaction = node.transaction();
+                let queued = transaction.command(words);
+                as_reply(transaction.commit().wait().and_then(|replies| replies.get(queued)))
+            }
         }
     };
     lines.iter().map(each).collect()
@@ -185,19 +174,22 @@ fn observe(way: Way, nodes: &[GridKv]) -> Seen {
     let mut listener = connect(&nodes[0]);
     ask(&mut listener, "PSUBSCRIBE __keyspace@0__:*");
     // An application has no user, and no connection.
-    let applies = |line: &&str| way != Way::Crate || !line.contains("secret") && !line.starts_with("ECHO");
-    let lines: Vec<&str> = COMMANDS.into_iter().filter(applies).collect();
+    let is_crate = matches!(way, Way::Crate | Way::CrateTransaction);
+    let applies = |line: &&str| !is_crate || !line.contains("secret") && !line.starts_with("ECHO");
+    let lines = COMMANDS.into_iter().chain(ON_ONE_NODE.into_iter().filter(|_| nodes.len() == 1));
+    let lines: Vec<&str> = lines.filter(applies).collect();
     let replies = send(way, &nodes[0], &lines);
 
     let mut of_all = |line: &str| admins.iter_mut().map(|admin| ask(admin, line)).collect::<Vec<_>>();
     let (slow, refused, statistics) = (of_all("SLOWLOG GET 128"), of_all("ACL LOG"), of_all("INFO commandstats"));
-    let mut seen = Seen::new();
+    let (errors, mut seen) = (of_all("INFO errorstats"), Seen::new());
     for (line, reply) in lines.iter().zip(&replies) {
         let name = name_of(line);
         let mut note = |aspect, what: String| seen.insert((aspect, name.clone()), what);
         note("reply", shown(reply));
-        let is_it = |entry: &&Reply| text(&entry.elements()[3].elements()[0]).to_lowercase() == name;
-        note("SLOWLOG", slow.iter().flat_map(Reply::elements).filter(is_it).count().to_string());
+        let words = |entry: &Reply| entry.elements()[3].elements().iter().map(text).collect::<Vec<_>>().join(" ");
+        let logged = slow.iter().flat_map(Reply::elements).map(words).filter(|words| name_of(words) == name);
+        note("SLOWLOG", logged.collect::<Vec<_>>().join("; ").to_lowercase());
         let names_key = |entry: &&Reply| line.split(' ').any(|word| entry.elements()[7] == Reply::bulk(word));
         note("ACL LOG", refused.iter().flat_map(Reply::elements).filter(names_key).count().to_string());
         let count = |field: &str| -> u64 {
@@ -210,6 +202,10 @@ fn observe(way: Way, nodes: &[GridKv]) -> Seen {
         };
         note("commandstats", format!("{:?}", ["calls", "rejected_calls", "failed_calls"].map(count)));
     }
+    let wrong_types =
+        |page: &Reply| text(page).split_once("errorstat_WRONGTYPE:count=")?.1.lines().next()?.parse::<usize>().ok();
+    let expected = replies.iter().filter(|reply| shown(reply) == "WRONGTYPE").count();
+    assert_eq!(errors.iter().filter_map(wrong_types).sum::<usize>(), expected, "errorstats, {way:?}");
     let events = events(&mut listener, &mut admins[0]);
     seen.extend(events.into_iter().map(|(key, events)| (("events", key), events.join(" "))));
     seen
@@ -220,7 +216,7 @@ fn every_way_shows_the_same_replies_refusals_logs_counts_and_events() {
     let one_core = vec![builder(1).start().unwrap()];
     let wanted = observe(Way::Alone, &one_core);
     let of = |aspect, name: &str| wanted[&(aspect, name.to_owned())].as_str();
-    assert_eq!([of("reply", "append"), of("ACL LOG", "append"), of("SLOWLOG", "incr")], ["refused", "1", "1"]);
+    assert_eq!([of("reply", "append"), of("ACL LOG", "append"), of("SLOWLOG", "incr")], ["refused", "1", "incr b"]);
     assert_eq!([of("commandstats", "lpush"), of("events", "c")], ["[1, 0, 1]", "hset expire set expire persist"]);
 
     let deployments = [
@@ -233,7 +229,10 @@ fn every_way_shows_the_same_replies_refusals_logs_counts_and_events() {
         use Way::*;
         // A cluster has no transaction over several shards.
         let exists = |way: &Way| *way != WideMulti || nodes.len() == 1;
-        for way in [Alone, Pipeline, Multi, WideMulti, Script, ScriptInMulti, Crate].into_iter().filter(exists) {
+        for way in [Alone, Pipeline, Multi, WideMulti, Script, ScriptInMulti, Crate, CrateTransaction]
+            .into_iter()
+            .filter(exists)
+        {
             for (what, seen) in observe(way, nodes).into_iter().filter(|(what, seen)| *seen != wanted[what]) {
                 let place = format!("{}, {deployment}, {way:?}", what.0);
                 details += &format!("{place}: {} shows {seen}, not {}\n", what.1, wanted[&what]);
@@ -244,4 +243,72 @@ fn every_way_shows_the_same_replies_refusals_logs_counts_and_events() {
     let found: Vec<String> = found.iter().map(|(place, names)| format!("{place}: {}", names.join(" "))).collect();
     let known: Vec<&str> = KNOWN_DIFFERENCES.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     assert!(found == known, "{details}\nthe differences are now:\n{}", found.join("\n"));
+}
+
+fn calls(client: &mut Client, name: &str) -> String {
+    let page = text(&ask(client, "INFO commandstats"));
+    let figures = page.split_once(&format!("cmdstat_{name}:")).map_or("", |(_, rest)| rest);
+    figures.split(',').next().unwrap().to_owned()
+}
+
+/// A script that uses a key of another core, or asks for `INFO`, is undone and runs again.
+#[test]
+fn the_commands_of_a_script_that_runs_twice_are_accounted_once() {
+    let node = builder(4).start().unwrap();
+    let client = &mut connect(&node);
+    let script = "for n = 1, 16 do redis.call('INCR', 'k' .. n) end redis.call('INFO') return redis.call('GET', 'k16')";
+    assert_eq!(
+        in_multi(client, &[&["STRLEN", "k1"], &["EVAL", "redis.call('INFO') return 1", "0"]]),
+        Reply::Integer(1)
+    );
+    assert_eq!(client.call(&["EVAL", script, "1", "k1"]), Reply::bulk("1"));
+    let counts = ["incr", "get", "strlen", "eval", "exec"].map(|name| calls(client, name));
+    assert_eq!(counts, ["calls=16", "calls=1", "calls=1", "calls=2", "calls=1"]);
+}
+
+#[test]
+fn the_logs_name_the_client_of_a_script_and_of_a_command_on_any_core() {
+    let node = builder(4).start().unwrap();
+    let (admin, client) = (&mut connect(&node), &mut connect(&node));
+    for line in [USER, "CONFIG SET slowlog-log-slower-than 0"] {
+        assert_eq!(ask(admin, line), Reply::ok());
+    }
+    for line in ["AUTH ann any", "CLIENT SETNAME worker"] {
+        assert_eq!(ask(client, line), Reply::ok());
+    }
+    ask(admin, "SLOWLOG RESET");
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        client.call(&["STRLEN", key]);
+    }
+    in_multi(client, &[&["EVAL", CALL, "0", "GET", "secret"], &["EVAL", CALL, "0", "INCR", "a"]]);
+    node.command("DECR").arg("a").wait().unwrap();
+
+    let log = ask(admin, "SLOWLOG GET 128");
+    let of = |command: &str, field: usize| -> Vec<String> {
+        let entries = log.elements().iter().map(Reply::elements);
+        entries.filter(|it| it[3].elements()[0] == Reply::bulk(command)).map(|it| text(&it[field])).collect()
+    };
+    assert_eq!([of("STRLEN", 5), of("INCR", 5), of("EVAL", 5)].concat(), ["worker"; 9]);
+    assert_eq!(of("DECR", 4), ["application:0"]);
+    assert!(log.elements().iter().any(|it| it.elements()[3].elements().get(1) == Some(&Reply::bulk(CALL))));
+    let refused = ask(admin, "ACL LOG");
+    let fields: Vec<String> = [5, 7, 13].map(|at| text(&refused.elements()[0].elements()[at])).into();
+    assert!(fields[..2] == ["lua", "secret"] && fields[2].contains("name=worker"), "{fields:?}");
+}
+
+#[test]
+fn a_command_that_has_waited_is_accounted_once() {
+    for nodes in [vec![builder(4).start().unwrap()], super::embedded_cluster::three()] {
+        let (waiter, client) = (&mut connect(&nodes[0]), &mut connect(&nodes[0]));
+        let targets = if nodes.len() == 1 { ["a", "b", "c", "d"] } else { ["{t}a", "{t}b", "{t}c", "{t}d"] };
+        for target in targets {
+            waiter.send_raw(&encode(&["BLMOVE", "{t}source", target, "LEFT", "LEFT", "0"]));
+            until("the client waits", || {
+                text(&ask(client, "INFO clients")).contains("blocked_clients:1").then_some(())
+            });
+            assert_eq!(ask(client, "RPUSH {t}source item"), Reply::Integer(1));
+            assert_eq!(waiter.receive(), Reply::bulk("item"));
+        }
+        assert_eq!(calls(client, "blmove"), "calls=4");
+    }
 }

@@ -249,6 +249,36 @@ fn one_file_names_the_executor_and_one_how_it_sleeps() {
     assert_eq!(named, ["src/executor/uring.rs", "net/src/sleeper/uring.rs"], "use `crate::executor`");
 }
 
+/// Copies of these steps would drift apart, and a command would then depend on the way that it came.
+#[test]
+fn one_place_admits_plans_and_accounts() {
+    for (call, place) in [
+        (".check_in(", "net/src/request/rights.rs"),
+        (".may_leave_shard(", "net/src/request/plan.rs src/data/atomic/reach.rs"),
+        (".record_command(", "src/data/run/account.rs"),
+        (".record_rejected(", "src/data/run/account.rs"),
+        (".record_error(", "src/data/run/account.rs src/data/run/short.rs"),
+        ("slow.record(", "src/data/run/account.rs"),
+        ("refusals.record(", "src/data/run/account.rs"),
+    ] {
+        let calls = |path: &PathBuf| read(&root().join(path)).split("\nmod tests {").next().unwrap().contains(call);
+        let files = ["net/src", "src"].into_iter().flat_map(|folder| files(&root().join(folder)));
+        let files = files.filter(|path| path.extension().is_some_and(|end| end == "rs")).filter(calls);
+        assert_eq!(files.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" "), place, "{call}");
+    }
+}
+
+#[test]
+fn what_a_session_needs_is_small_traits_without_defaults() {
+    let text = read(&root().join("net/src/session/backplane.rs"));
+    let bodies: Vec<&str> = text.split("\npub trait ").skip(2).map(|rest| rest.split("\n}").next().unwrap()).collect();
+    assert!(bodies.len() > 1);
+    for body in bodies {
+        assert!((1..=12).contains(&body.matches("\n    fn ").count()), "too many methods: {body}");
+        assert!(!body.lines().skip(1).any(|line| line.ends_with(['{', '}'])), "a method has a default: {body}");
+    }
+}
+
 /// A port to another operating system changes these files, and no others.
 #[test]
 fn few_files_name_an_operating_system() {

@@ -204,7 +204,7 @@ pub(super) const fn bits(words: &str, names: &[&str]) -> u32 {
     all
 }
 
-const fn same(a: &[u8], b: &[u8]) -> bool {
+pub(super) const fn same(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }

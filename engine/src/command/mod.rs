@@ -91,6 +91,28 @@ pub use {CommandContext as Context, CommandFunction as Run, CommandRefusal as Re
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u16);
 
+#[doc(hidden)]
+impl CommandId {
+    pub const GET: CommandId = CommandId::of("get");
+    pub const SET: CommandId = CommandId::of("set");
+    pub const DEL: CommandId = CommandId::of("del");
+    pub const EXEC: CommandId = CommandId::of("exec");
+
+    const fn of(name: &str) -> CommandId {
+        let mut at = 0;
+        while !flags::same(table::SPECS[at].name.as_bytes(), name.as_bytes()) {
+            at += 1;
+        }
+        CommandId(at as u16)
+    }
+
+    /// The row of one of these constants.
+    #[inline]
+    pub fn spec(self) -> &'static Spec {
+        &table::SPECS[usize::from(self.0)]
+    }
+}
+
 /// How the results of a command that ran in several places are merged into one reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {

@@ -1,26 +1,22 @@
 //! MULTI, EXEC and WATCH.
 //!
-//! Not here: where a transaction runs, and whether as a whole (`exec_plan`).
+//! Not here: where a transaction runs, and whether as a whole ([`crate::request`]).
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{self, Route, Spec};
+use gridkv_engine::command::{CommandId, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use super::claims::Touch;
-use super::databases::numbered;
-use super::exec_plan::{self, ExecPlan, ExecRunner};
+use super::commands::OwnResult;
 use super::memory::{self, MemoryVerdict, PER_ARGUMENT};
-use super::replies::Loudness;
-use super::transaction::{self, Packer, Watched, WatchedState};
-use super::{
-    Backplane, Blame, Client, ClientAccess, CommandOutcome, Multi, Queued, Session, Watching, sentinel, touch_of,
-};
+use super::route::touch_of;
+use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, SessionNote, Watching, sentinel};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
-use crate::request::Request;
-use crate::resp::Writer;
+use crate::request::packed::{Packer, QueuedCommand, Watched, WatchedState, discarded};
+use crate::request::{CallEnd, CallRefusal, ClientAccess, Request, ShardSharing, TransactionPlan, numbered};
 
 /// Most bytes of replies to the session's own commands in a transaction.
 const MAX_ANSWERED: usize = 16 << 20;
@@ -67,7 +63,7 @@ fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
 }
 
 /// The arguments of a queued command. Nothing blocks in a transaction: it gets the number of replicas at once.
-fn without_waiting(step: &Queued) -> Vec<&[u8]> {
+fn without_waiting(step: &QueuedCommand) -> Vec<&[u8]> {
     let mut args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
     if step.spec.name == "wait" && parse_i64(args[1]).is_some() {
         args[1] = b"0";
@@ -85,7 +81,6 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
@@ -95,11 +90,11 @@ impl Session {
         let bytes = if multi.broken { 0 } else { bytes_of(args) };
         if multi.queue.len() >= most || multi.bytes + bytes > most_bytes {
             let text = format!("ERR a transaction may queue {most} commands and {most_bytes} bytes; run it in parts");
-            self.refuse(&text, loudness, back, out);
+            self.refuse(&text, back, out);
             return CommandOutcome::Done;
         }
         let need = if multi.broken { MemoryNeed::default() } else { memory::of_copy(multi.bytes, args) };
-        if let Some(step) = self.lacks_for_copy(need, loudness, back, out) {
+        if let Some(step) = self.lacks_for_copy(need, back, out) {
             return step;
         }
         let Some(multi) = &mut self.multi else { return CommandOutcome::Done };
@@ -110,31 +105,20 @@ impl Session {
             multi.database = database;
         }
         if !multi.broken {
-            multi.queue.push(Queued { spec, args: args.iter().map(|arg| arg.to_vec()).collect() });
+            multi.queue.push(QueuedCommand { spec, args: args.iter().map(|arg| arg.to_vec()).collect() });
         }
-        self.reply(loudness, out, |out| out.extend_from_slice(b"+QUEUED\r\n"));
+        self.reply(out, |out| out.extend_from_slice(b"+QUEUED\r\n"));
         CommandOutcome::Done
     }
 
-    pub(super) fn multi(&mut self, loudness: Loudness, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    pub(super) fn multi(&mut self) -> OwnResult {
         if self.multi.is_some() {
             // As in Redis, this does not abort the transaction.
-            let text = "ERR MULTI calls can not be nested";
-            back.count_error(self.blame, text.as_bytes());
-            let protocol = self.client.protocol;
-            return self.reply(loudness, out, |out| Writer::new(protocol, out).error(text));
+            return Err("ERR MULTI calls can not be nested".into());
         }
         self.multi = Some(Multi { database: self.client.database, ..Multi::default() });
         self.update_plain();
-        self.ok(loudness, out);
-    }
-
-    pub(super) fn discard(&mut self, loudness: Loudness, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        if self.multi.is_none() {
-            return self.refuse("ERR DISCARD without MULTI", loudness, back, out);
-        }
-        self.end_multi();
-        self.ok(loudness, out);
+        Ok(())
     }
 
     pub(super) fn end_multi(&mut self) -> Option<Multi> {
@@ -149,14 +133,14 @@ impl Session {
     }
 
     /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
-    fn need_of_queue(&self, queue: &[Queued], owner: Option<CoreId>, back: &mut impl Backplane) -> MemoryNeed {
+    fn need_of_queue(&self, queue: &[QueuedCommand], owner: Option<CoreId>, back: &mut impl Backplane) -> MemoryNeed {
         let (mut need, mut args) = (MemoryNeed::default(), Vec::new());
         for step in queue {
             args.clear();
             args.extend(step.args.iter().map(Vec::as_slice));
             need = need.and(match (step.spec.route, owner) {
                 (Route::Session, _) => memory::of_own(step.spec, &args),
-                (Route::Node, _) => back.need_of_node(step.spec, &args),
+                (Route::Node, _) => back.need_of_task(step.spec, &args),
                 // A task asks for the others while they run.
                 (_, None) => MemoryNeed::default(),
                 (_, Some(owner)) => back.need_of(owner, KeyHash::MIN, &Request::Command(step.spec, &args, None)),
@@ -168,29 +152,25 @@ impl Session {
     pub(super) fn watch(
         &mut self,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
-    ) -> CommandOutcome {
+    ) -> OwnResult<CommandOutcome> {
         if self.multi.is_some() {
-            let text = "ERR WATCH inside MULTI is not allowed";
-            back.count_error(self.blame, text.as_bytes());
-            let protocol = self.client.protocol;
-            self.reply(loudness, out, |out| Writer::new(protocol, out).error(text));
-            return CommandOutcome::Done;
+            return Err("ERR WATCH inside MULTI is not allowed".into());
         }
         // Versions are matched by position, so only one WATCH may wait at a time.
         if self.replies.open() > 0 {
-            return CommandOutcome::Later;
+            return Ok(CommandOutcome::Later);
         }
         if self.watched.len() + args.len() - 1 > MAX_WATCHED {
-            self.refuse("ERR a connection may watch 4096 keys", loudness, back, out);
-            return CommandOutcome::Done;
+            return Err("ERR a connection may watch 4096 keys".into());
         }
-        if let Some(step) = self.lacks_for_copy(memory::of_copy(self.watched_bytes, &args[1..]), loudness, back, out) {
-            return step;
+        match self.reserve_copy(memory::of_copy(self.watched_bytes, &args[1..]), back, out) {
+            MemoryVerdict::Granted => {}
+            MemoryVerdict::Later => return Ok(CommandOutcome::Later),
+            MemoryVerdict::Refused(why) => return Err(why.into_string().into()),
         }
-        let keyspace = back.keyspace();
+        let keyspace = back.placement().keyspace();
         let known = self.watched.len();
         for &key in &args[1..] {
             let hash = keyspace.locate(key);
@@ -199,98 +179,92 @@ impl Session {
             }
         }
         if !self.watched[known..].iter().all(|key| {
-            let owner = back.owner(key.hash);
+            let owner = back.placement().owner_of(key.hash);
             back.runs(owner) || back.has_room(owner)
         }) {
             self.watched.truncate(known);
-            return CommandOutcome::Later;
+            return Ok(CommandOutcome::Later);
         }
         self.watched_bytes += self.watched[known..].iter().map(|key| bytes_of(&[&key.key])).sum::<usize>();
-        let remote = self.watched[known..].iter().filter(|key| !back.runs(back.owner(key.hash))).count() as u32;
+        let remote =
+            self.watched[known..].iter().filter(|key| !back.runs(back.placement().owner_of(key.hash))).count() as u32;
         for key in &mut self.watched[known..] {
-            if back.runs(back.owner(key.hash)) {
+            if back.runs(back.placement().owner_of(key.hash)) {
                 key.state = back.version(key.hash, &key.key).into();
             }
         }
         if remote == 0 {
-            self.ok(loudness, out);
-            return CommandOutcome::Done;
+            self.ok(out);
+            return Ok(CommandOutcome::Done);
         }
-        let slot = self.replies.wait(self.client.protocol, loudness);
+        let slot = self.open_barrier();
         for (at, key) in self.watched.iter().enumerate().skip(known) {
-            let owner = back.owner(key.hash);
+            let owner = back.placement().owner_of(key.hash);
             if !back.runs(owner) {
                 back.send(owner, key.hash, slot, at as u32, Request::Version(&key.key));
             }
         }
         self.watching = Some(Watching { slot, missing: remote, known, failed: None });
-        self.barrier = Some(slot);
-        CommandOutcome::Done
+        Ok(CommandOutcome::Done)
     }
 
-    pub(super) fn exec(&mut self, loudness: Loudness, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        let Some(multi) = &self.multi else {
-            self.refuse("ERR EXEC without MULTI", loudness, back, out);
-            return CommandOutcome::Done;
-        };
-        if multi.broken {
-            self.end_multi();
-            self.refuse(ABORTED, loudness, back, out);
-            return CommandOutcome::Done;
+    /// Handles EXEC. One that is passed on as a whole is accounted where it ends.
+    pub(super) fn exec(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
+        let begun = self.plan_exec(back).and_then(|plan| match plan {
+            TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
+            TransactionPlan::Coordinated => self.exec_whole(true, None, back, out),
+            TransactionPlan::InParts { has_keys } => {
+                if has_keys {
+                    back.note(SessionNote::TransactionInParts);
+                }
+                let Multi { queue, bytes, .. } = self.end_multi().expect("it is planned");
+                self.say(out, |w| w.array(queue.len()));
+                (self.running, self.running_bytes) = (queue.into(), bytes);
+                back.end(CommandId::EXEC.spec(), &[], CallEnd::Done);
+                Ok(CommandOutcome::Done)
+            }
+        });
+        begun.unwrap_or_else(|text| {
+            if self.multi.is_some() {
+                self.end_multi();
+            }
+            back.end(CommandId::EXEC.spec(), &[], CallEnd::Failed(text.as_bytes()));
+            self.say_error(&text, back, out);
+            CommandOutcome::Done
+        })
+    }
+
+    fn plan_exec(&self, back: &mut impl Backplane) -> OwnResult<TransactionPlan> {
+        let Multi { queue, broken, .. } = self.multi.as_ref().ok_or("ERR EXEC without MULTI")?;
+        if *broken {
+            return Err(ABORTED.into());
         }
         // The node may have begun to follow a primary since the commands were queued.
-        if let Some(text) = multi.queue.iter().find_map(|step| self.withheld(step.spec.flags, back)) {
-            self.end_multi();
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
+        queue.iter().try_for_each(|step| self.requester().may_ask(back.access(), step.spec))?;
+        if let Some(why) = sentinel::refusal_of_queue(&self.client.name, queue, back.access() != ClientAccess::Full) {
+            back.note(SessionNote::SentinelRefused(why));
+            return Err(discarded(why).into());
         }
-        if let Some(why) =
-            sentinel::refusal_of_queue(&self.client.name, &multi.queue, back.access() != ClientAccess::Full)
-        {
-            self.end_multi();
-            back.refused_sentinel(why);
-            self.refuse(&transaction::discarded(why), loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        match exec_plan::plan(&multi.queue, &self.watched, back) {
-            ExecPlan::Refuse(text) => {
-                self.end_multi();
-                self.refuse(&text, loudness, back, out);
-            }
-            ExecPlan::Whole(runner) => return self.exec_whole(runner, loudness, back, out),
-            ExecPlan::InParts { has_keys } => {
-                if has_keys {
-                    back.count_split_transaction();
-                }
-                let Multi { queue, bytes, .. } = self.end_multi().expect("seen above");
-                let (len, protocol) = (queue.len(), self.client.protocol);
-                self.running_bytes = bytes;
-                self.reply(loudness, out, |out| Writer::new(protocol, out).array(len));
-                self.running = queue.into();
-            }
-        }
-        CommandOutcome::Done
+        Ok(back.placement().plan_transaction(back.sharing(), queue, &self.watched, true)?)
     }
 
-    /// Passes the transaction on in one piece.
+    /// Passes the transaction on in one piece: to a task, or else to the core of `hash`.
     fn exec_whole(
         &mut self,
-        runner: ExecRunner,
-        loudness: Loudness,
+        is_task: bool,
+        hash: Option<KeyHash>,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
-    ) -> CommandOutcome {
+    ) -> OwnResult<CommandOutcome> {
         let (multi, protocol) = (self.multi.as_ref().expect("it is planned"), self.client.protocol);
-        let (is_task, hash) = match runner {
-            ExecRunner::Owner(hash) => (false, hash),
-            ExecRunner::Task => (true, None),
-        };
-        let owner = hash.map_or(back.here(), |hash| back.owner(hash));
+        let owner = hash.map_or(back.here(), |hash| back.placement().owner_of(hash));
         // Without a key it touches no data.
         let own = hash.is_none() || back.runs(owner);
         let mut keys = Vec::new();
-        if back.may_overtake() && !is_task {
-            keys.extend(exec_plan::keys(&multi.queue, &self.watched).map(|key| back.keyspace().locate(key)));
+        if back.sharing() != ShardSharing::Alone && !is_task {
+            keys.extend(
+                QueuedCommand::keys(&multi.queue, &self.watched).map(|key| back.placement().keyspace().locate(key)),
+            );
         }
         let mut touches = multi.queue.iter().map(|step| touch_of(step.spec, back));
         let touch = touches.find(|touch| *touch != Touch::Read).unwrap_or(Touch::Read);
@@ -298,18 +272,14 @@ impl Session {
             || !own && !back.has_room(owner)
             || is_task && self.is_waiting()
         {
-            return CommandOutcome::Later;
+            return Ok(CommandOutcome::Later);
         }
         let (need, queued_bytes) = (self.need_of_queue(&multi.queue, (!is_task).then_some(owner), back), multi.bytes);
         if need.bytes > FREE_BYTES {
             match back.reserve(need, self.is_ahead(out)) {
                 MemoryVerdict::Granted => {}
-                MemoryVerdict::Later => return CommandOutcome::Later,
-                MemoryVerdict::Refused(why) => {
-                    self.end_multi();
-                    self.refuse(&transaction::discarded(&why), loudness, back, out);
-                    return CommandOutcome::Done;
-                }
+                MemoryVerdict::Later => return Ok(CommandOutcome::Later),
+                MemoryVerdict::Refused(why) => return Err(discarded(&why).into()),
             }
         }
         let watched = std::mem::take(&mut self.watched);
@@ -320,12 +290,10 @@ impl Session {
             if let Some(before) = before {
                 before.restore(&mut self.client, back);
             }
-            let text = "EXECABORT the replies of this transaction's own commands are too large; run them apart";
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
+            return Err("EXECABORT the replies of this transaction's own commands are too large; run them apart".into());
         };
         if own && !is_task && !hash.is_some_and(|hash| back.waits(hash, &Request::Exec(&packed, protocol))) {
-            let ran = self.reply(loudness, out, |out| {
+            let ran = self.reply(out, |out| {
                 let at = out.len();
                 back.exec(&packed, protocol, out);
                 has_run(&out[at..])
@@ -333,9 +301,9 @@ impl Session {
             if let Some(before) = before.filter(|_| !ran) {
                 before.restore(&mut self.client, back);
             }
-            return CommandOutcome::Done;
+            return Ok(CommandOutcome::Done);
         }
-        let slot = self.replies.wait(protocol, loudness);
+        let slot = self.open_slot();
         if let Some(before) = before.filter(|before| *before != ClientChoices::of(&self.client)) {
             // Later commands depend on whether this EXEC is aborted.
             (self.before_exec, self.barrier) = (Some(Box::new(before)), Some(slot));
@@ -343,30 +311,42 @@ impl Session {
         if is_task {
             self.promise(queued_bytes + need.bytes);
             self.barrier = Some(slot);
-            back.node(slot, &self.client, command::lookup(b"exec").expect("it is in the table"), &[b"exec", &packed]);
+            back.start_task(slot, &self.client, CommandId::EXEC.spec(), &[b"exec", &packed]);
         } else {
             self.claim(slot, keys, touch, back);
             back.send(owner, hash.unwrap_or(KeyHash::MIN), slot, 0, Request::Exec(&packed, protocol));
         }
-        CommandOutcome::Done
+        Ok(CommandOutcome::Done)
+    }
+
+    /// Admits a queued command again when it is to run: rights may have changed, or the user. Returns the error.
+    #[inline]
+    fn refusal_at_exec(&self, step: &QueuedCommand, back: &mut impl Backplane) -> Option<String> {
+        let refusal = self.requester().admit_again(back.access(), step.spec, &step.args).err()?;
+        self.log_denial(&refusal, true, back);
+        let text =
+            if let CallRefusal::Denied(denial) = &refusal { denial.text_at_exec() } else { refusal.text().into() };
+        back.refuse(Some(step.spec.id), text.as_bytes());
+        Some(text)
     }
 
     /// Runs the session's own commands now, and packs the others for the shard's owner. `None` if the replies are
     /// too large for a transaction.
-    fn pack(&mut self, watched: &[Watched], queue: Vec<Queued>, back: &mut impl Backplane) -> Option<Vec<u8>> {
-        let mut packer = Packer::new(watched, queue.len());
-        let blame = self.blame;
+    fn pack(&mut self, watched: &[Watched], queue: Vec<QueuedCommand>, back: &mut impl Backplane) -> Option<Vec<u8>> {
+        let mut packer = Packer::new(watched);
         let mut answered = 0;
         for step in queue {
-            if let Some(text) = self.forbids_queued(&step, back) {
+            if let Some(text) = self.refusal_at_exec(&step, back) {
                 packer.raw(format!("-{text}\r\n").as_bytes());
             } else if step.spec.route == Route::Session {
                 let args: Vec<&[u8]> = step.args.iter().map(Vec::as_slice).collect();
-                let before = std::mem::take(&mut self.replies);
+                let before =
+                    (std::mem::take(&mut self.replies), std::mem::replace(&mut self.reply_mode, ReplyMode::On));
                 let mut reply = Vec::new();
                 // The memory of these replies was asked for with the transaction.
-                self.run_own(step.spec, &args, Loudness::Heard, back, &mut reply);
-                (self.replies, self.blame) = (before, blame);
+                self.run_own(step.spec, &args, back, &mut reply);
+                (self.replies, self.reply_mode) = before;
+                self.update_plain();
                 answered += reply.len();
                 if answered > MAX_ANSWERED {
                     return None;
@@ -385,15 +365,14 @@ impl Session {
     pub(super) fn run_queued(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
         let Some(step) = self.running.pop_front() else { return CommandOutcome::Done };
         let args = without_waiting(&step);
-        let loudness = if self.is_silent() { Loudness::Quiet } else { Loudness::Heard };
-        self.blame = Blame::Refused(step.spec.id);
-        let done = match self.forbids_queued(&step, back) {
+        self.asked = Some(step.spec.id);
+        let done = match self.refusal_at_exec(&step, back) {
             Some(text) => {
-                self.refuse(text, loudness, back, out);
+                self.say_error(&text, back, out);
                 CommandOutcome::Done
             }
             None if step.spec.scans() && !back.has_time(step.spec, &args) => CommandOutcome::Later,
-            None => self.route(step.spec, &args, loudness, back, out),
+            None => self.route((step.spec, &args), false, back, out),
         };
         if done == CommandOutcome::Later {
             self.running.push_front(step);

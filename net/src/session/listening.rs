@@ -3,12 +3,13 @@
 //! A [`Push`] takes its place behind the replies to all earlier requests. So no message comes before its subscription
 //! is confirmed, no invalidation before the reply to its read, and nothing inside the reply to an EXEC.
 //!
-//! Not here: who listens to what. The core keeps that, behind [`Backplane::listen`].
+//! Not here: who listens to what. The core keeps that, behind [`super::Listeners::listen`].
 
-use gridkv_engine::command::{Flags, Property, Spec};
+use gridkv_engine::command::{CommandId, Flags, Property, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::EventMark;
 
+use super::commands::OwnResult;
 use super::replies::Loudness;
 use super::{Backplane, CommandOutcome, Session};
 use crate::resp::{Protocol, Writer};
@@ -135,26 +136,25 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let ends = spec.has(Property::RESETS);
         if self.only_listens() && !ends && spec.name != "ping" && !spec.has(Property::SUBSCRIBES) {
             let allowed = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context";
-            self.refuse(&format!("ERR Can't execute '{}': {allowed}", spec.name), loudness, back, out);
+            self.refuse(&format!("ERR Can't execute '{}': {allowed}", spec.name), back, out);
             return CommandOutcome::Done;
         }
         let is_tracking = self.listening.is_tracking;
         match &self.multi {
             None if is_tracking => back.track(spec, args),
-            Some(multi) if is_tracking && spec.name == "exec" && !multi.broken => {
+            Some(multi) if is_tracking && spec.id == CommandId::EXEC && !multi.broken => {
                 multi.queue.iter().for_each(|step| back.track(step.spec, &step.args));
             }
             _ => {}
         }
         let mark = back.event_mark();
-        if self.queue_or_route(spec, args, loudness, back, out) == CommandOutcome::Later {
+        if self.queue_or_route(spec, args, back, out) == CommandOutcome::Later {
             return CommandOutcome::Later;
         }
         if is_tracking {
@@ -175,15 +175,11 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
-    ) {
+    ) -> OwnResult {
         let mut reply = Vec::new();
-        match back.listen(&self.client, spec, args, &mut reply) {
-            Ok(listening) => self.set_listening(listening),
-            Err(text) => return self.refuse(&text, loudness, back, out),
-        }
+        self.set_listening(back.listen(&self.client, spec, args, &mut reply)?);
         if spec.has(Property::SUBSCRIBES) || spec.name == "monitor" {
             let slot = self.replies.wait(self.client.protocol, Loudness::Quiet);
             back.confirm_later(slot);
@@ -192,8 +188,10 @@ impl Session {
             }
         }
         // A confirmation is a push.
-        let loudness = if spec.has(Property::SUBSCRIBES) { Loudness::Heard } else { loudness };
-        self.reply(loudness, out, |out| out.extend_from_slice(&reply));
+        if spec.has(Property::SUBSCRIBES) || self.loudness() == Loudness::Heard {
+            self.replies.write(out, |out| out.extend_from_slice(&reply));
+        }
+        Ok(())
     }
 
     /// Runs PUBLISH or SPUBLISH without a task. All earlier requests are answered.
@@ -201,19 +199,11 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        back.begin(spec);
-        match back.publish(spec, args) {
-            Ok(None) => return CommandOutcome::Later,
-            Ok(Some(receivers)) => {
-                self.reply(loudness, out, |out| Writer::new(Protocol::Resp2, out).integer(receivers as i64));
-                back.count(spec, args);
-            }
-            Err(text) => self.refuse(&text, loudness, back, out),
-        }
-        CommandOutcome::Done
+    ) -> OwnResult<CommandOutcome> {
+        let Some(receivers) = back.publish(spec, args)? else { return Ok(CommandOutcome::Later) };
+        self.say(out, |w| w.integer(receivers as i64));
+        Ok(CommandOutcome::Done)
     }
 }

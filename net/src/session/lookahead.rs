@@ -45,7 +45,7 @@ pub(super) fn prefetch_keys(input: &[u8], database: Database, back: &impl Backpl
             // Probably all have this key.
             return input.len();
         }
-        hashes[count] = back.keyspace().locate(&back.together().inner(database, key));
+        hashes[count] = back.placement().keyspace().locate(&back.placement().together.inner(database, key));
         back.prefetch_place(hashes[count]);
         count += 1;
     }

@@ -8,8 +8,7 @@
 
 use gridkv_engine::command::Spec;
 
-use super::replies::Loudness;
-use super::{Backplane, Blame, CommandOutcome, ReplyMode, Session};
+use super::{Backplane, CommandOutcome, Session};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::resp::{ArgumentSpan, Protocol};
 
@@ -94,7 +93,6 @@ impl Session {
     pub(super) fn lacks(
         &mut self,
         need: MemoryNeed,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
@@ -102,20 +100,22 @@ impl Session {
             return None;
         }
         let verdict = back.reserve(need, self.is_ahead(out));
-        self.follow(verdict, loudness, back, out)
+        self.follow(verdict, back, out)
     }
 
     /// As [`Session::lacks`], for a copy of a request.
     pub(super) fn lacks_for_copy(
         &mut self,
         need: MemoryNeed,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
-        let verdict =
-            if need.bytes == 0 { MemoryVerdict::Granted } else { back.reserve_input(need, self.is_ahead(out)) };
-        self.follow(verdict, loudness, back, out)
+        let verdict = self.reserve_copy(need, back, out);
+        self.follow(verdict, back, out)
+    }
+
+    pub(super) fn reserve_copy(&self, need: MemoryNeed, back: &mut impl Backplane, out: &[u8]) -> MemoryVerdict {
+        if need.bytes == 0 { MemoryVerdict::Granted } else { back.reserve_input(need, self.is_ahead(out)) }
     }
 
     /// As [`Session::lacks`], when the core has answered.
@@ -123,7 +123,6 @@ impl Session {
     pub(super) fn follow(
         &mut self,
         verdict: MemoryVerdict,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
@@ -131,7 +130,7 @@ impl Session {
             MemoryVerdict::Granted => None,
             MemoryVerdict::Later => Some(CommandOutcome::Later),
             MemoryVerdict::Refused(text) => {
-                self.refuse(&text, loudness, back, out);
+                self.refuse(&text, back, out);
                 Some(CommandOutcome::Done)
             }
         }
@@ -162,9 +161,8 @@ impl Session {
     /// Refuses a command whose name was not looked at.
     #[cold]
     fn refuse_unread(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        let loudness = if self.reply_mode == ReplyMode::On { Loudness::Heard } else { Loudness::Quiet };
-        self.blame = Blame::Counted;
-        self.refuse(text, loudness, back, out);
+        self.asked = None;
+        self.refuse(text, back, out);
         self.after_skip(true);
     }
 

@@ -12,12 +12,12 @@
 //! - One reply per request, in the order of the requests, however many cores answer (`replies`).
 //! - Commands of one connection reach each core in the order in which they were sent. If that is not enough (a
 //!   command for the whole node, WATCH), reading pauses until everything before has been answered. If requests may
-//!   overtake each other ([`Backplane::may_overtake`]), a command waits for earlier ones that touch its keys
+//!   overtake each other ([`CoreFacts::sharing`]), a command waits for earlier ones that touch its keys
 //!   (`claims`).
 //! - All buffers are limited. If too much output is unread, too many replies are outstanding, or a sibling's lane is
 //!   full, [`Session::feed`] keeps the rest of the input and [`Session::is_stalled`] returns true. Then call
 //!   [`Session::resume`] when something has changed, and stop reading the socket when enough input is kept.
-//! - A pipeline does not keep a core: it stalls when its time is over ([`Backplane::has_time`]), and has few commands
+//! - A pipeline does not keep a core: it stalls when its time is over ([`CoreFacts::has_time`]), and has few commands
 //!   that scan under way elsewhere.
 //! - What is large is asked for before it is allocated (`memory`). A request that gets no room has no effect.
 //! - A client may write all its requests before it reads a reply. While it does not read, a request runs as long
@@ -27,18 +27,17 @@
 //!   line that is no command ends it too. An unknown command in a later line counts as a typing error, and gets an
 //!   error reply.
 //!
-//! Not here: what commands do (the engine), sockets ([`crate::ring`]), and the replies to commands of the node.
+//! Not here: admitting and planning ([`crate::request`]), what commands do (the engine),
+//! sockets ([`crate::ring`]), and the replies to commands of the node.
 
 mod backplane;
-mod blocking;
 mod claims;
 mod commands;
-mod databases;
 mod exec;
-mod exec_plan;
 mod listening;
 mod lookahead;
 mod memory;
+mod pause;
 mod reads;
 mod replies;
 mod route;
@@ -49,39 +48,37 @@ mod stateless;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-pub mod transaction;
 mod user;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-use gridkv_engine::command::{self, CommandId, Flags, Property, Spec};
-use gridkv_engine::database::{Database, MARK_LEN, is_marked};
+use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
+use gridkv_engine::database::{Database, KeyMark};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
 use crate::budget::FREE_BYTES;
 use crate::frame::{OF_PRIMARY, ReplyStatus};
-use crate::request::Request;
+use crate::request::packed::{QueuedCommand, Watched, WatchedState, discarded};
+use crate::request::{CallEnd, ClientAccess, RemoteAnswer, Request, SessionUser};
 use crate::resp::{
     ArgumentSpan, DecodeLimits as WireLimits, Decoder, ParsedInput, Protocol, ProtocolError, Short, SkippedCommand,
     Writer,
 };
 
-pub use backplane::Backplane;
-pub use blocking::PausedCommands;
-pub use databases::{InnerArguments, inner_arguments, numbered};
+pub use backplane::{
+    Backplane, CallAccounts, CoreFacts, Dispatch, Listeners, NodeLogins, OwnData, ReplyMemory, SessionNote,
+};
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
-pub use replies::{Gathering, PART_WRITTEN, RemoteAnswer};
+pub use pause::PausedCommands;
 pub use stateless::{answer_stateless, is_stateless};
-pub use user::{AccessRefusal, CommandDenial, RefusalKind, SessionUser};
 
 use claims::{Claims, Touch};
 use replies::{Loudness, ReplyQueue};
-use route::touch_of;
-use transaction::{Watched, WatchedState};
-use user::UserChecks;
+use user::{UserChecks, rules_of};
 
 /// Limits of a connection. Each has its own error, or stops the reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,31 +96,6 @@ pub struct SessionLimits {
     pub max_pending: usize,
     /// Commands queued by MULTI. Further commands are refused.
     pub multi_queue: usize,
-}
-
-/// What clients may do with the data of the node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ClientAccess {
-    /// Read and write it.
-    #[default]
-    Full,
-    /// Read it, because the node follows a primary.
-    ReadOnly,
-    /// Nothing, because it is being replaced by the primary's.
-    Loading,
-    /// Nothing, because it is a part of the primary's, and no copy is under way.
-    Incomplete,
-}
-
-/// The command that an error is counted for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Blame {
-    /// The command was refused and has not run.
-    Refused(CommandId),
-    /// The session has run the command.
-    Failed(CommandId),
-    /// No command, or the error is already counted.
-    Counted,
 }
 
 /// Data about a client.
@@ -170,16 +142,9 @@ enum ReplyMode {
     SkipNext,
 }
 
-/// A command queued for EXEC.
-#[derive(Debug)]
-struct Queued {
-    spec: &'static Spec,
-    args: Vec<Vec<u8>>,
-}
-
 #[derive(Debug, Default)]
 struct Multi {
-    queue: Vec<Queued>,
+    queue: Vec<QueuedCommand>,
     /// The database of the next command to be queued.
     database: Database,
     bytes: usize,
@@ -233,11 +198,19 @@ impl Ahead {
         back: &impl Backplane,
     ) -> Ahead {
         let name = key.of(&input[start..]);
-        let mark = back.together().mark(database, name);
-        let (made, key) = (mark.is_some(), mark.map_or(key, |mark| databases::add_inner(mark, name, inner_keys)));
-        let hash = back.keyspace().locate(if made { key.of(inner_keys) } else { name });
+        let mark = back.placement().together.mark(database, name);
+        let (made, key) = (mark.is_some(), mark.map_or(key, |mark| add_inner(mark, name, inner_keys)));
+        let hash = back.placement().keyspace().locate(if made { key.of(inner_keys) } else { name });
         Ahead { hash, start, key, made, value }
     }
+}
+
+/// Appends an inner key that differs from its key to a buffer. Returns its position.
+#[inline(never)]
+fn add_inner(mark: KeyMark, key: &[u8], inner_keys: &mut Vec<u8>) -> ArgumentSpan {
+    let at = inner_keys.len();
+    mark.write_before(key, inner_keys);
+    ArgumentSpan { at: at as u32, len: (inner_keys.len() - at) as u32 }
 }
 
 /// Most commands that are parsed before the first of them runs.
@@ -245,18 +218,10 @@ const AHEAD: usize = 32;
 /// Capacity that is kept for the inner keys of such commands.
 const KEPT_INNER_KEYS: usize = 4 << 10;
 
-/// The commands with a fast path; looked up once.
-#[derive(Clone, Copy, Debug)]
-struct Hot {
-    get: CommandId,
-    set: CommandId,
-}
-
 /// A connection's state.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
-    hot: Hot,
     decoder: Decoder,
     spans: Vec<ArgumentSpan>,
     ahead: Vec<Ahead>,
@@ -284,8 +249,8 @@ pub struct Session {
     checks: UserChecks,
     reply_mode: ReplyMode,
     listening: Listening,
-    /// The command that the next error is counted for.
-    blame: Blame,
+    /// The command that a refusal is counted for.
+    asked: Option<CommandId>,
     multi: Option<Multi>,
     watched: Vec<Watched>,
     watched_bytes: usize,
@@ -294,7 +259,7 @@ pub struct Session {
     /// Set while an EXEC is pending that has changed the connection: what to return to if it is aborted.
     before_exec: Option<Box<exec::ClientChoices>>,
     /// The remaining commands of an EXEC that runs them one by one.
-    running: VecDeque<Queued>,
+    running: VecDeque<QueuedCommand>,
     running_bytes: usize,
     /// The slot that must be answered before reading continues.
     barrier: Option<u32>,
@@ -312,10 +277,8 @@ pub struct Session {
 impl Session {
     /// A new connection.
     pub fn new(id: u64, needs_password: bool) -> Session {
-        let find = |name: &[u8]| command::lookup(name).expect("it is in the table").id;
         Session {
             client: Client { id, ..Client::default() },
-            hot: Hot { get: find(b"get"), set: find(b"set") },
             decoder: Decoder::new(),
             spans: Vec::new(),
             ahead: Vec::new(),
@@ -333,7 +296,7 @@ impl Session {
             checks: UserChecks::default(),
             reply_mode: ReplyMode::On,
             listening: Listening::default(),
-            blame: Blame::Counted,
+            asked: None,
             multi: None,
             watched: Vec::new(),
             watched_bytes: 0,
@@ -470,6 +433,11 @@ impl Session {
         self.await_rest(back, out);
     }
 
+    /// Takes the time of a part of a command, before its [answer](Session::answer).
+    pub fn note_time(&mut self, slot: u32, took: Duration) {
+        self.replies.note_time(slot, took);
+    }
+
     /// Takes the reply to a request that was sent away, and continues if the session waited for it.
     #[inline]
     pub fn answer(
@@ -488,13 +456,13 @@ impl Session {
         } else {
             self.window = (back.limits().output_high_water / answer.bytes.len()).clamp(1, self.window);
         }
-        if answer.is_error() {
-            back.count_error(Blame::Counted, answer.bytes.strip_prefix(b"-").unwrap_or(answer.bytes));
+        if let CallEnd::Failed(text) = answer.end() {
+            back.note(SessionNote::Error(text));
         }
         let whole = match &mut self.watching {
             Some(watching) if watching.slot == slot => {
-                if answer.is_error() {
-                    watching.failed.get_or_insert_with(|| answer.bytes.to_vec());
+                if let CallEnd::Failed(text) = answer.end() {
+                    watching.failed.get_or_insert_with(|| text.to_vec());
                 } else if let Some(key) = self.watched.get_mut(index as usize) {
                     key.state = WatchedState::from_bytes(answer.bytes);
                 }
@@ -504,13 +472,15 @@ impl Session {
                 }
                 let Watching { known, failed, .. } = self.watching.take().expect("it is seen above");
                 let status = if failed.is_some() { ReplyStatus::Error } else { ReplyStatus::Done };
-                if failed.is_some() {
+                if let Some(text) = &failed {
+                    back.refuse(None, text);
                     // A key without a known version cannot be watched, so the whole WATCH fails.
                     self.watched.truncate(known);
                 }
-                self.replies.answer(slot, 0, &RemoteAnswer { status, aux: 0, bytes: &failed.unwrap_or_default() }, out)
+                let answer = RemoteAnswer { status, aux: 0, bytes: &failed.unwrap_or_default() };
+                self.replies.answer(slot, 0, &answer, out, |_, _| {})
             }
-            _ => self.replies.answer(slot, index, answer, out),
+            _ => self.replies.answer(slot, index, answer, out, |call, end| back.end_parts(call, end)),
         };
         if whole {
             if self.window == 0 && self.replies.open() == 0 {
@@ -609,7 +579,7 @@ impl Session {
                     // A person may mistype. A connection whose first word is no command speaks another protocol.
                     let is_command = command::lookup(spans[0].of(&line)).is_some();
                     if !is_command && self.client.commands == 0 {
-                        back.cut_off("its first line is no command");
+                        back.note(SessionNote::CutOff("its first line is no command"));
                         self.closing = true;
                     }
                     at += if step == CommandOutcome::Done { consumed } else { 0 };
@@ -747,27 +717,27 @@ impl Session {
 
     #[inline]
     fn get(&mut self, hash: KeyHash, key: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        let owner = back.owner(hash);
+        let owner = back.placement().owner_of(hash);
         let protocol = self.client.protocol;
         if key.len() > back.limits().max_key {
-            self.blame = Blame::Refused(self.hot.get);
-            self.key_too_long(key, back, out);
+            self.asked = Some(CommandId::GET);
+            self.refuse(&rules_of(back).key_too_long(key), back, out);
         } else if self.claims.forbid(hash, Touch::Read) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Get(key)) {
             let is_ahead = self.is_ahead(out);
-            let verdict = self.replies.write(out, |out| back.try_get(hash, key, protocol, out, is_ahead));
+            let verdict = self.replies.write(out, |out| back.get(hash, key, protocol, out, is_ahead));
             if !matches!(verdict, MemoryVerdict::Granted) {
-                self.blame = Blame::Refused(self.hot.get);
-                if self.follow(verdict, Loudness::Heard, back, out) == Some(CommandOutcome::Later) {
+                self.asked = Some(CommandId::GET);
+                if self.follow(verdict, back, out) == Some(CommandOutcome::Later) {
                     return CommandOutcome::Later;
                 }
             }
         } else if back.has_room(owner) {
             if back.runs(owner) {
-                self.blame = Blame::Refused(self.hot.get);
+                self.asked = Some(CommandId::GET);
                 let need = back.need_of(owner, hash, &Request::Get(key));
-                if let Some(step) = self.lacks(need, Loudness::Heard, back, out) {
+                if let Some(step) = self.lacks(need, back, out) {
                     return step;
                 }
             }
@@ -777,7 +747,7 @@ impl Session {
         } else {
             return CommandOutcome::Later;
         }
-        self.client.last = Some(self.hot.get);
+        self.client.last = Some(CommandId::GET);
         self.client.commands += 1;
         CommandOutcome::Done
     }
@@ -791,19 +761,19 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let owner = back.owner(hash);
+        let owner = back.placement().owner_of(hash);
         if key.len() > back.limits().max_key {
-            self.blame = Blame::Refused(self.hot.set);
-            self.key_too_long(key, back, out);
+            self.asked = Some(CommandId::SET);
+            self.refuse(&rules_of(back).key_too_long(key), back, out);
         } else if self.claims.forbid(hash, Touch::OrderedWrite) {
             return CommandOutcome::Later;
         } else if back.runs(owner) && !back.waits(hash, &Request::Set(key, value, 0)) {
             self.replies.write(out, |out| back.set(hash, key, value, out));
         } else if back.has_room(owner) {
             if value.len() > FREE_BYTES {
-                self.blame = Blame::Refused(self.hot.set);
+                self.asked = Some(CommandId::SET);
                 let need = back.need_of(owner, hash, &Request::Set(key, value, 0));
-                if let Some(step) = self.lacks_for_copy(need, Loudness::Heard, back, out) {
+                if let Some(step) = self.lacks_for_copy(need, back, out) {
                     return step;
                 }
             }
@@ -813,30 +783,18 @@ impl Session {
         } else {
             return CommandOutcome::Later;
         }
-        self.client.last = Some(self.hot.set);
+        self.client.last = Some(CommandId::SET);
         self.client.commands += 1;
         CommandOutcome::Done
     }
 
     /// Handles a command as received from the client.
     fn command(&mut self, args: &[&[u8]], back: &mut impl Backplane, out: &mut Vec<u8>) -> CommandOutcome {
-        let loudness = match self.reply_mode {
-            ReplyMode::On => Loudness::Heard,
-            ReplyMode::Off | ReplyMode::SkipNext => Loudness::Quiet,
-        };
         let skipping = self.reply_mode == ReplyMode::SkipNext;
         let spec = match command::resolve(args) {
             Ok(spec) => spec,
             Err(refusal) => {
-                self.blame = refusal.command().map_or(Blame::Counted, Blame::Refused);
-                if refusal.command().and_then(command::by_id).is_some_and(|spec| spec.name == "exec") {
-                    // Its sender takes the transaction for ended, whatever the reply.
-                    self.end_multi();
-                    let why = refusal.text().trim_start_matches("ERR ");
-                    self.refuse(&transaction::discarded(why), loudness, back, out);
-                } else {
-                    self.refuse(refusal.text(), loudness, back, out);
-                }
+                self.refuse_unknown(&refusal, back, out);
                 self.after_skip(skipping);
                 return CommandOutcome::Done;
             }
@@ -844,8 +802,8 @@ impl Session {
         if !back.has_time(spec, args) {
             return CommandOutcome::Later;
         }
-        self.blame = Blame::Refused(spec.id);
-        let step = self.checked(spec, args, loudness, back, out);
+        self.asked = Some(spec.id);
+        let step = self.admit(spec, args, back, out);
         if step == CommandOutcome::Done {
             self.client.last = Some(spec.id);
             self.client.commands += 1;
@@ -862,99 +820,58 @@ impl Session {
         }
     }
 
-    fn checked(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
-        if !self.authenticated && !spec.flags.contains(Flags::NO_AUTH) {
-            self.refuse("NOAUTH Authentication required.", loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        if let Some(text) = self.withheld(spec.flags, back) {
-            self.refuse(text, loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        if self.checks.commands && self.is_forbidden(spec, args, loudness, back, out) {
-            return CommandOutcome::Done;
-        }
-        if back.paused().is_some_and(|paused| self.meets_pause(spec, paused)) {
-            return CommandOutcome::Later;
-        }
-        let database = self.multi.as_ref().map_or(self.client.database, |multi| multi.database);
-        let max_key = back.limits().max_key;
-        let (mut has_keys, mut is_plain) = (spec.first_key == 0, database == Database::FIRST);
-        for at in spec.keys(args) {
-            has_keys = true;
-            is_plain &= back.together().mark(database, args[at]).is_none() && args[at].len() <= max_key;
-        }
-        if has_keys && (spec.first_key == 0 || is_plain && !spec.has(Property::OTHER_DATABASE)) {
-            return self.allowed(spec, args, loudness, back, out);
-        }
-        self.renamed(spec, args, database, loudness, back, out)
-    }
-
-    /// Why a command with these flags must not run while the node follows a primary, if so.
+    /// Opens a slot for the reply to the present command.
     #[inline]
-    fn withheld(&self, flags: Flags, back: &impl Backplane) -> Option<&'static str> {
-        match back.access() {
-            ClientAccess::Full => None,
-            _ if self.client.is_primary => None,
-            ClientAccess::Loading if !flags.contains(Flags::LOADING) => Some(LOADING),
-            ClientAccess::Incomplete if !flags.contains(Flags::LOADING) => Some(INCOMPLETE),
-            _ if flags.contains(Flags::WRITE) => Some(READ_ONLY),
-            _ => None,
-        }
+    fn open_slot(&mut self) -> u32 {
+        self.replies.wait(self.client.protocol, self.loudness())
     }
 
-    /// Handles a command whose inner keys differ from its keys, or whose database is invalid.
-    #[inline(never)]
-    fn renamed(
+    /// The same, and no further command begins before that reply.
+    fn open_barrier(&mut self) -> u32 {
+        let slot = self.open_slot();
+        *self.barrier.insert(slot)
+    }
+
+    #[inline]
+    fn loudness(&self) -> Loudness {
+        if self.reply_mode == ReplyMode::On { Loudness::Heard } else { Loudness::Quiet }
+    }
+
+    /// Refuses an unknown command, or one with a wrong number of arguments.
+    #[cold]
+    fn refuse_unknown(&mut self, refusal: &CommandRefusal, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        self.asked = refusal.command();
+        if self.asked == Some(CommandId::EXEC) {
+            // Its sender takes the transaction for ended, whatever the reply.
+            self.end_multi();
+            return self.refuse(&discarded(refusal.text().trim_start_matches("ERR ")), back, out);
+        }
+        self.refuse(refusal.text(), back, out);
+    }
+
+    /// Passes a command on if it is admitted, and clients are not paused.
+    fn admit(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        database: Database,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        if let Some(refusal) = command::CommandRefusal::keyless(spec, args) {
-            self.refuse(refusal.text(), loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        let inner = match inner_arguments(spec, args, database, back.together()) {
-            Ok(inner) => inner,
-            Err(text) => {
-                self.refuse(text, loudness, back, out);
+        let call = match self.requester().admit(&rules_of(back), spec, args) {
+            Ok(call) => call,
+            Err(refusal) => {
+                self.log_denial(&refusal, self.multi.is_some(), back);
+                self.refuse(refusal.text(), back, out);
                 return CommandOutcome::Done;
             }
         };
-        let args: Vec<&[u8]> = inner.iter().map(AsRef::as_ref).collect();
-        let max_key = back.limits().max_key;
-        if let Some(key) = spec.keys(&args).map(|at| args[at]).find(|key| key.len() > max_key) {
-            self.break_multi();
-            self.key_too_long(key, back, out);
-            return CommandOutcome::Done;
+        if back.paused().is_some_and(|paused| self.meets_pause(spec, paused)) {
+            return CommandOutcome::Later;
         }
-        self.allowed(spec, &args, loudness, back, out)
-    }
-
-    /// Handles a command that has passed all checks. Its keys are inner keys.
-    #[inline]
-    fn allowed(
-        &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        loudness: Loudness,
-        back: &mut impl Backplane,
-        out: &mut Vec<u8>,
-    ) -> CommandOutcome {
+        let list = &mut Vec::new();
         match self.listening.is_any() | back.is_monitored() {
-            true => self.observed(spec, args, loudness, back, out),
-            false => self.queue_or_route(spec, args, loudness, back, out),
+            true => self.observed(spec, call.args(list), back, out),
+            false => self.queue_or_route(spec, call.args(list), back, out),
         }
     }
 
@@ -964,27 +881,23 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         if self.multi.is_some() && !spec.has(Property::UNQUEUED) {
             if spec.flags.contains(Flags::NO_MULTI) && !self.keeps_replies_on(spec, args) {
-                self.refuse("ERR Command not allowed inside a transaction", loudness, back, out);
+                self.refuse("ERR Command not allowed inside a transaction", back, out);
                 return CommandOutcome::Done;
             }
-            return self.queue(spec, args, loudness, back, out);
+            return self.queue(spec, args, back, out);
         }
-        if spec.awaits_keys() {
-            return self.block(spec, args, loudness, back, out);
-        }
-        self.route(spec, args, loudness, back, out)
+        self.route((spec, args), !self.client.is_primary, back, out)
     }
 
     /// Writes a reply that is already known.
     #[inline]
-    fn reply<T>(&mut self, loudness: Loudness, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        match loudness {
+    fn reply<T>(&mut self, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        match self.loudness() {
             Loudness::Heard => self.replies.write(out, write),
             Loudness::Quiet => self.replies.drop_reply(write),
         }
@@ -992,34 +905,32 @@ impl Session {
 
     /// Replies with an error. Inside MULTI this also breaks the transaction.
     #[cold]
-    fn refuse(&mut self, text: &str, loudness: Loudness, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn refuse(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
         self.break_multi();
-        back.count_error(self.blame, text.as_bytes());
+        back.refuse(self.asked, text.as_bytes());
+        self.say_error(text, back, out);
+    }
+
+    #[cold]
+    fn say_error(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
+        back.note(SessionNote::Error(text.as_bytes()));
         let protocol = self.client.protocol;
-        self.reply(loudness, out, |out| Writer::new(protocol, out).error(text));
+        self.reply(out, |out| Writer::new(protocol, out).error(text));
     }
 
     #[cold]
     fn error(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
-        self.blame = Blame::Counted;
-        self.refuse(text, Loudness::Heard, back, out);
+        // Its client hears it even if replies are off: the connection ends.
+        (self.asked, self.reply_mode) = (None, ReplyMode::On);
+        self.refuse(text, back, out);
     }
 
     /// Replies to a client that violates the protocol, and stops reading.
     #[cold]
     fn cut_off(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
         self.error(text, back, out);
-        back.cut_off(text);
+        back.note(SessionNote::CutOff(text));
         self.closing = true;
-    }
-
-    #[cold]
-    fn key_too_long(&mut self, inner: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) {
-        // Do not count the bytes that contain the database.
-        let mark = if is_marked(inner) { MARK_LEN } else { 0 };
-        let text = format!("ERR key is longer than {} bytes", back.limits().max_key - mark);
-        let loudness = if self.reply_mode == ReplyMode::On { Loudness::Heard } else { Loudness::Quiet };
-        self.refuse(&text, loudness, back, out);
     }
 
     fn break_multi(&mut self) {
@@ -1040,13 +951,6 @@ impl Session {
 /// requests large values from other cores gets only about [`SessionLimits::output_high_water`] of them at once.
 const FIRST_WINDOW: usize = 16;
 const SMALL_ANSWER: usize = 4 << 10;
-
-/// Redis's texts; clients know the first word.
-const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
-const LOADING: &str = "LOADING GridKV is copying the data of its primary";
-const INCOMPLETE: &str = "LOADING the copy of the primary's data is incomplete (INFO replication says why): REPLICAOF \
-                          host port copies again, REPLICAOF NO ONE empties this node";
-const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// Whether a name of three letters is `name` (lower case), in any case.
 #[inline]

@@ -4,7 +4,10 @@
 //! the commands are sorted once, without a branch, and each loop does one thing. Reads may change places like that;
 //! their replies keep the order.
 
+use gridkv_engine::command::CommandId;
+
 use super::{AHEAD, Ahead, Backplane, Session};
+use crate::request::ShardSharing;
 
 /// Positions among the commands that were read ahead, ascending.
 struct AheadPositions {
@@ -41,8 +44,8 @@ impl Session {
         let (protocol, max_key) = (self.client.protocol, back.limits().max_key);
         let is_read = |hot: &Ahead| hot.value.is_none() && hot.key.len as usize <= max_key;
         let are_reads = ahead.iter().all(is_read);
-        let is_here = |hot: &Ahead| back.owner(hot.hash) == back.here();
-        let done = if back.cores() > 1 && !ahead.iter().all(is_here) {
+        let is_here = |hot: &Ahead| back.placement().owner_of(hot.hash) == back.here();
+        let done = if back.placement().cores() > 1 && !ahead.iter().all(is_here) {
             self.read_spread(ahead, are_reads, key_of, back, out)
         } else if are_reads && back.runs(back.here()) && self.replies.open() == 0 {
             back.get_many(ahead, |hot| (hot.hash, key_of(hot)), protocol, out, drop)
@@ -51,7 +54,7 @@ impl Session {
             0
         };
         if done > 0 {
-            self.client.last = Some(self.hot.get);
+            self.client.last = Some(CommandId::GET);
             self.client.commands += done as u64;
         }
         done
@@ -69,17 +72,17 @@ impl Session {
     ) -> usize {
         let (mut own, mut away) = (AheadPositions::NONE, AheadPositions::NONE);
         for (at, hot) in ahead.iter().enumerate() {
-            let is_here = back.owner(hot.hash) == back.here();
+            let is_here = back.placement().owner_of(hot.hash) == back.here();
             own.push_if(is_here, at);
             away.push_if(!is_here, at);
         }
         let (own, away, hot) = (own.as_slice(), away.as_slice(), |at: &u8| &ahead[usize::from(*at)]);
         let is_free = are_reads
             && back.runs(back.here())
-            && !back.may_overtake()
+            && back.sharing() == ShardSharing::Alone
             && self.claims.is_empty()
             && self.replies.open() + away.len() <= self.window.min(back.limits().max_pending)
-            && away.iter().all(|at| back.has_room(back.owner(hot(at).hash)));
+            && away.iter().all(|at| back.has_room(back.placement().owner_of(hot(at).hash)));
         if !is_free {
             prefetch(own.iter().map(hot), back);
             return 0;
@@ -107,7 +110,7 @@ impl Session {
         for (sent, at) in away.iter().take(done - read).enumerate() {
             let before = ends[usize::from(*at) - sent];
             let slot = self.replies.wait_behind(queued..before, protocol);
-            back.send_get(back.owner(hot(at).hash), hot(at).hash, slot, key_of(hot(at)));
+            back.send_get(back.placement().owner_of(hot(at).hash), hot(at).hash, slot, key_of(hot(at)));
             queued = before;
         }
         self.replies.end_parking(queued..ends[read], out);

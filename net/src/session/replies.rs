@@ -13,164 +13,10 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
-use gridkv_engine::command::Merge;
-use gridkv_engine::reply::Reply;
-
-use crate::frame::ReplyStatus;
-use crate::resp::{Protocol, Writer};
-
-/// The reply to a request that another core or the node ran.
-#[derive(Clone, Copy, Debug)]
-pub struct RemoteAnswer<'a> {
-    /// How to read `bytes`.
-    pub status: ReplyStatus,
-    /// The reply's number.
-    pub aux: i64,
-    /// The reply's bytes.
-    pub bytes: &'a [u8],
-}
-
-impl RemoteAnswer<'_> {
-    /// Whether the client gets an error.
-    #[inline]
-    pub fn is_error(&self) -> bool {
-        self.status == ReplyStatus::Error || (self.status == ReplyStatus::Encoded && self.bytes.first() == Some(&b'-'))
-    }
-
-    #[inline]
-    fn render(&self, protocol: Protocol, out: &mut Vec<u8>) {
-        let mut writer = Writer::new(protocol, out);
-        match self.status {
-            ReplyStatus::Nil => writer.null(),
-            ReplyStatus::Value => writer.bulk(self.bytes),
-            ReplyStatus::Integer => writer.integer(self.aux),
-            ReplyStatus::Done => writer.ok(),
-            ReplyStatus::Error => writer.error_bytes(self.bytes),
-            ReplyStatus::Encoded => out.extend_from_slice(self.bytes),
-            ReplyStatus::Values => writer.error("ERR internal error: the values of a group are answers of their own"),
-        }
-    }
-}
-
-/// A reply that is merged from the parts of several cores, or of several shards.
-#[derive(Debug)]
-pub struct Gathering {
-    merge: Merge,
-    missing: u32,
-    sum: i64,
-    /// Whether the command writes. Then the results of all parts decide which error is correct.
-    writes: bool,
-    /// Whether a part changed something.
-    changed: bool,
-    /// The error line for the client: one that leaves the outcome unknown, if there is one, else the first.
-    error: Option<Vec<u8>>,
-    /// For [`Merge::Array`]: the core of each key.
-    order: Vec<u16>,
-    /// Bytes by core, for [`Merge::Array`] and [`Merge::Concat`].
-    parts: Vec<Vec<u8>>,
-}
-
-impl Gathering {
-    /// Waits for `missing` parts, whose numbers are below `cores`. `order` has the part of each key.
-    pub fn new(merge: Merge, missing: u32, cores: usize, order: Vec<u16>, writes: bool) -> Gathering {
-        let parts = if matches!(merge, Merge::Array | Merge::Concat) { vec![Vec::new(); cores] } else { Vec::new() };
-        Gathering { merge, missing, sum: 0, writes, changed: false, error: None, order, parts }
-    }
-
-    /// Adds the part of one core.
-    pub fn add(&mut self, core: usize, answer: &RemoteAnswer<'_>) {
-        self.missing -= 1;
-        if answer.is_error() {
-            let mut line = Vec::new();
-            answer.render(Protocol::Resp2, &mut line);
-            if self.error.as_ref().is_none_or(|known| !is_unknown(known) && is_unknown(&line)) {
-                self.error = Some(line);
-            }
-            return;
-        }
-        self.sum = self.sum.saturating_add(answer.aux);
-        // A deletion that found no key changed nothing.
-        self.changed |= self.writes && (self.merge != Merge::Sum || answer.aux != 0);
-        if let Some(part) = self.parts.get_mut(core) {
-            part.extend_from_slice(answer.bytes);
-        }
-    }
-
-    /// The sum of the parts' numbers.
-    pub fn sum(&self) -> i64 {
-        self.sum
-    }
-
-    fn held_bytes(&self) -> usize {
-        self.order.len() * size_of::<u16>() + self.parts.iter().map(Vec::len).sum::<usize>()
-    }
-
-    /// Writes the whole reply.
-    pub fn finish(&self, protocol: Protocol, out: &mut Vec<u8>) {
-        if let Some(error) = &self.error {
-            if self.changed && !is_unknown(error) {
-                // The error alone would say that nothing was changed.
-                out.push(b'-');
-                out.extend_from_slice(PART_WRITTEN.as_bytes());
-                out.extend_from_slice(error.strip_prefix(b"-").unwrap_or(error));
-            } else {
-                out.extend_from_slice(error);
-            }
-            return;
-        }
-        let mut writer = Writer::new(protocol, out);
-        match self.merge {
-            Merge::Sum => writer.integer(self.sum),
-            Merge::Ok => writer.ok(),
-            Merge::One => writer.integer(1),
-            Merge::Concat => {
-                writer.array(usize::try_from(self.sum).unwrap_or(0));
-                self.parts.iter().for_each(|part| out.extend_from_slice(part));
-            }
-            Merge::Array => {
-                writer.array(self.order.len());
-                out.reserve(self.held_bytes());
-                // Each part is an array of its own. Its elements are sorted into the order of the keys.
-                let mut rest: Vec<&[u8]> = self.parts.iter().map(|part| after_line(part)).collect();
-                for &core in &self.order {
-                    let part = &mut rest[usize::from(core)];
-                    let (element, behind) = part.split_at(element_len(part));
-                    out.extend_from_slice(element);
-                    *part = behind;
-                }
-            }
-        }
-    }
-}
-
-/// Error prefix for a command that was done for some of its keys and refused for others. The refusal follows.
-pub const PART_WRITTEN: &str =
-    "UNKNOWN part of the keys was written: read to find out which; the others were refused with ";
-
-/// Whether an error line says that the outcome is unknown.
-fn is_unknown(line: &[u8]) -> bool {
-    line.starts_with(b"-UNKNOWN ")
-}
-
-/// The bytes after the first line.
-fn after_line(bytes: &[u8]) -> &[u8] {
-    memchr::memchr(b'\n', bytes).map_or(&[], |end| &bytes[end + 1..])
-}
-
-/// Length of the first element, a byte string or null, of an encoded array.
-fn element_len(bytes: &[u8]) -> usize {
-    let Some(line) = memchr::memchr(b'\n', bytes).map(|end| end + 1) else { return bytes.len() };
-    let digits = bytes.get(1..line.saturating_sub(2)).unwrap_or_default();
-    match bytes[0] {
-        b'$' if digits != b"-1" => {
-            // Another node may have written the digits.
-            let len = digits.iter().fold(0usize, |n, digit| n.saturating_mul(10).saturating_add((digit & 15).into()));
-            len.saturating_add(line + 2).min(bytes.len())
-        }
-        _ => line,
-    }
-}
+use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
+use crate::resp::Protocol;
 
 #[derive(Debug)]
 enum ReplySlot {
@@ -179,7 +25,7 @@ enum ReplySlot {
     /// Waits for one reply.
     One(Protocol, Loudness),
     /// Waits for several parts.
-    Gather(Box<Gathering>, Protocol, Loudness),
+    Gather(Box<(Gathering, PartedCall)>, Protocol, Loudness),
 }
 
 /// Whether the client wants to read the reply.
@@ -319,27 +165,49 @@ impl ReplyQueue {
     }
 
     /// Opens a slot for the missing parts of `gathering`, at least one, and returns its number.
-    pub(super) fn gather(&mut self, gathering: Gathering, protocol: Protocol, loudness: Loudness) -> u32 {
+    pub(super) fn gather(&mut self, parts: (Gathering, PartedCall), protocol: Protocol, loudness: Loudness) -> u32 {
         let number = self.next_number();
-        self.gathered += gathering.held_bytes();
-        self.slots.push_back(ReplySlot::Gather(Box::new(gathering), protocol, loudness));
+        self.gathered += parts.0.held_bytes() + parts.1.shown.len();
+        self.slots.push_back(ReplySlot::Gather(Box::new(parts), protocol, loudness));
         self.open += 1;
         number
     }
 
+    /// Notes how long a part of that slot's command has taken.
+    pub(super) fn note_time(&mut self, number: u32, took: Duration) {
+        if let Some(ReplySlot::Gather(parts, ..)) = self.slots.get_mut(number.wrapping_sub(self.first) as usize) {
+            parts.1.took = parts.1.took.max(took);
+        }
+    }
+
     /// Fills a slot. `index` names the part, if the reply has several. Returns whether the reply is now complete.
+    /// `account` gets a command whose last part this was.
     #[inline]
-    pub(super) fn answer(&mut self, number: u32, index: u32, answer: &RemoteAnswer<'_>, out: &mut Vec<u8>) -> bool {
+    pub(super) fn answer(
+        &mut self,
+        number: u32,
+        index: u32,
+        answer: &RemoteAnswer<'_>,
+        out: &mut Vec<u8>,
+        account: impl FnOnce(&PartedCall, CallEnd<'_>),
+    ) -> bool {
         match self.slots.front() {
             Some(&ReplySlot::One(protocol, Loudness::Heard)) if number == self.first => answer.render(protocol, out),
-            _ => return self.answer_any(number, index, answer, out),
+            _ => return self.answer_any(number, index, answer, out, account),
         }
         self.open -= 1;
         self.pop_answered(out);
         true
     }
 
-    fn answer_any(&mut self, number: u32, index: u32, answer: &RemoteAnswer<'_>, out: &mut Vec<u8>) -> bool {
+    fn answer_any(
+        &mut self,
+        number: u32,
+        index: u32,
+        answer: &RemoteAnswer<'_>,
+        out: &mut Vec<u8>,
+        account: impl FnOnce(&PartedCall, CallEnd<'_>),
+    ) -> bool {
         let at = number.wrapping_sub(self.first) as usize;
         let Some(slot) = self.slots.get_mut(at) else { return false };
         let to = if at == 0 { &mut *out } else { &mut self.bytes };
@@ -349,10 +217,11 @@ impl ReplyQueue {
                 answer.render(*protocol, to);
                 *loudness
             }
-            ReplySlot::Gather(gathering, protocol, loudness) => {
+            ReplySlot::Gather(parts, protocol, loudness) => {
+                let (gathering, call) = &mut **parts;
                 self.gathered -= gathering.held_bytes();
-                gathering.add(index as usize, answer);
-                if gathering.missing > 0 {
+                gathering.add(PartIndex::number(index), answer);
+                if !gathering.is_whole() {
                     self.gathered += gathering.held_bytes();
                     if at == 0 {
                         self.promised = self.promised.saturating_sub(answer.bytes.len());
@@ -360,6 +229,8 @@ impl ReplyQueue {
                     return false;
                 }
                 gathering.finish(*protocol, to);
+                self.gathered -= call.shown.len();
+                account(call, CallEnd::of_reply(&to[start..]));
                 *loudness
             }
             ReplySlot::Ready(_) => unreachable!("a slot is answered once"),
@@ -420,7 +291,10 @@ impl ReplyQueue {
 
 #[cfg(test)]
 mod tests {
+    use gridkv_engine::command::{self, Merge};
+
     use super::*;
+    use crate::frame::ReplyStatus;
     use Loudness::{Heard, Quiet};
 
     const P: Protocol = Protocol::Resp2;
@@ -440,10 +314,10 @@ mod tests {
         let quiet = replies.wait(P, Quiet);
         replies.write(&mut out, |o| o.extend_from_slice(b"+d\r\n"));
         assert_eq!((replies.open(), out.as_slice()), (3, &b"+a\r\n"[..]));
-        assert!(replies.answer(quiet, 0, &integer(3), &mut out));
-        assert!(replies.answer(two, 0, &integer(2), &mut out));
+        assert!(replies.answer(quiet, 0, &integer(3), &mut out, |_, _| {}));
+        assert!(replies.answer(two, 0, &integer(2), &mut out, |_, _| {}));
         assert_eq!(out, b"+a\r\n");
-        assert!(replies.answer(one, 0, &integer(1), &mut out));
+        assert!(replies.answer(one, 0, &integer(1), &mut out, |_, _| {}));
         assert_eq!(out, b"+a\r\n:1\r\n+b\r\n+c\r\n:2\r\n+d\r\n");
         assert_eq!((replies.open(), replies.parked()), (0, 0));
     }
@@ -457,9 +331,9 @@ mod tests {
             let mine = format!("+{round}{}\r\n", "x".repeat(200));
             replies.write(&mut out, |o| o.extend_from_slice(mine.as_bytes()));
             let [quiet, next] = [Quiet, Heard].map(|loudness| replies.wait(P, loudness));
-            assert!(replies.answer(quiet, 0, &integer(0), &mut out));
+            assert!(replies.answer(quiet, 0, &integer(0), &mut out, |_, _| {}));
             out.clear();
-            assert!(replies.answer(before, 0, &integer(7), &mut out));
+            assert!(replies.answer(before, 0, &integer(7), &mut out, |_, _| {}));
             assert_eq!(out, format!(":7\r\n{mine}").as_bytes());
             assert_eq!((replies.open(), replies.parked()), (1, 0));
             assert!(replies.bytes.len() <= 2 * MOST_GONE);
@@ -470,49 +344,12 @@ mod tests {
     #[test]
     fn parts_of_an_array_are_dealt_out_in_the_order_of_the_keys() {
         let (mut replies, mut out) = (ReplyQueue::default(), Vec::new());
-        let slot = replies.gather(Gathering::new(Merge::Array, 2, 2, vec![1, 0, 1], false), P, Heard);
+        let spec = command::lookup(b"mget").unwrap();
+        let call = PartedCall { spec, is_sample: None, took: Duration::ZERO, shown: Vec::new() };
+        let slot = replies.gather((Gathering::new(Merge::Array, 2, vec![1, 0, 1], false), call), P, Heard);
         let part = |bytes| RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes };
-        assert!(!replies.answer(slot, 1, &part(b"*2\r\n$3\r\na\nb\r\n$-1\r\n"), &mut out));
-        assert!(replies.answer(slot, 0, &part(b"*1\r\n$0\r\n\r\n"), &mut out));
+        assert!(!replies.answer(slot, 1, &part(b"*2\r\n$3\r\na\nb\r\n$-1\r\n"), &mut out, |_, _| {}));
+        assert!(replies.answer(slot, 0, &part(b"*1\r\n$0\r\n\r\n"), &mut out, |_, _| {}));
         assert_eq!(out, b"*3\r\n$3\r\na\nb\r\n$0\r\n\r\n$-1\r\n");
-    }
-
-    /// The client's reply for a command on two cores.
-    fn merged(merge: Merge, writes: bool, first: &RemoteAnswer<'_>, second: &RemoteAnswer<'_>) -> String {
-        let (mut replies, mut out) = (ReplyQueue::default(), Vec::new());
-        let slot = replies.gather(Gathering::new(merge, 2, 2, Vec::new(), writes), P, Heard);
-        assert!(!replies.answer(slot, 0, first, &mut out));
-        assert!(replies.answer(slot, 1, second, &mut out));
-        String::from_utf8(out).unwrap().trim_end().to_owned()
-    }
-
-    #[test]
-    fn a_part_of_a_read_that_failed_is_the_whole_reply() {
-        let error = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: b"CLUSTERDOWN no" };
-        assert_eq!(merged(Merge::Sum, false, &error, &integer(5)), "-CLUSTERDOWN no");
-        assert_eq!(merged(Merge::Sum, false, &integer(5), &error), "-CLUSTERDOWN no");
-    }
-
-    #[test]
-    fn a_write_is_refused_only_when_every_part_was() {
-        let done = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: b"+OK\r\n" };
-        let down = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: b"CLUSTERDOWN no" };
-        let full = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: b"-OOM no\r\n" };
-        let open = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: b"UNKNOWN 1 of 2" };
-        let refused = |with: &str| format!("-{PART_WRITTEN}{with}");
-        for (merge, one, other, expected) in [
-            (Merge::Ok, &down, &open, "-UNKNOWN 1 of 2"),
-            (Merge::Ok, &done, &open, "-UNKNOWN 1 of 2"),
-            (Merge::Ok, &down, &done, &refused("CLUSTERDOWN no")),
-            (Merge::Ok, &full, &done, &refused("OOM no")),
-            (Merge::Sum, &full, &integer(5), &refused("OOM no")),
-            (Merge::Ok, &full, &full, "-OOM no"),
-            // There was no key to delete, so nothing was done.
-            (Merge::Sum, &down, &integer(0), "-CLUSTERDOWN no"),
-        ] {
-            assert_eq!(merged(merge, true, one, other), expected);
-            assert_eq!(merged(merge, true, other, one), expected);
-        }
-        assert!(is_unknown(format!("-{PART_WRITTEN}").as_bytes()));
     }
 }

@@ -1,108 +1,87 @@
-//! Where a command runs: in the session, on one core, on several, or in a task of the node.
+//! Carries a command to where its plan says: the session, one core, several, or a task of the node.
 //!
 //! Its keys are inner keys, and its user may run it. Not here: the fast path of GET and SET, and EXEC (`exec`).
 
-use gridkv_engine::command::{self, Flags, Merge, Property, Route, Spec};
+use gridkv_engine::command::{Flags, Merge, Property, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
-use gridkv_engine::together::apart;
 
 use super::claims::Touch;
-use super::replies::Loudness;
-use super::{Backplane, CommandOutcome, Gathering, RemoteAnswer, Session};
+use super::{Backplane, CommandOutcome, Session};
 use crate::budget::MemoryNeed;
-use crate::frame::{HAS_REST, ReplyStatus};
+use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
-use crate::request::Request;
+use crate::request::{
+    CallEnd, CommandPart, Gathering, PartIndex, RemoteAnswer, Request, RequestPlan, ShardSharing, SplitCommand,
+};
 
 /// Most commands that scan, of one connection, on their way to other cores or nodes.
 const MOST_SCANS: u8 = 16;
 
+type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);
+
 impl Session {
-    /// Runs a command, or sends it to where it runs.
+    /// Runs a command, or sends it to where it runs. One that blocks answers at once unless it `may_wait`.
     pub(super) fn route(
         &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        loudness: Loudness,
+        call @ (spec, args): CommandLine<'_>,
+        may_wait: bool,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        if spec.may_leave_shard(args, back.keyspace(), back.together()) && back.holds_cores() {
-            return self.in_task(spec, args, loudness, back, out);
-        }
-        match spec.route_of(args) {
-            Route::Session => self.own(spec, args, loudness, back, out),
-            Route::Key => {
-                let key = args[usize::try_from(spec.first_key).unwrap_or(1)];
-                let hash = back.keyspace().locate(key);
-                self.one(spec, args, hash, loudness, back, out)
+        match back.placement().plan(back.sharing(), spec, args, may_wait) {
+            Ok(RequestPlan::Owner(hash)) => self.one(call, hash, back, out),
+            Ok(RequestPlan::Session) => self.own(spec, args, back, out),
+            Ok(RequestPlan::Split(merge)) => self.split(call, merge, back, out),
+            Ok(RequestPlan::Every(merge)) if !back.needs_task(&self.client, spec) => self.every(call, merge, back, out),
+            Ok(RequestPlan::Node) if spec.has(Property::PUBLISHES) && !self.is_waiting() => {
+                self.run_own(spec, args, back, out)
             }
-            Route::Shard => {
-                if spec.name == "msetnx" && args.len().is_multiple_of(2) {
-                    self.refuse(command::CommandRefusal::arity(spec).text(), loudness, back, out);
-                    return CommandOutcome::Done;
-                }
-                let keyspace = back.keyspace();
-                let mut keys = spec.keys(args).map(|at| (keyspace.locate(args[at]), args[at]));
-                let (first, key) = keys.next().expect("a command without its keys was refused");
-                if back.holds_cores() {
-                    if keys.any(|(hash, _)| back.owner(hash) != back.owner(first)) {
-                        return self.in_task(spec, args, loudness, back, out);
-                    }
-                } else if let Some((_, other)) = keys.find(|(hash, _)| keyspace.shard(*hash) != keyspace.shard(first)) {
-                    self.refuse(&apart(key, other), loudness, back, out);
-                    return CommandOutcome::Done;
-                }
-                self.one(spec, args, first, loudness, back, out)
+            Ok(RequestPlan::Every(_) | RequestPlan::Node | RequestPlan::Coordinated) => self.in_task(call, back, out),
+            // It begins when all earlier replies are in, and nothing behind it runs before its own.
+            Ok(RequestPlan::Wait) if self.is_waiting() => CommandOutcome::Later,
+            Ok(RequestPlan::Wait) => {
+                let slot = self.open_barrier();
+                back.block(slot, &self.client, spec, args);
+                CommandOutcome::Done
             }
-            Route::Split(merge) => self.split(spec, args, merge, loudness, back, out),
-            Route::Every(merge) if !back.runs_as_task(&self.client, spec) => {
-                self.every(spec, args, merge, loudness, back, out)
+            Err(text) => {
+                self.refuse(&text, back, out);
+                CommandOutcome::Done
             }
-            Route::Node if spec.has(Property::PUBLISHES) && !self.is_waiting() => {
-                self.publish(spec, args, loudness, back, out)
-            }
-            Route::Every(_) | Route::Node => self.in_task(spec, args, loudness, back, out),
         }
     }
 
     /// Leaves a command to a task of the node, between the commands before and behind it.
     fn in_task(
         &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        loudness: Loudness,
+        (spec, args): CommandLine<'_>,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         // Only a further script of a batch comes here behind a barrier.
-        if self.replies.open() > 0 && self.barrier.is_none() {
+        if self.is_waiting() && self.barrier.is_none() {
             return CommandOutcome::Later;
         }
-        let need = back.need_of_node(spec, args);
-        if let Some(step) = self.lacks(need, loudness, back, out) {
+        let need = back.need_of_task(spec, args);
+        if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
-        let slot = self.replies.wait(self.client.protocol, loudness);
+        let slot = self.open_barrier();
         self.promise(need.bytes);
-        self.barrier = Some(slot);
-        back.node(slot, &self.client, spec, args);
+        back.start_task(slot, &self.client, spec, args);
         CommandOutcome::Done
     }
 
     /// Handles a command whose keys are all on one core.
-    pub(super) fn one(
+    fn one(
         &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
+        (spec, args): CommandLine<'_>,
         hash: KeyHash,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let owner = back.owner(hash);
-        let protocol = self.client.protocol;
-        let (touch, keyspace) = (touch_of(spec, back), back.keyspace());
+        let (owner, keyspace) = (back.placement().owner_of(hash), back.placement().keyspace());
+        let (protocol, touch) = (self.client.protocol, touch_of(spec, back));
         if self.are_claimed(hashes_of(spec, args, keyspace), touch) {
             return CommandOutcome::Later;
         }
@@ -112,18 +91,16 @@ impl Session {
             return CommandOutcome::Later;
         }
         let need = back.need_of(owner, hash, &request);
-        if let Some(step) = self.lacks(need, loudness, back, out) {
+        if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
-        if is_call {
-            if self.reply(loudness, out, |out| back.run(spec, args, protocol, out)) == HAS_REST {
-                back.finish_later(self.replies.wait(protocol, loudness));
-                self.drain();
-            }
-        } else {
-            let slot = self.replies.wait(protocol, loudness);
+        if !is_call {
+            let slot = self.open_slot();
             self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
             back.send(owner, hash, slot, 0, request);
+        } else if self.reply(out, |out| back.run(spec, args, protocol, out)) {
+            back.finish_later(self.open_slot());
+            self.drain();
         }
         CommandOutcome::Done
     }
@@ -131,70 +108,30 @@ impl Session {
     /// Handles a command with independent keys: each core gets its own keys in one request.
     fn split(
         &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
+        call @ (spec, args): CommandLine<'_>,
         merge: Merge,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let (first, step) = (spec.first_key as usize, spec.step.max(1) as usize);
-        if first == 1 && !(args.len() - 1).is_multiple_of(step) {
-            self.refuse(command::CommandRefusal::arity(spec).text(), loudness, back, out);
-            return CommandOutcome::Done;
-        }
-        let keyspace = back.keyspace();
-        let owners = spec.keys(args).map(|at| back.owner(keyspace.locate(args[at])));
-        let mut others = owners.clone();
-        let owner = others.next().expect("the number of arguments was checked");
-        if others.all(|other| other == owner) {
-            return self.one(spec, args, keyspace.locate(args[first]), loudness, back, out);
-        }
-        let mut order: Vec<u16> = owners.map(|core| core.0).collect();
-        let mut involved = vec![0u32; back.cores()];
-        order.iter().for_each(|&core| involved[usize::from(core)] += 1);
-        let here = back.here();
-        let cores = || (0..involved.len()).filter(|&core| involved[core] > 0).map(|core| CoreId(core as u16));
-        let touch = touch_of(spec, back);
+        let (keyspace, touch) = (back.placement().keyspace(), touch_of(spec, back));
+        let split = SplitCommand::new(spec, args, keyspace, |hash| back.placement().owner_of(hash).0);
+        let parts: Vec<CommandPart<'_>> = split.parts().collect();
         if self.are_claimed(hashes_of(spec, args, keyspace), touch)
-            || !cores().all(|core| back.runs(core) || back.has_room(core))
+            || !parts.iter().all(|part| back.runs(CoreId(part.place)) || back.has_room(CoreId(part.place)))
         {
             return CommandOutcome::Later;
         }
-        let mut parts: Vec<Vec<&[u8]>> = involved.iter().map(|&n| Vec::with_capacity(1 + n as usize * step)).collect();
-        cores().for_each(|core| parts[core.index()].push(args[0]));
-        let counts: Vec<String> = if first == 1 { Vec::new() } else { involved.iter().map(u32::to_string).collect() };
-        counts.iter().zip(&mut parts).for_each(|(count, part)| part.push(count.as_bytes()));
-        let (words, options) = args[first..].split_at(order.len() * step);
-        for (&core, words) in order.iter().zip(words.chunks(step)) {
-            parts[usize::from(core)].extend_from_slice(words);
+        let (mut need, mut own) = (MemoryNeed::default(), None);
+        for CommandPart { place, hash, args } in &parts {
+            let request = Request::Command(spec, args, Some(self.client.protocol));
+            need = need.and(back.need_of(CoreId(*place), KeyHash::MIN, &request));
+            own = own.or((back.runs(CoreId(*place)) && !back.waits(*hash, &request)).then_some(*place));
         }
-        cores().for_each(|core| parts[core.index()].extend_from_slice(options));
-        let need = cores().fold(MemoryNeed::default(), |need, core| {
-            need.and(back.need_of(core, KeyHash::MIN, &Request::Command(spec, &parts[core.index()], None)))
-        });
-        if let Some(step) = self.lacks(need, loudness, back, out) {
+        if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
-        if merge != Merge::Array {
-            order = Vec::new();
-        }
-        let writes = spec.flags.contains(Flags::WRITE);
-        let mut gathering = Gathering::new(merge, cores().count() as u32, back.cores(), order, writes);
-        let protocol = self.client.protocol;
-        let part = &parts[here.index()];
-        let own = involved[here.index()] > 0
-            && back.runs(here)
-            && !back.waits(keyspace.locate(part[first]), &Request::Command(spec, part, Some(protocol)));
-        if own {
-            self.run_part(&mut gathering, spec, &parts[here.index()], back);
-        }
-        let slot = self.replies.gather(gathering, protocol, loudness);
-        self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
-        for core in cores().filter(|&core| core != here || !own) {
-            let part = &parts[core.index()];
-            let hash = keyspace.locate(part[first]);
-            back.send(core, hash, slot, u32::from(core.0), Request::Command(spec, part, Some(protocol)));
+        if let Some(slot) = self.in_parts(call, (&parts, own), split.gathering(merge), back, out) {
+            self.claim(slot, hashes_of(spec, args, keyspace), touch, back);
         }
         CommandOutcome::Done
     }
@@ -202,52 +139,70 @@ impl Session {
     /// Handles a command that runs on all cores.
     fn every(
         &mut self,
-        spec: &'static Spec,
-        args: &[&[u8]],
+        call @ (spec, args): CommandLine<'_>,
         merge: Merge,
-        loudness: Loudness,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
-        let here = back.here();
-        let writes = spec.flags.contains(Flags::WRITE);
-        let asked = if self.client.is_at_core && !self.client.scans_cluster && !writes { 1 } else { back.cores() };
-        let others = (0..back.cores() as u16).map(CoreId).filter(|&core| asked > 1 && core != here);
+        let (here, writes) = (back.here().0, spec.flags.contains(Flags::WRITE));
+        let is_own = self.client.is_at_core && !self.client.scans_cluster && !writes;
+        let cores = if is_own { here..here + 1 } else { 0..back.placement().cores() as u16 };
         // No part of a write may be returned behind an earlier request, and wait for its client. No read may overtake
         // a write that waits.
-        if self.replies.open() > 0 {
+        if self.is_waiting()
+            || !cores.clone().all(|core| core == here || back.has_room(CoreId(core)))
+            || !self.may_send(spec)
+        {
             return CommandOutcome::Later;
         }
-        if !others.clone().all(|core| back.has_room(core)) || !self.may_send(spec) {
-            return CommandOutcome::Later;
-        }
-        let protocol = self.client.protocol;
         let database = self.client.database.inner(b"");
         // Commands that write on all cores concern all databases.
         let about = if writes || database.is_empty() { &[][..] } else { &[&*database][..] };
-        let args = &[args, about].concat();
-        let need = back.need_of(here, KeyHash::MIN, &Request::Command(spec, args, None));
-        if let Some(step) = self.lacks(need, loudness, back, out) {
+        let args = [args, about].concat();
+        let need = back.need_of(CoreId(here), KeyHash::MIN, &Request::Command(spec, &args, None));
+        if let Some(step) = self.lacks(need, back, out) {
             return step;
         }
         if let Err(text) = back.begin_every(&self.client, spec) {
-            self.refuse(text, loudness, back, out);
+            self.refuse(text, back, out);
             return CommandOutcome::Done;
         }
-        let mut gathering = Gathering::new(merge, asked as u32, back.cores(), Vec::new(), writes);
-        self.run_part(&mut gathering, spec, args, back);
-        if asked == 1 {
-            self.reply(loudness, out, |out| gathering.finish(protocol, out));
-            return CommandOutcome::Done;
-        }
-        let slot = self.replies.gather(gathering, protocol, loudness);
-        if back.may_overtake() {
-            self.barrier = Some(slot);
-        }
-        for core in others {
-            back.send(core, KeyHash(0), slot, u32::from(core.0), Request::Command(spec, args, Some(protocol)));
-        }
+        let parts: Vec<_> = cores.map(|place| CommandPart { place, hash: KeyHash::MIN, args: args.clone() }).collect();
+        let gathering = Gathering::new(merge, parts.len(), Vec::new(), writes);
+        let slot = self.in_parts(call, (&parts, Some(here)), gathering, back, out);
+        self.barrier = slot.filter(|_| back.sharing() != ShardSharing::Alone);
         CommandOutcome::Done
+    }
+
+    /// Runs the part of the core `own`, and sends the others. Returns the slot that gathers them, unless all is done.
+    fn in_parts(
+        &mut self,
+        (spec, args): CommandLine<'_>,
+        (parts, own): (&[CommandPart<'_>], Option<u16>),
+        mut gathering: Gathering,
+        back: &mut impl Backplane,
+        out: &mut Vec<u8>,
+    ) -> Option<u32> {
+        let (protocol, mut call) = (self.client.protocol, back.begin_parts(spec, args));
+        if let Some(number) = parts.iter().position(|part| Some(part.place) == own) {
+            let mut bytes = Vec::new();
+            let aux = back.run_part(&mut call, &parts[number].args, protocol, &mut bytes);
+            gathering.add(number, &RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &bytes });
+        }
+        if gathering.is_whole() {
+            self.reply(out, |out| {
+                let start = out.len();
+                gathering.finish(protocol, out);
+                back.end_parts(&call, CallEnd::of_reply(&out[start..]));
+            });
+            return None;
+        }
+        let first = PartIndex::of(&call, 0);
+        let slot = self.replies.gather((gathering, call), protocol, self.loudness());
+        for (index, part) in (first..).zip(parts).filter(|(_, part)| Some(part.place) != own) {
+            back.send(CoreId(part.place), part.hash, slot, index, Request::Command(spec, &part.args, Some(protocol)));
+        }
+        Some(slot)
     }
 
     /// Whether a command may be sent away now. Requests of other clients wait behind it, so few of those that scan may.
@@ -275,17 +230,9 @@ impl Session {
         touch: Touch,
         back: &impl Backplane,
     ) {
-        if back.may_overtake() {
+        if back.sharing() != ShardSharing::Alone {
             self.claims.hold(slot, keys, touch);
         }
-    }
-
-    /// Runs this core's part of a command.
-    fn run_part(&mut self, gathering: &mut Gathering, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) {
-        let mut bytes = Vec::new();
-        let aux = back.run(spec, args, self.client.protocol, &mut bytes);
-        let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &bytes };
-        gathering.add(back.here().index(), &answer);
     }
 }
 
@@ -298,7 +245,7 @@ fn hashes_of(spec: &'static Spec, args: &[&[u8]], keyspace: Keyspace) -> impl It
 #[inline]
 pub(super) fn touch_of(spec: &Spec, back: &impl Backplane) -> Touch {
     match spec.flags.contains(Flags::WRITE) {
-        true if back.orders_writes() => Touch::OrderedWrite,
+        true if back.sharing() == ShardSharing::Logged => Touch::OrderedWrite,
         true => Touch::Write,
         false => Touch::Read,
     }

@@ -25,7 +25,9 @@ impl Session {
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> usize {
-        if !self.plain || !is_script(self.client.last.and_then(command::by_id)) || !back.batches_scripts() {
+        // A monitor sees the commands of each script before the next one.
+        let is_script_last = is_script(self.client.last.and_then(command::by_id));
+        if !self.plain || !is_script_last || back.is_short_of_memory() || back.is_monitored() {
             return 0;
         }
         let (input, mut at) = (&input[..input.len().min(MOST_BYTES)], 0);

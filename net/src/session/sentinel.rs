@@ -11,7 +11,7 @@
 //! since the switch, and not promote one, which has only strings and can feed no replica. It repeats such an order for
 //! ever, so the whole transaction is refused: else all clients would be closed each time.
 
-use super::Queued;
+use crate::request::packed::QueuedCommand;
 
 const FOLLOWS_NOBODY: &str = "ERR this node follows nobody, and a Sentinel may not replace its data: make the Sentinel \
                               forget it (SENTINEL RESET, or REMOVE)";
@@ -32,7 +32,7 @@ pub fn refusal(args: &[impl AsRef<[u8]>], follows: bool) -> Option<&'static str>
 }
 
 /// The same for a transaction of any client. A Sentinel whose user may not set a name is known by its commands.
-pub(super) fn refusal_of_queue(name: &str, queue: &[Queued], follows: bool) -> Option<&'static str> {
+pub(super) fn refusal_of_queue(name: &str, queue: &[QueuedCommand], follows: bool) -> Option<&'static str> {
     let order = queue.iter().find(|step| matches!(step.spec.name, "slaveof" | "replicaof"))?;
     let has = |command| queue.iter().any(|step| step.spec.name == command);
     refusal(&order.args, follows).filter(|_| is_name(name) || has("config|rewrite") && has("client|kill"))

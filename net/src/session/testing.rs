@@ -3,23 +3,19 @@
 //!
 //! Compiled only for tests and, with the feature `testing`, for the fuzz targets.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
-use gridkv_engine::backend::{BackendConfig, DEFAULT_BACKEND, Registry};
+use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
 use gridkv_engine::command::rights::Rights;
-use gridkv_engine::command::{CommandContext, Flags, Spec};
+use gridkv_engine::command::{CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::Reply;
-use gridkv_engine::store::{Store, StoreConfig};
+use gridkv_engine::store::{EventMark, Store, StoreConfig};
 
-use super::transaction::{Transaction, TransactionStep, version_bytes};
-use super::{AccessRefusal, Backplane, Blame, Client, RemoteAnswer, Session, SessionLimits, SessionUser};
-use crate::frame::ReplyStatus;
+use super::*;
+use crate::budget::MemoryNeed;
 use crate::mesh::CoreId;
-use crate::request::Request;
-use crate::resp::{DecodeLimits as WireLimits, Protocol, Writer};
+use crate::request::packed::{Transaction, TransactionStep, version_bytes};
+use crate::request::{AccessRefusal, KeyPlacement, PartedCall, ShardSharing, shards_of};
 
 /// The time of all commands, in Unix milliseconds.
 pub const NOW: u64 = 1_700_000_000_000;
@@ -38,7 +34,7 @@ enum Sent {
 /// Several cores. The session runs on the first one.
 #[derive(Debug)]
 pub struct Cores {
-    keyspace: Keyspace,
+    placement: KeyPlacement,
     stores: Vec<Store>,
     /// Limits of the session.
     pub limits: SessionLimits,
@@ -48,8 +44,8 @@ pub struct Cores {
     pub room: usize,
     /// With a seed, a core serves its requests in any order, as if other nodes held copies of the data.
     pub overtaking: Option<u64>,
-    /// Whether all writes to a core keep their order even then, as in a replicated log.
-    pub orders_writes: bool,
+    /// What sessions are told. Only under [`ShardSharing::Logged`] do all writes to a core keep their order even then.
+    pub sharing: ShardSharing,
     /// The password that clients must give.
     pub password: Option<&'static [u8]>,
     /// The user of all clients, and a number that changes with it. At 0 clients may do everything.
@@ -80,19 +76,22 @@ impl Cores {
     pub fn new(cores: usize) -> Cores {
         let keyspace = Keyspace { seed: 7, shards: ShardCount::new(32).unwrap(), by_slots: false };
         let store = |core: usize| {
-            let cut = |i: usize| (i * 32 / cores) as u16;
-            let config = StoreConfig { keyspace, owned: cut(core)..cut(core + 1), ..StoreConfig::default() };
-            let backend = BackendConfig { keyspace, owned: config.owned.clone() };
-            Store::new(config, Registry::default().make(DEFAULT_BACKEND, &backend).unwrap())
+            let shards = shards_of(core, cores, 32);
+            let config =
+                StoreConfig { keyspace, owned: shards.start as u16..shards.end as u16, ..StoreConfig::default() };
+            let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).unwrap();
+            Store::new(config, backend)
         };
+        let mut placement = KeyPlacement::new(keyspace, cores);
+        placement.together = "loose".parse().unwrap();
         Cores {
-            keyspace,
+            placement,
             stores: (0..cores).map(store).collect(),
             limits: limits(),
             lanes: (0..cores).map(|_| VecDeque::new()).collect(),
             room: 8,
             overtaking: None,
-            orders_writes: false,
+            sharing: ShardSharing::Unordered,
             password: None,
             user: (0, None),
             refused: Vec::new(),
@@ -127,16 +126,13 @@ impl Cores {
     }
 
     fn exec_on(&mut self, core: usize, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
-        let mut transaction = Transaction::new(packed);
-        let store = &mut self.stores[core];
-        if !transaction.watched(|hash, key, state| state == store.version(hash, key, NOW).into()).unwrap() {
+        let (mut transaction, mut args) = (Transaction::read(packed).unwrap(), Vec::new());
+        if !transaction.watched().all(|it| it.state == self.stores[core].version(it.hash, it.key, NOW).into()) {
             return Writer::new(protocol, out).null_array();
         }
-        let steps = transaction.steps().unwrap();
-        Writer::new(protocol, out).array(steps as usize);
-        let mut args = Vec::new();
-        for _ in 0..steps {
-            match transaction.step(&mut args).unwrap() {
+        Writer::new(protocol, out).array(transaction.steps_left());
+        while let Some(step) = transaction.next_step(&mut args).unwrap() {
+            match step {
                 TransactionStep::Raw(reply) => out.extend_from_slice(reply),
                 TransactionStep::Command(spec) => {
                     self.run_on(core, spec, &args, protocol, out);
@@ -146,7 +142,7 @@ impl Cores {
     }
 
     /// The request that a core serves next: the oldest one, or with `overtaking` any, except that SETs of one key
-    /// keep their order, or with `orders_writes` all writes.
+    /// keep their order, or in a log all writes.
     fn next(&mut self, core: usize) -> Option<(KeyHash, u32, u32, Sent)> {
         let lane = &mut self.lanes[core];
         let Some(state) = &mut self.overtaking else { return lane.pop_front() };
@@ -156,7 +152,7 @@ impl Cores {
             Sent::Command(spec, ..) => spec.flags.contains(Flags::WRITE),
             sent => matches!(sent, Sent::Set(..) | Sent::Exec(..)),
         };
-        if self.orders_writes && lane.get(at).is_some_and(writes) {
+        if self.sharing == ShardSharing::Logged && lane.get(at).is_some_and(writes) {
             at = lane.iter().position(writes).unwrap_or(at);
         } else if let Some((hash, _, _, Sent::Set(..))) = lane.get(at) {
             at = lane
@@ -241,34 +237,50 @@ impl Cores {
     }
 }
 
-impl Backplane for Cores {
-    fn keyspace(&self) -> Keyspace {
-        self.keyspace
+impl CoreFacts for Cores {
+    fn placement(&self) -> &KeyPlacement {
+        &self.placement
     }
     fn here(&self) -> CoreId {
         CoreId(0)
     }
-    fn cores(&self) -> usize {
-        self.stores.len()
+    fn sharing(&self) -> ShardSharing {
+        self.sharing
     }
-    fn owner(&self, hash: KeyHash) -> CoreId {
-        let shard = self.keyspace.shard(hash).0;
-        CoreId(self.stores.iter().position(|store| store.owned().contains(&shard)).unwrap() as u16)
-    }
-    fn runs(&self, core: CoreId) -> bool {
-        core == CoreId(0) && self.overtaking.is_none()
-    }
-    fn may_overtake(&self) -> bool {
-        self.overtaking.is_some()
-    }
-    fn orders_writes(&self) -> bool {
-        self.orders_writes
+    fn in_cluster(&self) -> bool {
+        false
     }
     fn limits(&self) -> &SessionLimits {
         &self.limits
     }
+    fn access(&self) -> ClientAccess {
+        ClientAccess::Full
+    }
+    fn paused(&self) -> Option<PausedCommands> {
+        None
+    }
+    fn has_time(&mut self, _: &'static Spec, _: &[&[u8]]) -> bool {
+        true
+    }
+}
+
+impl OwnData for Cores {
+    fn runs(&self, core: CoreId) -> bool {
+        core == CoreId(0) && self.overtaking.is_none()
+    }
+    fn waits(&mut self, _: KeyHash, _: &Request<'_>) -> bool {
+        false
+    }
     fn prefetch_place(&self, _: KeyHash) {}
     fn prefetch_entry(&self, _: KeyHash) {}
+    fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>, _: bool) -> MemoryVerdict {
+        let mut writer = Writer::new(protocol, out);
+        match self.stores[0].get(hash, key, NOW) {
+            Some(entry) => writer.bulk(entry.value),
+            None => writer.null(),
+        }
+        MemoryVerdict::Granted
+    }
     fn get_many<'k, K>(
         &mut self,
         keys: &[K],
@@ -278,28 +290,23 @@ impl Backplane for Cores {
         mut ended: impl FnMut(usize),
     ) -> usize {
         let last = keys.iter().map(located).position(|(hash, key)| {
-            self.get(hash, key, protocol, out);
+            self.get(hash, key, protocol, out, false);
             ended(out.len());
             out.len() > self.limits.output_high_water
         });
         last.map_or(keys.len(), |last| last + 1)
     }
-    fn get(&mut self, hash: KeyHash, key: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
-        let mut writer = Writer::new(protocol, out);
-        match self.stores[0].get(hash, key, NOW) {
-            Some(entry) => writer.bulk(entry.value),
-            None => writer.null(),
-        }
-    }
     fn set(&mut self, hash: KeyHash, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
         self.stores[0].set(hash, key, value, 0, NOW).unwrap();
         out.extend_from_slice(b"+OK\r\n");
     }
-    fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64 {
-        self.run_on(0, spec, args, protocol, out)
+    fn run(&mut self, spec: &'static Spec, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> bool {
+        self.run_on(0, spec, args, protocol, out);
+        false
     }
-    fn begin_every(&mut self, _: &Client, spec: &'static Spec) -> Result<(), &'static str> {
-        if spec.flags.contains(Flags::WRITE) { self.whole } else { Ok(()) }
+    fn finish_later(&mut self, _: u32) {}
+    fn run_part(&mut self, call: &mut PartedCall, args: &[&[u8]], protocol: Protocol, out: &mut Vec<u8>) -> i64 {
+        self.run_on(0, call.spec, args, protocol, out)
     }
     fn exec(&mut self, transaction: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
         self.exec_on(0, transaction, protocol, out);
@@ -307,6 +314,10 @@ impl Backplane for Cores {
     fn version(&mut self, hash: KeyHash, key: &[u8]) -> Option<Version> {
         self.stores[0].version(hash, key, NOW)
     }
+}
+
+impl Dispatch for Cores {
+    fn set_level(&mut self, _: u32) {}
     fn has_room(&self, to: CoreId) -> bool {
         self.lanes[to.index()].len() < self.room
     }
@@ -326,10 +337,70 @@ impl Backplane for Cores {
         assert!(beyond || self.has_room(to), "the session asks whether there is room");
         self.lanes[to.index()].push_back((hash, slot, index, sent));
     }
-    fn node(&mut self, slot: u32, _: &Client, _: &'static Spec, _: &[&[u8]]) {
-        assert!(self.lanes.iter().all(VecDeque::is_empty), "a command of the node waits for those before it");
+    fn send_get(&mut self, to: CoreId, hash: KeyHash, slot: u32, key: &[u8]) {
+        self.send(to, hash, slot, 0, Request::Get(key));
+    }
+    fn start_task(&mut self, slot: u32, _: &Client, _: &'static Spec, _: &[&[u8]]) {
+        // Only a further script comes behind another task.
+        let is_task = |(_, _, _, sent): &_| matches!(sent, Sent::Node);
+        assert!(self.lanes.iter().flatten().all(is_task), "a command of the node waits for those before it");
         self.lanes[0].push_back((KeyHash(0), slot, 0, Sent::Node));
     }
+    fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        self.start_task(slot, client, spec, args);
+    }
+    fn needs_task(&self, _: &Client, _: &Spec) -> bool {
+        false
+    }
+    fn begin_every(&mut self, _: &Client, spec: &'static Spec) -> Result<(), &'static str> {
+        if spec.flags.contains(Flags::WRITE) { self.whole } else { Ok(()) }
+    }
+}
+
+/// Memory has no limit.
+impl ReplyMemory for Cores {
+    fn need_of(&mut self, _: CoreId, _: KeyHash, _: &Request<'_>) -> MemoryNeed {
+        MemoryNeed::default()
+    }
+    fn need_of_task(&mut self, _: &'static Spec, _: &[&[u8]]) -> MemoryNeed {
+        MemoryNeed::default()
+    }
+    fn reserve(&mut self, _: MemoryNeed, _: bool) -> MemoryVerdict {
+        MemoryVerdict::Granted
+    }
+    fn reserve_input(&mut self, _: MemoryNeed, _: bool) -> MemoryVerdict {
+        MemoryVerdict::Granted
+    }
+    fn reserve_arrived(&mut self, _: MemoryNeed) -> Result<(), Box<str>> {
+        Ok(())
+    }
+    fn is_short_of_memory(&self) -> bool {
+        false
+    }
+}
+
+/// Nobody listens.
+impl Listeners for Cores {
+    fn listen(&mut self, _: &Client, _: &Spec, _: &[&[u8]], _: &mut Vec<u8>) -> Result<Listening, String> {
+        Err("ERR this core carries no messages".to_owned())
+    }
+    fn confirm_later(&mut self, _: u32) {}
+    fn stop_listening(&mut self) {}
+    fn publish(&mut self, _: &Spec, _: &[&[u8]]) -> Result<Option<usize>, String> {
+        Ok(Some(0))
+    }
+    fn track(&mut self, _: &Spec, _: &[impl AsRef<[u8]>]) {}
+    fn event_mark(&self) -> EventMark {
+        EventMark::default()
+    }
+    fn end_tracked(&mut self, _: EventMark, _: bool) {}
+    fn is_monitored(&self) -> bool {
+        false
+    }
+    fn show_to_monitors(&mut self, _: &Client, _: &[&[u8]]) {}
+}
+
+impl NodeLogins for Cores {
     fn login(&mut self, user: &[u8], password: &[u8]) -> Option<Arc<SessionUser>> {
         let is_right = self.password.is_none_or(|known| known == password);
         let welcome = || Arc::new(SessionUser { id: 1, name: "default".into(), rights: Rights::all() });
@@ -341,15 +412,28 @@ impl Backplane for Cores {
     fn user(&self, _: Option<&SessionUser>) -> Option<Arc<SessionUser>> {
         self.user.1.clone()
     }
-    fn refused(&mut self, _: &Client, refusal: AccessRefusal<'_>) {
-        self.refused.push(String::from_utf8_lossy(refusal.object).into_owned());
-    }
-    fn refuse_later(&mut self, slot: u32, _: Blame, text: &'static str) {
+    fn refuse_later(&mut self, slot: u32, text: &'static str) {
         self.lanes[0].push_back((KeyHash(0), slot, 0, Sent::Refusal(text)));
     }
     fn needs_password(&self) -> bool {
         self.password.is_some()
     }
-    fn count(&mut self, _: &'static Spec, _: &[&[u8]]) {}
-    fn count_error(&mut self, _: Blame, _: &[u8]) {}
+}
+
+/// Only `ACL LOG` is kept.
+impl CallAccounts for Cores {
+    fn begin(&mut self, _: &'static Spec, _: &[&[u8]]) {}
+    fn end(&mut self, _: &'static Spec, _: &[&[u8]], _: CallEnd<'_>) {}
+    fn begin_parts(&mut self, spec: &'static Spec, _: &[&[u8]]) -> PartedCall {
+        PartedCall { spec, is_sample: None, took: Duration::ZERO, shown: Vec::new() }
+    }
+    fn end_parts(&mut self, _: &PartedCall, _: CallEnd<'_>) {}
+    fn refuse(&mut self, _: Option<CommandId>, _: &[u8]) {}
+    fn deny(&mut self, _: &Client, refusal: AccessRefusal<'_>) {
+        self.refused.push(String::from_utf8_lossy(refusal.object).into_owned());
+    }
+    fn logs_all(&self) -> bool {
+        false
+    }
+    fn note(&mut self, _: SessionNote<'_>) {}
 }

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::testing::Cores;
 use super::*;
+use crate::request::ShardSharing::{Alone, Logged, Unordered};
 
 /// Lines of words, sent as arrays.
 fn encode(script: &str) -> Vec<u8> {
@@ -64,6 +65,7 @@ fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {
     let reply = |n| if n < 100 { format!("${} {} ", value(n).len(), value(n)) } else { "$-1 ".to_owned() };
     for seed in 0..60 {
         let mut cores = Cores::new(2 + seed % 3);
+        cores.sharing = Alone;
         talk(&mut cores, &encode(&sets.join("\n")), 1, 1);
         cores.limits.output_high_water = 1 + 17 * seed;
         let (mut session, mut said) = (Session::new(1, false), Vec::new());
@@ -130,7 +132,7 @@ fn transactions() {
 fn a_write_of_which_a_part_was_refused_is_not_called_refused() {
     let mut cores = Cores::new(2);
     cores.refuses = |args| args[0] != b"GET" && args.contains(&&b"no"[..]);
-    let core = |key: &str| cores.owner(cores.keyspace().locate(key.as_bytes()));
+    let core = |key: &str| cores.placement().owner_of(cores.placement().keyspace().locate(key.as_bytes()));
     let yes = ["a", "b", "c", "d", "e", "f"].into_iter().find(|key| core(key) != core("no")).expect("half of them");
     let said = talk(&mut cores, &encode(&format!("MSET {yes} 1 no 2\nDEL no {yes}\nDEL no {yes}")), 1, 1);
     let part = "-UNKNOWN part of the keys was written: read to find out which; the others were refused with ERR refused by \
@@ -192,7 +194,8 @@ fn each_database_has_its_own_keys() {
 fn a_key_that_cannot_be_read_is_not_watched() {
     let mut cores = Cores::new(2);
     cores.hides = |key| key.ends_with(b"no");
-    let far = |tag: &&str| cores.owner(cores.keyspace().locate(tag.as_bytes())) != cores.here();
+    let far =
+        |tag: &&str| cores.placement().owner_of(cores.placement().keyspace().locate(tag.as_bytes())) != cores.here();
     let tag = ["a", "b", "c", "d", "e", "f"].into_iter().find(far).expect("half of them");
     let script = |line: &str| encode(&line.replace('~', &format!("{{{tag}}}")));
     for seed in 0..8 {
@@ -348,9 +351,9 @@ fn quit_answers_and_reads_no_further() {
 #[test]
 fn writes_of_one_key_are_under_way_together_only_where_they_keep_their_order() {
     let lines = "INCR n\nSET n 5\nDEL n\nMULTI\nINCR n\nEXEC\nGET n\nINCR n";
-    for (orders_writes, sent) in [(false, 1), (true, 4)] {
+    for (sharing, sent) in [(Unordered, 1), (Logged, 4)] {
         let (mut cores, mut session, mut out) = (Cores::new(1), Session::new(1, false), Vec::new());
-        (cores.overtaking, cores.orders_writes) = (Some(1), orders_writes);
+        (cores.overtaking, cores.sharing) = (Some(1), sharing);
         session.feed(&encode(lines), &mut cores, &mut out);
         assert_eq!(cores.in_flight(), sent);
         cores.settle(&mut session, &mut out, &mut || 0);
@@ -395,12 +398,11 @@ proptest! {
         pieces in 1usize..40,
         seed in any::<u64>(),
         cores in 1usize..4,
-        orders_writes in any::<bool>(),
+        sharing in prop::sample::select(vec![Unordered, Logged]),
     ) {
         let bytes = encode(&lines.join("\n"));
-        let alone = talk(&mut Cores::new(1), &bytes, 1, 0);
-        let mut cores = Cores::new(cores);
-        (cores.overtaking, cores.orders_writes) = (Some(seed), orders_writes);
-        prop_assert_eq!(alone, talk(&mut cores, &bytes, pieces, seed));
+        let (mut one, mut cores) = (Cores::new(1), Cores::new(cores));
+        (one.sharing, cores.sharing, cores.overtaking) = (sharing, sharing, Some(seed));
+        prop_assert_eq!(talk(&mut one, &bytes, 1, 0), talk(&mut cores, &bytes, pieces, seed));
     }
 }

@@ -25,7 +25,7 @@ use crate::clients::http::{self, connection::Http};
 use crate::clients::strangers::{HANDSHAKE_MS, Strangers};
 use crate::clients::{ClientAddresses, Clients, CoreParts};
 use crate::config::RequestLimits;
-use crate::users::address::ClientAddress;
+use crate::users::address::{ClientAddress, ClientLabel};
 
 /// Connections waiting to be accepted.
 const BACKLOG: i32 = 1024;
@@ -120,8 +120,8 @@ impl Connections {
         let number = table.clients.next_id.fetch_add(1, Ordering::Relaxed) + 1;
         // It has no address, and CLIENT LIST does not show it.
         let addr = SocketAddr::from(([0, 0, 0, 0], 0)).into();
-        let name = "primary".to_owned();
-        let client = ConnectedClient { addr, came_to: None, name, created: state.now, last_active: state.now };
+        let label = ClientLabel { id: number, addr, name: "primary".to_owned() }.into();
+        let client = ConnectedClient { label, came_to: None, created: state.now, last_active: state.now };
         table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false);
         Ok(())
     }
@@ -218,7 +218,7 @@ impl Connections {
         let open = table.conns.iter().flatten().map(|conn| (conn.id, conn.client.created));
         let revoked = table.revocation.revoked(keys, &ring.port(), open);
         if let Some(conn) = revoked.first().and_then(|id| live(&mut table.conns, *id)) {
-            let (first, count) = (&conn.client.addr, revoked.len());
+            let (first, count) = (&conn.client.label.addr, revoked.len());
             tracing::warn!(%first, count, "closed clients whose certificates are no longer accepted");
         }
         revoked.iter().for_each(|id| ring.close(*id));
@@ -240,7 +240,7 @@ impl ConnectionTable {
         let now = core.state.borrow().now;
         if !self.tls_keys.as_ref().is_some_and(|keys| port.is_certified_by(id, keys, Duration::from_millis(now))) {
             if let Some(left_out) = self.failed_tls.due(now) {
-                let client = &conn.client.addr;
+                let client = &conn.client.label.addr;
                 tracing::warn!(%client, left_out, "closed a client whose certificate has expired or lost its authority");
             }
             return port.close(id);
@@ -259,7 +259,7 @@ impl ConnectionTable {
                 mark(&mut self.marked, conn);
             }
             None if state.users.need_login() && !self.clients.met_nameless.swap(true, Ordering::Relaxed) => {
-                let client = &conn.client.addr;
+                let client = &conn.client.label.addr;
                 tracing::warn!(%client, ?names, "a certificate names no user of this node: its client needs a password");
             }
             None => {}
@@ -307,7 +307,9 @@ impl ConnectionTable {
         } else {
             ConnectionKind::Http(Http::default())
         };
-        let client = ConnectedClient { addr, came_to, name: String::new(), created: state.now, last_active: state.now };
+        let number = if let ConnectionKind::Resp(session) = &kind { session.client().id } else { 0 };
+        let label = ClientLabel { id: number, addr, name: String::new() }.into();
+        let client = ConnectedClient { label, came_to, created: state.now, last_active: state.now };
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
         // A connection that waits for its refusal occupies a place. Many of them would keep the node full.
@@ -358,7 +360,7 @@ impl ConnectionTable {
             if let Some(why) = error.filter(|error| error.raw_os_error().is_none())
                 && let Some(left_out) = self.failed_tls.due(core.state.borrow().now)
             {
-                tracing::warn!(client = %conn.client.addr, left_out, "TLS with a client failed: {why}");
+                tracing::warn!(client = %conn.client.label.addr, left_out, "TLS with a client failed: {why}");
             }
             self.held -= conn.held;
             let page = conn.page;

@@ -135,7 +135,7 @@ impl Connections {
                     false => ("client_output_buffer_limit", own),
                 };
                 if let Some(left_out) = table.greedy.due(now) {
-                    let (client, held) = (&conn.client.addr, conn.memory.bytes());
+                    let (client, held) = (&conn.client.label.addr, conn.memory.bytes());
                     tracing::warn!(%client, held, limit, setting, left_out, "closed a client that {fault}");
                 }
                 ring.close(id);

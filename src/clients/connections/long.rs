@@ -106,7 +106,7 @@ impl Connections {
                 }
                 Err(why) => {
                     if let Some(left_out) = table.greedy.due(conn.client.last_active) {
-                        tracing::warn!(client = %conn.client.addr, why, left_out, "closed a client within a long reply");
+                        tracing::warn!(client = %conn.client.label.addr, why, left_out, "closed a client within a long reply");
                     }
                     ring.close(reply.conn);
                 }
@@ -133,7 +133,7 @@ impl Connections {
             let Some(need) = reply.need(&table.budget).filter(|_| reply.looks >= FREE_LOOKS) else { continue };
             if !table.budget.grant(&mut reply.reserved, need, Urgency::Next) {
                 if let Some(left_out) = table.greedy.due(now) {
-                    let (client, setting) = (&conn.client.addr, "maxmemory_clients");
+                    let (client, setting) = (&conn.client.label.addr, "maxmemory_clients");
                     tracing::warn!(%client, setting, left_out, "closed a client that reads a large collection slowly");
                 }
                 ring.close(reply.conn);

@@ -39,11 +39,12 @@ use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::gossip::Gossip;
 use gridkv_net::peer::Links;
+use gridkv_net::request::RemoteAnswer;
 use gridkv_net::resp::{Protocol, Writer};
 use gridkv_net::returns::{self, ReturnedRequest};
 use gridkv_net::ring::{ConnId, Ring, RingEvent, RingPort};
 use gridkv_net::seal::Seal;
-use gridkv_net::session::{Client, RemoteAnswer, Session, SessionLimits};
+use gridkv_net::session::{Client, Session, SessionLimits};
 use gridkv_net::trust::TlsKeys;
 
 use crate::clients::backplane::CoreBackplane;
@@ -57,12 +58,13 @@ use crate::clients::revocation::Revocation;
 use crate::clients::strangers::Strangers;
 use crate::clients::{ClientView, Clients, ConnectionKeys, CoreParts, Question};
 use crate::config::TlsMode;
+use crate::data::CoreState;
 use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
 use crate::data::pace::TurnPace;
 use crate::error::PANIC_REPLY;
 use crate::metrics::seldom::Seldom;
-use crate::users::address::ClientAddress;
+use crate::users::address::{ClientAddress, ClientLabel};
 use crate::{Error, config};
 
 use admission::ClientListener;
@@ -78,11 +80,10 @@ const FEW_REPLIES: usize = 16 << 10;
 const WAIT_FOR_MORE_MS: Millis = 1;
 /// Facts about a client that its session does not need.
 pub(crate) struct ConnectedClient {
-    pub(crate) addr: ClientAddress,
+    /// Its name is the session's, as of the last output.
+    pub(crate) label: Arc<ClientLabel>,
     /// The listening address that it connected to; none for HTTP.
     came_to: Option<ClientAddress>,
-    /// The name that the client set, for the slow log.
-    pub(crate) name: String,
     created: Millis,
     last_active: Millis,
 }
@@ -526,27 +527,12 @@ impl Connections {
             return table.on_returned(core, id, frame);
         }
         let Some(conn) = live(&mut table.conns, id) else { return };
-        let ConnectionKind::Resp(session) = &mut conn.kind else { return };
-        let state = &mut *core.state.borrow_mut();
-        let mut backplane = CoreBackplane {
-            core,
-            state,
-            questions: &mut table.questions,
-            rest: None,
-            unfinished: &mut table.unfinished,
-            limits: limits_of(session, &table.limits),
-            conn: id,
-            client: &conn.client,
-            level: 0,
-            watch: None,
-            clients: &table.clients,
-            memory: &mut conn.memory,
-            pace: &mut conn.pace,
-            is_sending: conn.sending > 0,
-            granted: 0,
-        };
-        if !shielded(&mut backplane, &mut conn.out, |backplane, out| {
+        let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits);
+        conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut table.times, |session, backplane, out| {
             if frame.status() != ReplyStatus::Values {
+                if frame.head.hash != 0 {
+                    session.note_time(frame.head.slot, frame.took());
+                }
                 let answer = RemoteAnswer { status: frame.status(), aux: frame.head.aux, bytes: frame.payload };
                 return session.answer(frame.head.slot, returns::index_of(&frame.head), &answer, backplane, out);
             }
@@ -556,12 +542,7 @@ impl Connections {
                 let answer = RemoteAnswer { status, aux: 0, bytes: &frame.payload[value.unwrap_or_default()] };
                 session.answer(slot, 0, &answer, backplane, out);
             }
-        }) {
-            conn.kind = ConnectionKind::Refused;
-        } else {
-            let open = session.open_replies();
-            table.times.note(conn, 0, open);
-        }
+        });
         settle(&mut table.held, conn);
         mark(&mut table.marked, conn);
     }
@@ -569,7 +550,7 @@ impl Connections {
     /// Address and name of a client, unless it has disconnected.
     pub(crate) fn who(&mut self, conn: u64) -> Option<(String, String)> {
         let conn = live(&mut self.table.conns, ConnId::from_bits(conn))?;
-        Some((conn.client.addr.to_string(), conn.client.name.clone()))
+        Some((conn.client.label.addr.to_string(), conn.client.label.name.clone()))
     }
 
     pub(crate) fn has_work(&mut self) -> bool {
@@ -610,7 +591,7 @@ impl Connections {
             let client = session.client();
             Some(ClientView {
                 id: client.id,
-                addr: conn.client.addr.clone(),
+                addr: conn.client.label.addr.clone(),
                 laddr: conn.client.came_to.clone()?,
                 name: client.name.clone(),
                 user: client.user_name().to_owned(),
@@ -659,22 +640,53 @@ fn live(conns: &mut [Option<ClientConnection>], id: ConnId) -> Option<&mut Clien
     conns.get_mut(id.index())?.as_mut().filter(|conn| conn.id == id)
 }
 
-/// Runs code of a session. A panic in a request is handled where the request runs. If the session itself panics,
-/// only its connection ends, with an error, and this returns false.
-#[inline]
-fn shielded(
-    backplane: &mut CoreBackplane<'_>,
-    out: &mut Vec<u8>,
-    work: impl FnOnce(&mut CoreBackplane<'_>, &mut Vec<u8>),
-) -> bool {
-    let before = out.len();
-    if catch_unwind(AssertUnwindSafe(|| work(backplane, out))).is_ok() {
-        return true;
+/// What the sessions of a core share: the questions for tasks, the replies that are unfinished, and the limits.
+type SharedBySessions<'a> = (&'a mut Vec<Question>, &'a mut VecDeque<UnfinishedReply>, &'a Clients, &'a SessionLimits);
+
+impl ClientConnection {
+    /// Runs code of its session, if it has one. A panic in a request is handled where the request runs. If the session
+    /// itself panics, only this connection ends, with an error.
+    #[inline(always)]
+    fn with_session<T>(
+        &mut self,
+        core: &CoreParts<'_>,
+        state: &mut CoreState,
+        (questions, unfinished, clients, limits): SharedBySessions<'_>,
+        times: &mut RequestTimes,
+        work: impl FnOnce(&mut Session, &mut CoreBackplane<'_>, &mut Vec<u8>) -> T,
+    ) -> Option<T> {
+        let ClientConnection { kind: ConnectionKind::Resp(session), client, memory, pace, out, .. } = self else {
+            return None;
+        };
+        let backplane = &mut CoreBackplane {
+            core,
+            state,
+            questions,
+            rest: None,
+            unfinished,
+            limits: limits_of(session, limits),
+            conn: self.id,
+            client,
+            level: 0,
+            watch: None,
+            clients,
+            memory,
+            pace,
+            is_sending: self.sending > 0,
+            granted: 0,
+        };
+        let (written, begun) = (out.len(), session.client().commands);
+        let Ok(result) = catch_unwind(AssertUnwindSafe(|| work(session, backplane, out))) else {
+            out.truncate(written);
+            backplane.state.metrics.panics += 1;
+            Writer::new(Protocol::Resp2, out).error(PANIC_REPLY);
+            (self.kind, self.stalled) = (ConnectionKind::Refused, false);
+            return None;
+        };
+        let (begun, open) = (session.client().commands - begun, session.open_replies());
+        times.note(self, begun, open);
+        Some(result)
     }
-    out.truncate(before);
-    backplane.state.metrics.panics += 1;
-    Writer::new(Protocol::Resp2, out).error(PANIC_REPLY);
-    false
 }
 
 /// Ends a connection that is no longer read: at once if its client has not even received what was sent.
@@ -708,7 +720,7 @@ impl ConnectionTable {
                 conn.taken += conn.sending as u64;
                 (conn.sending, conn.sending_held) = (0, 0);
                 if let ConnectionKind::Http(page) = &mut conn.kind {
-                    next_page(core, &mut self.questions, conn.id, &conn.client.addr, page, &mut conn.out);
+                    next_page(core, &mut self.questions, conn.id, &conn.client.label.addr, page, &mut conn.out);
                 }
                 settle(&mut self.held, conn);
                 mark(&mut self.marked, conn);
@@ -753,46 +765,27 @@ impl ConnectionTable {
         let state = &mut *core.state.borrow_mut();
         state.metrics.bytes_in += bytes.len() as u64;
         match &mut conn.kind {
-            ConnectionKind::Resp(session) => {
+            ConnectionKind::Resp(_) => {
                 conn.client.last_active = state.now;
                 conn.given += bytes.len() as u64;
                 conn.memory.retry();
-                let before = session.client().commands;
                 conn.read_at = *self.times.turn.get_or_insert_with(Instant::now);
-                let mut backplane = CoreBackplane {
-                    core,
-                    state,
-                    questions: &mut self.questions,
-                    rest: None,
-                    unfinished: &mut self.unfinished,
-                    limits: limits_of(session, limits),
-                    conn: id,
-                    client: &conn.client,
-                    level: 0,
-                    watch: None,
-                    clients: &self.clients,
-                    memory: &mut conn.memory,
-                    pace: &mut conn.pace,
-                    is_sending: conn.sending > 0,
-                    granted: 0,
-                };
-                if !shielded(&mut backplane, &mut conn.out, |backplane, out| session.feed(bytes, backplane, out)) {
-                    conn.kind = ConnectionKind::Refused;
-                    mark(&mut self.marked, conn);
-                    return;
-                }
-                let (begun, open) = (session.client().commands - before, session.open_replies());
-                conn.stalled = session.is_stalled();
+                let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, limits);
+                let fed = conn.with_session(core, state, shared, &mut self.times, |session, backplane, out| {
+                    session.feed(bytes, backplane, out);
+                    (session.is_stalled(), session.is_authenticated())
+                });
+                let Some((is_stalled, is_authenticated)) = fed else { return mark(&mut self.marked, conn) };
+                conn.stalled = is_stalled;
                 if conn.pace.pause() {
                     self.out_of_time.push(id);
                 }
-                if conn.stranger.is_some() && session.is_authenticated() {
+                if conn.stranger.is_some() && is_authenticated {
                     conn.make_known(&mut self.strangers, &self.clients);
                     if !port.is_encrypted(id) {
-                        self.clients.note_plain_login(&conn.client.addr);
+                        self.clients.note_plain_login(&conn.client.label.addr);
                     }
                 }
-                self.times.note(conn, begun, open);
             }
             ConnectionKind::Http(page) => {
                 page.is_encrypted = port.is_encrypted(id);
@@ -803,7 +796,7 @@ impl ConnectionTable {
                     page.last = true;
                 }
                 conn.client.last_active = state.now;
-                next_page(core, &mut self.questions, id, &conn.client.addr, page, &mut conn.out);
+                next_page(core, &mut self.questions, id, &conn.client.label.addr, page, &mut conn.out);
             }
             ConnectionKind::Surplus => conn.refuse(),
             ConnectionKind::Refused => {}
@@ -847,42 +840,22 @@ impl ConnectionTable {
         if session.is_paused() {
             conn.client.last_active = now;
         }
-        let (before, limits) = (session.client().commands, limits_of(session, limits));
-        let mut backplane = CoreBackplane {
-            core,
-            state,
-            questions: &mut self.questions,
-            rest: None,
-            unfinished: &mut self.unfinished,
-            limits,
-            conn: id,
-            client: &conn.client,
-            level: 0,
-            watch: None,
-            clients: &self.clients,
-            memory: &mut conn.memory,
-            pace: &mut conn.pace,
-            is_sending: conn.sending > 0,
-            granted: 0,
-        };
-        if !shielded(&mut backplane, &mut conn.out, |backplane, out| session.resume(backplane, out)) {
-            (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);
-            return mark(&mut self.marked, conn);
-        }
-        let (begun, open) = (session.client().commands - before, session.open_replies());
-        conn.stalled = session.is_stalled();
+        let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, limits);
+        let resumed = conn.with_session(core, state, shared, &mut self.times, |session, backplane, out| {
+            session.resume(backplane, out);
+            let waits_for_client = session.waits_for_client(out.len(), backplane.limits.output_high_water);
+            (session.is_stalled(), !session.is_waiting() && !waits_for_client, session.is_finished())
+        });
+        let Some((is_stalled, waits_for_lane, finished)) = resumed else { return mark(&mut self.marked, conn) };
+        conn.stalled = is_stalled;
         if conn.pace.pause() {
             self.out_of_time.push(id);
         }
-        let waits_for_lane =
-            !session.is_waiting() && !session.waits_for_client(conn.out.len(), limits.output_high_water);
         if conn.stalled && if conn.memory.lacks() { conn.memory.waits_for_others() } else { waits_for_lane } {
             // No event will wake it: it waits for room that others use.
             conn.listed = true;
             self.stalled.push(id);
         }
-        let finished = session.is_finished();
-        self.times.note(conn, begun, open);
         settle(&mut self.held, conn);
         if !conn.out.is_empty() || finished {
             mark(&mut self.marked, conn);
@@ -895,39 +868,23 @@ impl ConnectionTable {
     fn on_made(&mut self, core: &CoreParts<'_>, id: ConnId, slot: u32, bytes: Vec<u8>) {
         let Some(conn) = live(&mut self.conns, id) else { return };
         match &mut conn.kind {
-            ConnectionKind::Resp(session) => {
+            ConnectionKind::Resp(_) => {
                 let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: &bytes };
-                let state = &mut *core.state.borrow_mut();
-                let mut backplane = CoreBackplane {
+                let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits);
+                conn.with_session(
                     core,
-                    state,
-                    questions: &mut self.questions,
-                    rest: None,
-                    unfinished: &mut self.unfinished,
-                    limits: &self.limits,
-                    conn: id,
-                    client: &conn.client,
-                    level: 0,
-                    watch: None,
-                    clients: &self.clients,
-                    memory: &mut conn.memory,
-                    pace: &mut conn.pace,
-                    is_sending: conn.sending > 0,
-                    granted: 0,
-                };
-                if !shielded(&mut backplane, &mut conn.out, |backplane, out| {
-                    session.answer(slot, 0, &answer, backplane, out)
-                }) {
-                    conn.kind = ConnectionKind::Refused;
-                } else {
-                    let open = session.open_replies();
-                    self.times.note(conn, 0, open);
-                }
+                    &mut core.state.borrow_mut(),
+                    shared,
+                    &mut self.times,
+                    |session, backplane, out| {
+                        session.answer(slot, 0, &answer, backplane, out);
+                    },
+                );
             }
             ConnectionKind::Http(page) => {
                 conn.out.extend_from_slice(&bytes);
                 page.busy = false;
-                next_page(core, &mut self.questions, id, &conn.client.addr, page, &mut conn.out);
+                next_page(core, &mut self.questions, id, &conn.client.label.addr, page, &mut conn.out);
             }
             ConnectionKind::Surplus | ConnectionKind::Refused => {}
         }
@@ -1004,7 +961,9 @@ impl ConnectionTable {
                     session.close();
                 }
                 let Client { name, lib_name, lib_ver, .. } = session.client();
-                conn.client.name.clone_from(name);
+                if conn.client.label.name != *name {
+                    Arc::make_mut(&mut conn.client.label).name.clone_from(name);
+                }
                 self.clients.note_names(&mut conn.names, name.len() + lib_name.len() + lib_ver.len());
                 let refusing = session.is_refusing() && !conn.eof;
                 if refusing && !conn.refusing {
@@ -1017,7 +976,7 @@ impl ConnectionTable {
                 if std::mem::take(&mut page.strange) {
                     core.state
                         .borrow_mut()
-                        .log_stranger(&conn.client.addr, "it did not send an HTTP request without a body");
+                        .log_stranger(&conn.client.label.addr, "it did not send an HTTP request without a body");
                 }
                 (page.last && !page.busy, page.busy)
             }

@@ -36,7 +36,8 @@ impl PushSink for ConnectionSink<'_> {
             || push.bytes() > FREE_BYTES && !conn.memory.take(MemoryNeed::of(push.bytes()), Urgency::Arrived)
         {
             if let Some(left_out) = table.greedy.due(self.now) {
-                let (client, hint) = (&conn.client.addr, "let it read faster; below 8 MiB, raise maxmemory_clients");
+                let (client, hint) =
+                    (&conn.client.label.addr, "let it read faster; below 8 MiB, raise maxmemory_clients");
                 tracing::warn!(%client, backlog, hint, left_out, "closed a subscriber whose messages have no room");
             }
             (conn.kind, conn.stalled) = (ConnectionKind::Refused, false);

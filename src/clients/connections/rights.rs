@@ -10,8 +10,9 @@
 //! Not here: the next command of a client, which its session checks, and `CHANGES`, which checks after each look.
 
 use gridkv_engine::command;
+use gridkv_net::request::{AccessRefusal, CommandDenial, RefusalContext, RefusalKind, SessionUser};
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::{AccessRefusal, CommandDenial, RefusalKind, Session, SessionUser};
+use gridkv_net::session::Session;
 
 use super::{ClientConnection, ConnectionKind, Connections, end};
 use crate::data::CoreState;
@@ -27,7 +28,10 @@ impl Connections {
             if let Some(user) = users.present(session.client().user.as_deref()) {
                 let Some((kind, object)) = lost_topic(user, session, conn.id, &state.messages) else { continue };
                 let user = user.name.as_bytes();
-                conn.log(AccessRefusal { kind, in_transaction: false, object: &object, user }, state);
+                state.deny(
+                    &conn.client.label,
+                    AccessRefusal { kind, context: RefusalContext::Alone, object: &object, user },
+                );
             }
             if let ConnectionKind::Resp(session) = &mut conn.kind {
                 session.close();
@@ -50,20 +54,12 @@ impl Connections {
         if let Some(conn) = self.connection(id)
             && let Some(session) = conn.session()
         {
-            conn.log(denial.refusal(session.client().user_name(), false), state);
+            state.deny(&conn.client.label, denial.refusal(session.client().user_name(), RefusalContext::Alone));
         }
     }
 
     fn connection(&self, id: ConnId) -> Option<&ClientConnection> {
         self.table.conns.get(id.index())?.as_ref().filter(|conn| conn.id == id)
-    }
-}
-
-impl ClientConnection {
-    fn log(&self, refusal: AccessRefusal<'_>, state: &mut CoreState) {
-        let Some(client) = self.session().map(Session::client) else { return };
-        let who = (client.id, &self.client.addr, &*client.name);
-        state.refusals.record(state.now, refusal, who, state.settings.config.acllog_len);
     }
 }
 

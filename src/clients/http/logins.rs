@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_net::session::SessionUser;
+use gridkv_net::request::SessionUser;
 use sha2::{Digest, Sha256};
 
 use crate::users::{NodeUsers, User};

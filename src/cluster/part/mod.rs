@@ -29,8 +29,7 @@ use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::store::{KeyListener, Store, StoreConfig};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, Mark, ReplyStatus};
 use gridkv_net::peer::PeerIdentity;
-use gridkv_net::request::Request;
-use gridkv_net::session::RemoteAnswer;
+use gridkv_net::request::{RemoteAnswer, Request};
 
 pub(crate) use self::limits::{backlog_bytes, link_config};
 use self::limits::{leaderless_limits, link_queue, log_limits};
@@ -41,7 +40,7 @@ use crate::cluster::backlog::Backlog;
 use crate::cluster::control;
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
-    EndedRequests, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder,
+    AskedRequest, EndedRequests, OrderReply, Origin, RequestContext, RequestReplies, Requests, ShardOrder,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -52,6 +51,7 @@ use crate::data::CoreState;
 use crate::data::exchange::ReplyTo;
 use crate::data::keep::CoreLog;
 use crate::data::room::ReplyRoom;
+use crate::data::run::CoreAccounts;
 use crate::data::serve;
 
 /// A batch of a foreign thread of which some requests have begun.
@@ -221,8 +221,7 @@ impl ClusterPart {
             now,
             since,
             store: &mut state.store,
-            metrics: &mut state.metrics,
-            settings: &state.settings,
+            accounts: CoreAccounts { metrics: &mut state.metrics, logs: &mut state.logs, settings: &state.settings },
             messages: &mut state.messages,
             shelf: &mut state.shelf,
             shards: &mut self.shards,
@@ -253,7 +252,8 @@ impl ClusterPart {
             let frame = batch.frames().flatten().next().expect("it was written whole");
             if self.paused.is_pausing {
                 let answer = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: STILL_PAUSED.as_bytes() };
-                self.replies.put(origin, &frame.head, answer, Default::default());
+                let (here, asked) = (state.mesh.here(), AskedRequest::of(origin, &frame));
+                self.replies.end((&mut state.accounts(), here), asked, Duration::ZERO, answer, Default::default());
             } else {
                 self.begin_now(state, &frame, origin);
             }
@@ -278,7 +278,7 @@ impl ClusterPart {
             let reserved = std::mem::take(replies.reservation());
             if let Some(reply) = replies.frames().flatten().next() {
                 let answer = RemoteAnswer { status: reply.status(), aux: reply.head.aux, bytes: reply.payload };
-                self.replies.put(origin, &frame.head, answer, reserved);
+                self.replies.put(origin, &frame.head, answer, reply.took(), reserved);
             }
         }
     }

@@ -9,6 +9,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
 use gridkv_net::peer::{Links, PeerIdentity};
+use gridkv_net::request::KeyPlacement;
 
 use super::{ClusterPart, is_alone, scratch};
 use crate::Error;
@@ -16,7 +17,6 @@ use crate::cluster::control::{ControlInput, ControlNews};
 use crate::cluster::sharing::WaitingMap;
 use crate::data::CoreState;
 use crate::data::keep::CoreLog;
-use crate::data::owners::Owners;
 
 /// Time between two checks whether further shards fit.
 const ROOM_MS: Millis = 200;
@@ -57,7 +57,7 @@ impl ClusterPart {
         &mut self,
         state: &mut CoreState,
         links: &mut Links,
-        owners: &Owners,
+        owners: &KeyPlacement,
         news: ControlNews,
     ) -> Result<Option<ControlInput>, Error> {
         match news {

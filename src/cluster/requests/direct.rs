@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   frame ──▶ begin ──▶ the log ──▶ runner, on some node ──▶ the log ──▶ finish ──▶ reply
-//!               └ keys of several shards: a request for each (`split`), merged ┘
+//!               └ keys of several shards: a request for each, merged ──────────┘
 //! ```
 //!
 //! A client's request reserves memory for its reply when it begins, by the lengths of this node's own copies. Without
@@ -26,10 +26,10 @@ use gridkv_engine::store::StoreError;
 use gridkv_net::budget::{ClientBudget, MemoryNeed};
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, HAS_REST, HEAD_LEN, OF_PRIMARY, ReplyStatus};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::Request;
+use gridkv_net::request::packed::push_field;
+use gridkv_net::request::{CommandPart, Gathering, RemoteAnswer, Request, SplitCommand};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
-use gridkv_net::session::{Gathering, RemoteAnswer};
 use slab::Slab;
 
 use super::encoding::{self, RequestPrefix};
@@ -37,7 +37,6 @@ use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass, MAX_KEYS};
 use super::replies::{AskedRequest, RequestReplies};
 use super::runner::LogRunner;
-use super::split::SplitCommand;
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
     own_uses,
@@ -46,7 +45,8 @@ use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
 use crate::data::blocked::is_attempt;
 use crate::data::room;
-use crate::metrics::{CoreMetrics, slowlog};
+use crate::data::run::{CallSender, CoreAccounts};
+use crate::metrics::slowlog;
 
 /// From so many pending parts or bytes on, requests are refused. Those of this core wait much earlier; those of
 /// siblings cannot.
@@ -140,11 +140,10 @@ struct LogEntrance<'a> {
 pub(super) struct RequestEnding<'a> {
     /// As [`RequestContext::since`].
     pub(super) since: Duration,
-    pub(super) metrics: &'a mut CoreMetrics,
+    pub(super) accounts: CoreAccounts<'a>,
     pub(super) budget: &'a Arc<ClientBudget>,
-    pub(super) settings: &'a Settings,
     replies: &'a mut RequestReplies,
-    here: CoreId,
+    pub(super) here: CoreId,
     keyspace: Keyspace,
     /// Hits and misses of the requests that have ended.
     reads: (u64, u64),
@@ -153,9 +152,9 @@ pub(super) struct RequestEnding<'a> {
 impl<'a> RequestEnding<'a> {
     #[inline]
     fn of(lent: &'a mut RequestContext<'_>) -> RequestEnding<'a> {
-        let RequestContext { since, store, metrics, settings, replies, room, .. } = lent;
+        let RequestContext { since, store, accounts, replies, room, .. } = lent;
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
-        RequestEnding { since: *since, metrics, budget, settings, replies, here, keyspace, reads: (0, 0) }
+        RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) }
     }
 }
 
@@ -322,10 +321,11 @@ impl DirectRequests {
             None => begin(token, KeyHash(frame.head.hash), frame.payload),
             Some((split, merge)) => {
                 let (mut payload, mut hashes) = (Vec::new(), Vec::new());
-                for (part, keys) in (0u64..).zip(split.parts()) {
-                    split.write(keys, &mut payload);
-                    begin(token | part << 32, keys[0].0, &payload);
-                    hashes.push(keys[0].0);
+                for (number, CommandPart { hash, args, .. }) in (0u64..).zip(split.parts()) {
+                    payload.clear();
+                    args.iter().for_each(|arg| push_field(&mut payload, arg));
+                    begin(token | number << 32, hash, &payload);
+                    hashes.push(hash);
                 }
                 request.parts = hashes.len();
                 let (gathering, missing, need) = (Ok(split.gathering(merge)), hashes.len(), MemoryNeed::default());
@@ -348,7 +348,8 @@ impl DirectRequests {
         let prefix = RequestPrefix::of(frame, is_client || is_attempt(&frame.head))
             .ok_or_else(|| StoreError::KeyTooLong.to_string())?;
         let is_long = |bytes: usize| bytes + prefix.bytes().len() > MAX_MESSAGE;
-        if is_long(frame.payload.len()) && entrance.split.as_ref().is_none_or(|(it, _)| is_long(it.longest_part())) {
+        let is_long_part = |part: CommandPart<'_>| is_long(part.args.iter().map(|arg| 4 + arg.len()).sum());
+        if is_long(frame.payload.len()) && entrance.split.as_ref().is_none_or(|(it, _)| it.parts().any(is_long_part)) {
             return Err(LONG_COMMAND.to_owned());
         }
         if self.load.requests >= MOST_PARTS || self.load.bytes >= MOST_BYTES {
@@ -399,7 +400,7 @@ fn enter_command<'a>(
         if spec.keys(args).last().is_some_and(|last| last + spec.step as usize > args.len()) {
             return Err(CommandRefusal::arity(spec).text().to_owned());
         }
-        split = Some((SplitCommand::new(spec, args, keyspace), merge));
+        split = Some((SplitCommand::new(spec, args, keyspace, |hash| keyspace.shard(hash).0), merge));
     }
     spec.note_keys(args, lent.store);
     let kind = match plan::class(spec, args) {
@@ -413,7 +414,7 @@ fn enter_command<'a>(
 
 fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result<LogEntrance<'static>, String> {
     let (hash, level, keyspace) = (KeyHash(frame.head.hash), level_of(frame.head.level), lent.store.keyspace());
-    let (class, keys) = plan::transaction(frame.payload, &mut Vec::new())?;
+    let (class, keys) = plan::transaction(frame.payload)?;
     if keys.iter().any(|key| keyspace.shard(keyspace.locate(key)) != keyspace.shard(hash)) {
         return Err(CROSS_SLOT.to_owned());
     }
@@ -436,21 +437,23 @@ fn enter_transaction(lent: &mut RequestContext<'_>, frame: &Frame<'_>) -> Result
 impl DirectRequests {
     /// Lets the log do its work. `started` is the start of [`RequestContext::since`].
     pub(crate) fn turn(&mut self, lent: &mut RequestContext<'_>, started: Instant) {
-        let RequestContext { now, since, store, metrics, settings, messages, shelf, shards, out, replies, room } = lent;
+        let RequestContext { now, since, store, accounts, messages, shelf, shards, out, replies, room } = lent;
         let (map, is_quarantined) = (shards.view().map.clone(), shards.view().quarantined);
         let Some(log) = shards.log_mut() else { return };
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
-        let ending = RequestEnding { since: *since, metrics, budget, settings, replies, here, keyspace, reads: (0, 0) };
+        let ending =
+            RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
         let mut runner = LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started };
         log.turn(*now, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);
     }
 
-    /// The hash in the frame of a pending request.
+    /// The hash in the frame of a pending request, and its sender.
     #[inline]
-    pub(super) fn hash_of(&self, token: u64) -> KeyHash {
-        KeyHash(self.requests[token as u32 as usize].head.hash)
+    pub(super) fn hash_and_sender(&self, token: u64, here: CoreId) -> (KeyHash, CallSender<'static>) {
+        let DirectRequest { origin, head, .. } = &self.requests[token as u32 as usize];
+        (KeyHash(head.hash), origin.sender(head, here))
     }
 
     /// Whether a pending request of a client can take its reply in parts.
@@ -468,14 +471,14 @@ impl DirectRequests {
     pub(super) fn finish(&mut self, ending: &mut RequestEnding<'_>, token: u64, result: Result<&[u8], RequestError>) {
         let number = token as u32 as usize;
         if token & OF_ORDER != 0 {
-            return self.finish_order(ending.settings, number, result);
+            return self.finish_order(ending.accounts.settings, number, result);
         }
         let (request, part, text) = (&mut self.requests[number], (token >> 32) as usize, &mut String::new());
         let (answer, reads) = match result {
             Ok(reply) => encoding::read_reply(reply).unwrap_or((error(UNREADABLE), (0, 0))),
             Err(why) => {
                 let hash = request.split.as_ref().map_or(KeyHash(request.head.hash), |split| split.hashes[part]);
-                *text = error_text(why, ending.keyspace.shard(hash), ending.settings);
+                *text = error_text(why, ending.keyspace.shard(hash), ending.accounts.settings);
                 (error(text), (0, 0))
             }
         };
@@ -586,8 +589,8 @@ impl DirectRequests {
         let has_rest = answer.aux == HAS_REST && answer.status == ReplyStatus::Encoded;
         let answer = if has_rest && rest.is_none() { error(UNREADABLE) } else { answer };
         let asked = AskedRequest { origin, kind, head: &head, payload: &payload };
-        ending.replies.count(ending.metrics, ending.settings, asked, ending.since.saturating_sub(begun), answer);
-        ending.replies.put(origin, &head, answer, memory.reserved);
+        let took = ending.since.saturating_sub(begun);
+        ending.replies.end((&mut ending.accounts, ending.here), asked, took, answer, memory.reserved);
         if let Some(rest) = rest.filter(|_| has_rest) {
             ending.replies.put_rest(origin, *rest);
         }

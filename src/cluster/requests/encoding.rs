@@ -17,9 +17,8 @@
 
 use gridkv_engine::{Millis, command};
 use gridkv_net::frame::{Frame, FrameKind, OF_PRIMARY, ReplyStatus};
-use gridkv_net::request::Request;
+use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Protocol;
-use gridkv_net::session::RemoteAnswer;
 
 pub(super) const GET: u8 = 1;
 const SET: u8 = 2;
@@ -84,12 +83,6 @@ impl RequestPrefix {
 #[inline]
 pub(super) fn time_of(request: &[u8], now: Millis) -> Millis {
     if request.first().is_some_and(|tag| tag & OF_FOLLOWED != 0) { 0 } else { now }
-}
-
-/// Appends an argument of a command.
-pub(super) fn push_argument(payload: &mut Vec<u8>, argument: &[u8]) {
-    payload.extend_from_slice(&(argument.len() as u32).to_le_bytes());
-    payload.extend_from_slice(argument);
 }
 
 /// Calls `then` with the arguments of a command; with `None` if there are none, or a length is wrong.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::frame::{Frame, FrameKind};
 use gridkv_net::request::Request;
-use gridkv_net::session::transaction::discarded;
+use gridkv_net::request::packed::discarded;
 
 use crate::data::room;
 

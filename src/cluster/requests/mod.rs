@@ -14,10 +14,9 @@
 //! | `direct` | its beginning and its end under the replicated log |
 //! | `runner` | how the node that the log chooses checks and runs it |
 //! | `encoding` | its bytes and those of its reply, in the log |
-//! | `split` | commands with keys of several shards, in the log |
 //! | `plan` | what a command does to the data |
 //! | `memory` | its memory for clients |
-//! | `replies` | counting it, and the way of its reply |
+//! | `replies` | accounting it, and the way of its reply |
 //!
 //! The mode is chosen for each request. So it may change whenever none is under way.
 
@@ -29,7 +28,6 @@ mod polls;
 mod replies;
 mod runner;
 mod scratch;
-mod split;
 
 use std::time::Duration;
 
@@ -44,21 +42,21 @@ use gridkv_engine::store::Store;
 use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::frame::{Frame, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::request::Request;
+use gridkv_net::request::{RemoteAnswer, Request};
 use gridkv_net::resp::Writer;
 use gridkv_net::returns;
-use gridkv_net::session::RemoteAnswer;
 
 pub(crate) use direct::{OrderReply, ShardOrder};
 pub(crate) use memory::need_of_copies;
-pub(crate) use replies::{EndedRequests, RequestReplies};
+pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
 use crate::data::atomic::questions::AnswerShelf;
 use crate::data::room::{self, ReplyRoom};
+use crate::data::run::{CallSender, CoreAccounts};
 use crate::messages::CoreMessages;
-use crate::metrics::CoreMetrics;
+use crate::users::address::OF_CLUSTER;
 use direct::DirectRequests;
 use scratch::ScratchRequests;
 
@@ -101,6 +99,17 @@ impl Origin {
         };
         room::is_limited(head).then_some(core)
     }
+
+    /// Whose request it is.
+    #[inline]
+    fn sender(self, head: &FrameHead, here: CoreId) -> CallSender<'static> {
+        match self {
+            Origin::Here => CallSender::of(head, Some(here)),
+            Origin::Sibling(core) => CallSender::of(head, Some(core)),
+            Origin::Foreign(..) => CallSender::APPLICATION,
+            Origin::Peer(..) => CallSender::Known(&OF_CLUSTER),
+        }
+    }
 }
 
 /// The parts of a core that running a request needs.
@@ -109,8 +118,7 @@ pub(crate) struct RequestContext<'a> {
     /// Time since the core's part in the cluster was created: finer than [`RequestContext::now`], and never set back.
     pub(crate) since: Duration,
     pub(crate) store: &'a mut Store,
-    pub(crate) metrics: &'a mut CoreMetrics,
-    pub(crate) settings: &'a Settings,
+    pub(crate) accounts: CoreAccounts<'a>,
     pub(crate) messages: &'a mut CoreMessages,
     pub(crate) shelf: &'a mut AnswerShelf,
     pub(crate) shards: &'a mut Replication,
@@ -129,7 +137,8 @@ impl RequestContext<'_> {
 #[cold]
 fn give_back(replies: &mut RequestReplies, here: CoreId, origin: Origin, frame: &Frame<'_>, need: MemoryNeed) {
     let bytes = &returns::payload(here.0, frame, need);
-    replies.put(origin, &frame.head, RemoteAnswer { status: ReplyStatus::Nil, aux: 0, bytes }, Reservation::default());
+    let answer = RemoteAnswer { status: ReplyStatus::Nil, aux: 0, bytes };
+    replies.put(origin, &frame.head, answer, Duration::ZERO, Reservation::default());
 }
 
 /// What the pending requests of a mode amount to.

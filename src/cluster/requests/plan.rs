@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gridkv_engine::command::{self, CommandId, Flags, Property, Spec};
 use gridkv_net::frame::{Frame, FrameKind};
-use gridkv_net::session::transaction::{Transaction, TransactionStep};
+use gridkv_net::request::packed::Transaction;
 
 /// Most keys of one command.
 pub(super) const MAX_KEYS: usize = gridkv_cluster::leaderless::coordinator::MAX_JOINED;
@@ -29,7 +29,7 @@ pub(super) enum CommandClass {
 pub(super) fn plan<'f>(frame: &Frame<'f>) -> Result<(CommandClass, Vec<&'f [u8]>), String> {
     let mut args = Vec::new();
     if frame.kind == FrameKind::Exec {
-        return transaction(frame.payload, &mut args);
+        return transaction(frame.payload);
     }
     let args = frame.args(&mut args).map_err(|error| format!("ERR {error}"))?;
     let spec = command::by_id(CommandId(frame.head.spec)).ok_or("ERR unknown command number")?;
@@ -59,31 +59,19 @@ pub(super) fn fits(spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
 }
 
 /// As [`plan`], for a packed transaction.
-pub(super) fn transaction<'f>(
-    payload: &'f [u8],
-    args: &mut Vec<&'f [u8]>,
-) -> Result<(CommandClass, Vec<&'f [u8]>), String> {
-    let mut keys: BTreeSet<&[u8]> = BTreeSet::new();
-    let mut packed = Transaction::new(payload);
-    let mut only_reads = true;
-    packed
-        .watched(|_, key, _| {
-            keys.insert(key);
-            true
-        })
-        .map_err(|error| format!("ERR {error}"))?;
-    let watches = !keys.is_empty();
-    let steps = packed.steps().map_err(|error| format!("ERR {error}"))?;
-    for _ in 0..steps {
-        if let TransactionStep::Command(spec) = packed.step(args).map_err(|error| format!("ERR {error}"))? {
-            fits(spec, args)?;
-            keys.extend(spec.keys(args).map(|at| args[at]));
-            only_reads &= class(spec, args) == CommandClass::Read;
+pub(super) fn transaction(payload: &[u8]) -> Result<(CommandClass, Vec<&[u8]>), String> {
+    let packed = Transaction::read(payload)?;
+    let mut keys: BTreeSet<&[u8]> = packed.watched().map(|watched| watched.key).collect();
+    let (watches, mut only_reads) = (!keys.is_empty(), true);
+    packed.try_each(|spec, args| {
+        fits(spec, args)?;
+        keys.extend(spec.keys(args).map(|at| args[at]));
+        only_reads &= class(spec, args) == CommandClass::Read;
+        match keys.len() <= MAX_KEYS {
+            true => Ok(()),
+            false => Err(format!("ERR a transaction in a cluster may name at most {MAX_KEYS} keys: send it in parts")),
         }
-        if keys.len() > MAX_KEYS {
-            return Err(format!("ERR a transaction in a cluster may name at most {MAX_KEYS} keys: send it in parts"));
-        }
-    }
+    })?;
     let class = match () {
         _ if !only_reads => CommandClass::Ordered,
         _ if watches => CommandClass::Loose,

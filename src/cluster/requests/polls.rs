@@ -92,7 +92,7 @@ impl ReplicaPolls {
         } else if let PendingOrder::Delete(reply) = self.0.remove(index) {
             let _ = reply.send(match outcome {
                 Outcome::Deleted(existed) => Ok(vec![existed.into()]),
-                Outcome::Failed(failure) => Err(failure_text(failure, lent.settings)),
+                Outcome::Failed(failure) => Err(failure_text(failure, lent.accounts.settings)),
                 _ => Err("UNKNOWN too few replicas have confirmed a deletion".to_owned()),
             });
         }

@@ -1,36 +1,41 @@
-//! The ends of requests on replicated data: counts each once, and writes its reply into the batch of its origin.
+//! The ends of requests on replicated data: accounts each once, and writes its reply into the batch of its origin.
 //!
-//! A request is counted at the node that its client has asked, wherever it has run.
+//! A request is accounted at the node that its client has asked, wherever it has run.
 
 use std::time::Duration;
 
-use gridkv_engine::command::{self, CommandId, Spec};
+use gridkv_engine::command::Spec;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::budget::Reservation;
-use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
+use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN};
 use gridkv_net::mesh::CoreId;
-use gridkv_net::session::RemoteAnswer;
+use gridkv_net::request::{PartIndex, RemoteAnswer};
 use slab::Slab;
 
 use super::Origin;
-use crate::config::settings::Settings;
 use crate::data::blocked::is_attempt;
 use crate::data::exchange::ReplyTo;
-use crate::data::run::SlowRequest;
-use crate::data::{CoreState, LOCAL, buffers};
-use crate::metrics::{CoreMetrics, slowlog};
+use crate::data::run::{CoreAccounts, account};
+use crate::data::{CoreState, buffers};
+use crate::metrics::slowlog;
 
 /// The largest capacity that a batch for a sibling keeps.
 const KEPT_BATCH: usize = 256 << 10;
 
-/// A request, as far as counting needs it.
+/// A request, as far as accounting needs it.
 #[derive(Clone, Copy)]
-pub(super) struct AskedRequest<'a> {
+pub(crate) struct AskedRequest<'a> {
     pub(super) origin: Origin,
     pub(super) kind: FrameKind,
     pub(super) head: &'a FrameHead,
     /// The whole payload of a command; otherwise at least what the slow log shows.
     pub(super) payload: &'a [u8],
+}
+
+impl<'a> AskedRequest<'a> {
+    pub(crate) fn of(origin: Origin, frame: &'a Frame<'_>) -> AskedRequest<'a> {
+        AskedRequest { origin, kind: frame.kind, head: &frame.head, payload: frame.payload }
+    }
 }
 
 /// Requests of a foreign thread that are answered together, in their order.
@@ -62,8 +67,6 @@ impl ReplyGroup {
 pub(crate) struct EndedRequests {
     /// Replies for its sessions and futures.
     pub(crate) here: Batch,
-    /// For the slow log and the latency monitor.
-    pub(crate) slow: Vec<SlowRequest>,
     /// The requests' memory for clients, until the replies are passed on.
     pub(crate) _reserved: Vec<Reservation>,
 }
@@ -76,7 +79,6 @@ pub(crate) struct RequestReplies {
     siblings: Vec<Batch>,
     groups: Slab<ReplyGroup>,
     foreign: Vec<(Batch, ReplyTo)>,
-    slow: Vec<SlowRequest>,
     reserved: Vec<Reservation>,
     has_any: bool,
 }
@@ -87,28 +89,35 @@ impl RequestReplies {
         self.groups.insert(ReplyGroup { requests, replies: buffers::take(), positions: Vec::new(), to }) as u32
     }
 
-    /// Writes the reply to a request of this node.
+    /// Writes the reply to a request of this node. `took` is the time of a part of a command, and otherwise zero.
     #[inline]
-    pub(crate) fn put(&mut self, origin: Origin, head: &FrameHead, answer: RemoteAnswer<'_>, reserved: Reservation) {
+    pub(crate) fn put(
+        &mut self,
+        origin: Origin,
+        head: &FrameHead,
+        answer: RemoteAnswer<'_>,
+        took: Duration,
+        reserved: Reservation,
+    ) {
         let RemoteAnswer { status, aux, bytes } = answer;
         self.has_any = true;
         if reserved.bytes() > 0 {
             self.reserved.push(reserved);
         }
         match origin {
-            Origin::Here => self.here.push_reply(head, status, aux, bytes),
+            Origin::Here => self.here.push_timed_reply(head, status, aux, bytes, took),
             Origin::Sibling(core) => {
                 if self.siblings.len() <= core.index() {
                     self.siblings.resize_with(core.index() + 1, Batch::new);
                 }
-                self.siblings[core.index()].push_reply(head, status, aux, bytes);
+                self.siblings[core.index()].push_timed_reply(head, status, aux, bytes, took);
             }
             Origin::Foreign(number, at) => {
                 let Some(group) = self.groups.get_mut(number as usize) else { return };
                 if !group.positions.is_empty() || at as usize != group.replies.len() {
                     group.positions.push(at);
                 }
-                group.replies.push_reply(head, status, aux, bytes);
+                group.replies.push_timed_reply(head, status, aux, bytes, took);
                 if group.replies.len() == group.requests {
                     self.foreign.push(self.groups.remove(number as usize).into_ordered());
                 }
@@ -145,71 +154,37 @@ impl RequestReplies {
         }
         Some(EndedRequests {
             here: std::mem::replace(&mut self.here, state.mesh.spare()),
-            slow: std::mem::take(&mut self.slow),
             _reserved: std::mem::take(&mut self.reserved),
         })
     }
 
-    /// Counts a finished request by its command.
+    /// Answers a request of this node, and accounts it unless its sender does.
     #[inline]
-    pub(super) fn count(
+    pub(crate) fn end(
         &mut self,
-        metrics: &mut CoreMetrics,
-        settings: &Settings,
+        (accounts, here): (&mut CoreAccounts<'_>, CoreId),
         request: AskedRequest<'_>,
         took: Duration,
         answer: RemoteAnswer<'_>,
+        reserved: Reservation,
     ) {
-        if is_attempt(request.head) {
-            return;
+        let AskedRequest { origin, kind, head, .. } = request;
+        let is_part = PartIndex::is_timed(head).is_some();
+        if let Some(spec) = account::command_of(kind, head).filter(|_| !is_part && !is_attempt(head)) {
+            accounts.account(
+                origin.sender(head, here),
+                spec,
+                &|| shown(request, spec),
+                Some(took.into()),
+                answer.end(),
+            );
         }
-        let error = match answer.status {
-            ReplyStatus::Error => Some(answer.bytes),
-            ReplyStatus::Encoded => answer.bytes.strip_prefix(b"-"),
-            _ => None,
-        };
-        let of_session = request.head.conn != LOCAL;
-        // Sessions count the errors that they forward.
-        if let Some(text) = error.filter(|_| !of_session) {
-            metrics.record_error(text);
-        }
-        let id = command_of(request.kind, request.head, metrics);
-        if of_session && settings.is_slow(took) {
-            let is_kept = settings.config.slowlog_threshold.is_some_and(|least| took >= least);
-            self.slow.extend(id.and_then(command::by_id).map(|spec| slow(request, spec, took, is_kept)));
-        }
-        match id {
-            // The client's session counts the EXEC itself; an application has no session.
-            Some(id) if request.kind == FrameKind::Exec => {
-                if let Some(spec) = command::by_id(id).filter(|_| !of_session) {
-                    metrics.record_command(spec, 1);
-                }
-                metrics.record_took(id, took);
-                if error.is_some() {
-                    metrics.record_failed(id);
-                }
-            }
-            Some(id) => metrics.record_call(id, took, error),
-            None => {}
-        }
+        self.put(origin, head, answer, if is_part { took } else { Duration::ZERO }, reserved);
     }
 }
 
-/// The command that a request is counted as.
-fn command_of(kind: FrameKind, head: &FrameHead, metrics: &CoreMetrics) -> Option<CommandId> {
-    match kind {
-        FrameKind::Get => Some(metrics.get_id()),
-        FrameKind::Set => Some(metrics.set_id()),
-        FrameKind::Delete => Some(metrics.delete_id()),
-        FrameKind::Command => Some(CommandId(head.spec)),
-        FrameKind::Exec => Some(metrics.exec_id()),
-        FrameKind::Version | FrameKind::Group | FrameKind::Reply => None,
-    }
-}
-
-/// Describes a slow request. Copies only as much of its arguments as the slow log shows, and nothing if the log
-/// does not keep the request.
-fn slow(request: AskedRequest<'_>, spec: &'static Spec, took: Duration, is_kept: bool) -> SlowRequest {
+/// The arguments of a request as the slow log shows them.
+fn shown(request: AskedRequest<'_>, spec: &Spec) -> Vec<Vec<u8>> {
     let (head, payload) = (*request.head, request.payload);
     let mut args = vec![spec.name.as_bytes()];
     match request.kind {
@@ -227,29 +202,26 @@ fn slow(request: AskedRequest<'_>, spec: &'static Spec, took: Duration, is_kept:
         }
         _ => {}
     }
-    let shown = if is_kept { slowlog::shown(&args) } else { Vec::new() };
-    let core = if let Origin::Sibling(core) = request.origin { Some(core) } else { None };
-    SlowRequest { core, conn: head.conn, spec, took, shown }
+    slowlog::shown(&args)
 }
 
 #[cfg(test)]
 mod tests {
+    use gridkv_engine::command;
+
     use super::*;
 
-    /// A long argument is copied only as far as it is shown, and not at all if nothing is kept. The name is always
-    /// there.
+    /// A long argument is copied only as far as it is shown. The name is always there.
     #[test]
     fn a_slow_request_is_told_briefly() {
         let spec = command::lookup(b"APPEND").unwrap();
         let mut batch = Batch::new();
         batch.push_command(FrameHead { spec: spec.id.0, ..FrameHead::default() }, &[b"append", b"k", &[b'v'; 1 << 20]]);
         let frame = batch.frames().next().unwrap().unwrap();
-        let request =
-            AskedRequest { origin: Origin::Here, kind: frame.kind, head: &frame.head, payload: frame.payload };
-        let shown = slow(request, spec, Duration::ZERO, true).shown;
-        assert_eq!((shown.len(), &*shown[0], &*shown[1]), (3, &b"append"[..], &b"k"[..]));
-        assert!(shown[2].len() < 200 && shown[2].ends_with(b"more bytes)"));
-        assert!(slow(request, spec, Duration::ZERO, false).shown.is_empty());
-        assert_eq!(slow(AskedRequest { payload: &[], ..request }, spec, Duration::ZERO, true).shown, [b"append"]);
+        let request = AskedRequest::of(Origin::Here, &frame);
+        let told = shown(request, spec);
+        assert_eq!((told.len(), &*told[0], &*told[1]), (3, &b"append"[..], &b"k"[..]));
+        assert!(told[2].len() < 200 && told[2].ends_with(b"more bytes)"));
+        assert_eq!(shown(AskedRequest { payload: &[], ..request }, spec), [b"append"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Runs requests for the replicated log, on whichever node the log has chosen.
 //!
-//! A request runs on the core's own store, through [`crate::data::run`]. It is not counted here, because a read may
+//! A request runs on the core's own store, through [`crate::data::run`]. It is not accounted here, because a read may
 //! run twice: its hits and misses travel in its reply. A request of another node is checked first.
 //!
 //! Not here: its beginning and its end, on the node of its client (`direct`).
@@ -19,23 +19,23 @@ use gridkv_engine::store::Store;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
-use gridkv_net::session::transaction::{Transaction, TransactionStep, discarded};
+use gridkv_net::request::packed::{Transaction, discarded};
 
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG};
 use crate::data::atomic::questions::AnswerShelf;
-use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkPart, WorkReach};
+use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkReach};
 use crate::data::pace::may_take_long;
 use crate::data::replies::AppendedReply;
-use crate::data::room::{self, TransactionRoom};
-use crate::data::run::Runner;
+use crate::data::room;
+use crate::data::run::{CallSender, Runner, ShardPast, StoreRole};
 use crate::data::terms::ReplyTerms;
-use crate::data::transaction::ShardPast;
 use crate::data::{feed, flush, scan};
 use crate::error::PANIC_REPLY;
 use crate::messages::CoreMessages;
+use crate::users::address::OF_CLUSTER;
 
 const TOO_LARGE: &str = "ERR the reply or the changes of this command are too large to be sent to other nodes; \
                          nothing was done: send it in parts";
@@ -138,9 +138,9 @@ impl LogRunner<'_> {
         is_client: bool,
         reply: &mut Vec<u8>,
     ) -> Result<(), String> {
-        let hash = match run.token {
-            Some(token) => self.requests.hash_of(token),
-            None => check(&request, run.kind, run.shard, run.store.keyspace())?,
+        let (hash, sender) = match run.token {
+            Some(token) => self.requests.hash_and_sender(token, self.ending.here),
+            None => (check(&request, run.kind, run.shard, run.store.keyspace())?, CallSender::Known(&OF_CLUSTER)),
         };
         if run.store.entries().is_tiered() && run.kind != RequestKind::Blind && !bring_values(run, &request) {
             let why = Failure::Unreadable { shard: run.shard.0 }.to_string();
@@ -157,14 +157,15 @@ impl LogRunner<'_> {
         };
         let losses = self.map.placement(run.shard).losses;
         let past = ShardPast { history: run.history, losses, is_read: run.kind == RequestKind::Read };
-        let room = is_client.then(|| TransactionRoom::new(self.ending.budget, need.bytes));
         let (start, (hits, misses)) = (reply.len(), run.store.take_reads());
         let mut answer = AppendedReply::new(protocol, reply);
-        let mut runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
+        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
+        let mut runner = Runner { store: run.store, role, now: run.wall, sender, accounts };
         // A write's reply goes into its record, and another node's into a message.
         let own_read = run.token.filter(|&token| is_client && past.is_read && self.requests.takes_rest(token));
-        let mut terms = ReplyTerms::new(is_client.then_some(self.ending.budget), own_read.is_some());
-        runner.run_logged(hash, request, past, (room, &mut terms), &mut answer);
+        let mut terms =
+            ReplyTerms::new(is_client.then_some(self.ending.budget), own_read.is_some()).with_promise(need.bytes);
+        runner.run_for_sender(hash, request, &mut terms, &mut answer);
         if let Some((token, rest)) = own_read.zip(terms.rest) {
             self.requests.keep_rest(token, rest);
         }
@@ -185,12 +186,13 @@ impl LogRunner<'_> {
         }
         let work = AtomicWork::read(work).ok_or(encoding::MALFORMED)?;
         let past = ShardPast { history: run.history, losses: self.map.placement(run.shard).losses, is_read: false };
-        let runner = Runner { store: run.store, metrics: self.ending.metrics, now: run.wall, own: None };
-        let own = WorkPart::new(runner, work.is_limited.then_some(self.ending.budget), work.packed.len());
-        let (settings, answers) = (self.ending.settings.for_work(), self.shelf.answers(Instant::now()));
-        let reach = WorkReach::new(own, KeySpan::Shard(run.shard, past), settings, self.messages, answers);
-        let result = catch_unwind(AssertUnwindSafe(|| atomic::run(&work, reach)));
-        self.ending.metrics.panics += u64::from(result.is_err());
+        let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
+        let runner = Runner { store: run.store, role, now: run.wall, sender: CallSender::Known(&OF_CLUSTER), accounts };
+        let own = work.part(runner, self.ending.budget);
+        let reach =
+            WorkReach::new(&work, own, KeySpan::Shard(run.shard), self.messages, self.shelf.answers(Instant::now()));
+        let result = catch_unwind(AssertUnwindSafe(|| atomic::run(reach)));
+        self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
         match result.map_err(|_| PANIC_REPLY)? {
             Err(WorkHalt::Asks(question)) => {
@@ -256,12 +258,12 @@ fn check(request: &Request<'_>, kind: RequestKind, shard: ShardId, keyspace: Key
             spec.flags.contains(Flags::WRITE)
         }
         Request::Exec(packed, _) => {
-            let are_hashed = Transaction::new(packed).watched(|hash, key, _| hash == keyspace.locate(key));
-            is_apart = are_hashed == Ok(false);
-            if any_step(packed, |spec, _| spec.first_key == 0) {
+            let transaction = Transaction::read(packed)?;
+            is_apart = transaction.watched().any(|watched| watched.hash != keyspace.locate(watched.key));
+            if transaction.any(|spec, _| spec.first_key == 0) {
                 return Err(NO_KEYS.to_owned());
             }
-            plan::transaction(packed, &mut Vec::new())?.0 == CommandClass::Ordered
+            plan::transaction(packed)?.0 == CommandClass::Ordered
         }
     };
     each_key(request, &mut |key| is_apart |= keyspace.shard(*hash.insert(keyspace.locate(key))) != shard);
@@ -280,15 +282,8 @@ fn each_key(request: &Request<'_>, each: &mut (impl FnMut(&[u8]) + ?Sized)) {
         Request::Get(key) | Request::Set(key, ..) | Request::Delete(key) | Request::Version(key) => each(key),
         Request::Command(spec, args, _) => spec.keys(args).for_each(|at| each(args[at])),
         Request::Exec(packed, _) => {
-            // A malformed transaction gets its error before it runs.
-            let _ = Transaction::new(packed).watched(|_, key, _| {
-                each(key);
-                true
-            });
-            any_step(packed, |spec, args| {
-                spec.keys(args).for_each(|at| each(args[at]));
-                false
-            });
+            Transaction::read(packed).iter().flat_map(Transaction::watched).for_each(|watched| each(watched.key));
+            Transaction::each_command(packed, |spec, args| spec.keys(args).for_each(|at| each(args[at])));
         }
     }
 }
@@ -296,29 +291,16 @@ fn each_key(request: &Request<'_>, each: &mut (impl FnMut(&[u8]) + ?Sized)) {
 fn sets_expiry(request: &Request<'_>) -> bool {
     match *request {
         Request::Command(spec, args, _) => spec.sets_expiry(args),
-        Request::Exec(packed, _) => any_step(packed, Spec::sets_expiry),
+        Request::Exec(packed, _) => Transaction::read(packed).is_ok_and(|all| all.any(Spec::sets_expiry)),
         _ => false,
     }
-}
-
-/// Whether `is_meant` holds for one of the commands of a transaction, as far as it can be read.
-fn any_step(packed: &[u8], mut is_meant: impl FnMut(&Spec, &[&[u8]]) -> bool) -> bool {
-    let (mut transaction, mut args) = (Transaction::new(packed), Vec::new());
-    for _ in 0..transaction.watched(|_, _, _| true).and_then(|_| transaction.steps()).unwrap_or(0) {
-        match transaction.step(&mut args) {
-            Ok(TransactionStep::Command(spec)) if is_meant(spec, &args) => return true,
-            Ok(_) => {}
-            Err(_) => break,
-        }
-    }
-    false
 }
 
 #[cfg(test)]
 mod tests {
     use gridkv_engine::command;
+    use gridkv_net::request::packed::packed;
     use gridkv_net::resp::Protocol;
-    use gridkv_net::session::transaction::packed;
 
     use super::*;
 

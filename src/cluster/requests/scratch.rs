@@ -38,11 +38,10 @@ use gridkv_engine::record::Entry;
 use gridkv_engine::store::{Store, StoreError};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation};
 use gridkv_net::frame::{Batch, Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
-use gridkv_net::request::Request;
+use gridkv_net::request::packed::version_bytes;
+use gridkv_net::request::{PART_WRITTEN, RemoteAnswer, Request};
 use gridkv_net::resp::Protocol;
 use gridkv_net::returns;
-use gridkv_net::session::transaction::version_bytes;
-use gridkv_net::session::{PART_WRITTEN, RemoteAnswer};
 use slab::Slab;
 
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
@@ -54,11 +53,10 @@ use super::{
     level_of, own_uses,
 };
 use crate::config::MAX_REPLICATED_VALUE;
-use crate::data::replies::FrameReply;
-use crate::data::room::{self, TransactionRoom};
-use crate::data::run::{Asker, Runner};
-use crate::data::serve::{self, Serving};
-use crate::error::PANIC_REPLY;
+use crate::data::replies::{AppendedReply, ReplySink};
+use crate::data::room;
+use crate::data::run::{Runner, StoreRole, time_of};
+use crate::data::terms::ReplyTerms;
 use crate::metrics::slowlog;
 
 #[derive(Debug)]
@@ -113,8 +111,6 @@ pub(crate) struct ScratchRequests {
     pub(super) load: RequestLoad,
     /// Where commands run on the values that were read.
     scratch: Store,
-    /// For the replies of these commands.
-    buffer: Vec<u8>,
     /// Commands that wait for an orderer, and when to try them again.
     again: Vec<(Millis, u32)>,
     timeout: Millis,
@@ -149,7 +145,6 @@ impl ScratchRequests {
             polls: ReplicaPolls::default(),
             load: RequestLoad::default(),
             scratch,
-            buffer: Vec::new(),
             again: Vec::new(),
             timeout,
             unforeseen: Reservation::default(),
@@ -414,7 +409,6 @@ impl ScratchRequests {
                 }
             }
         }
-        let mut replies = Batch::new();
         let frame = Frame { kind, head, payload: &payload, payload_at: HEAD_LEN };
         let values = found.iter().flat_map(|found| &found.value).map(|value| value.bytes.len());
         let need = need_of_values(&mut self.scratch, wall, &frame, values);
@@ -427,22 +421,27 @@ impl ScratchRequests {
             // For `OBJECT FREQ`. Without a memory limit it evicts nothing.
             self.scratch.set_eviction(lent.store.config().eviction);
         }
-        let runner = Runner { store: &mut self.scratch, metrics: lent.metrics, now: wall, own: None };
-        let mut serving = Serving { runner, buffer: &mut self.buffer, from: None, cold: None, room: None, pace: None };
-        if kind == FrameKind::Exec && room::is_limited(&head) && !matches!(origin, Origin::Foreign(..)) {
-            let (room, protocol) = (TransactionRoom::new(lent.room.budget, need.bytes), Protocol::from_flag(head.flag));
-            let answer = &mut FrameReply::new(&head, &mut replies, serving.buffer);
-            serving.runner.exec_within(Some(room), &payload, protocol, Asker::APPLICATION, answer);
-        } else {
-            serve::one(&mut serving, &frame, &mut Vec::new(), &mut replies);
+        let (mut args, mut bytes) = (Vec::new(), Vec::new());
+        let mut answer = AppendedReply::new((head.flag != 0).then(|| Protocol::from_flag(head.flag)), &mut bytes);
+        match Request::read(&frame, &mut args) {
+            Ok(request) => {
+                let is_limited =
+                    kind == FrameKind::Exec && room::is_limited(&head) && !matches!(origin, Origin::Foreign(..));
+                let terms =
+                    &mut ReplyTerms::new(is_limited.then_some(lent.room.budget), false).with_promise(need.bytes);
+                let (sender, accounts) = (origin.sender(&head, lent.room.here), lent.accounts.lend());
+                let (store, role, now) = (&mut self.scratch, StoreRole::Scratch, time_of(head.level, wall));
+                Runner { store, role, now, sender, accounts }.run_for_sender(
+                    KeyHash(head.hash),
+                    request,
+                    terms,
+                    &mut answer,
+                );
+            }
+            Err(error) => answer.put_error(&format!("ERR malformed request: {error}")),
         }
-        let (hits, misses) = self.scratch.take_reads();
+        let (AppendedReply { status, aux, .. }, (hits, misses)) = (answer, self.scratch.take_reads());
         lent.store.count_reads(hits, misses);
-        let (status, aux, bytes) = match replies.frames().next() {
-            Some(Ok(reply)) => (reply.status(), reply.head.aux, reply.payload.to_vec()),
-            _ => (ReplyStatus::Error, 0, PANIC_REPLY.as_bytes().to_vec()),
-        };
-        drop(replies);
         if let Some(request) = self.requests.get_mut(token as usize) {
             request.payload = payload;
         }
@@ -603,7 +602,9 @@ impl ScratchRequests {
             {
                 (ReplyStatus::Error, 0, format!("{failure}, or raise maxmemory_clients").into_bytes())
             }
-            (Outcome::Failed(failure), _) => (ReplyStatus::Error, 0, failure_text(failure, lent.settings).into_bytes()),
+            (Outcome::Failed(failure), _) => {
+                (ReplyStatus::Error, 0, failure_text(failure, lent.accounts.settings).into_bytes())
+            }
             (Outcome::Part(failure), _) => (ReplyStatus::Error, 0, format!("{PART_WRITTEN}{failure}").into_bytes()),
             (Outcome::Unknown { have, need }, stage) => {
                 let who = match stage {
@@ -631,8 +632,8 @@ impl ScratchRequests {
             return lent.shards.answer_order(from, ask, Ok(&pack_answer(answer)), lent.out);
         }
         let asked = AskedRequest { origin, kind, head: &head, payload: &payload };
-        lent.replies.count(lent.metrics, lent.settings, asked, lent.since.saturating_sub(begun), answer);
-        lent.replies.put(origin, &head, answer, memory.reserved);
+        let took = lent.since.saturating_sub(begun);
+        lent.replies.end((&mut lent.accounts, lent.room.here), asked, took, answer, memory.reserved);
     }
 }
 

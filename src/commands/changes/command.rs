@@ -15,8 +15,7 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RemovalCause;
 use gridkv_net::budget::Reservation;
-use gridkv_net::ring::ConnId;
-use gridkv_net::session::CommandDenial;
+use gridkv_net::request::{CommandDenial, RefusalContext};
 
 use super::batch::{Change, FeedState, expiry_ms};
 use super::{BATCH_BYTES, FeedRead, LEAST_BYTES, read};
@@ -63,11 +62,7 @@ fn check_rights(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]]) -> 
     }
     let denial = user.denial(caller.database, spec, args);
     let denial = denial.unwrap_or_else(|| CommandDenial::of_command(spec, NOT_ALL_KEYS.to_owned()));
-    if let Some(connections) = &mut *core.connections.borrow_mut()
-        && let Some((conn, _)) = connections.session_of(caller.client)
-    {
-        connections.log_denial(ConnId::from_bits(conn), &denial, state);
-    }
+    state.deny(&caller.client, denial.refusal(&known.name, RefusalContext::Alone));
     Err(denial.text)
 }
 

@@ -45,7 +45,7 @@ impl ListedKeys {
         self.pages.extend((bytes > 0).then_some(page));
         self.bytes += bytes;
         let (state, need) = (core.state.borrow(), MemoryNeed::of(self.bytes - self.reserved.bytes()));
-        let (budget, is_application) = (state.mesh.budget(), caller.client == 0);
+        let (budget, is_application) = (state.mesh.budget(), caller.client.id == 0);
         if need.bytes > FREE_BYTES && !is_application && !budget.grant(&mut self.reserved, need, urgency) {
             self.refusal = Some(budget.refusal(&self.reserved, need));
         }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use gridkv_engine::Millis;
 use gridkv_engine::command::{self, Spec};
 use gridkv_engine::hot::HotKey;
-use gridkv_net::session::SessionUser;
+use gridkv_net::request::SessionUser;
 use serde_json::{Value, json};
 
 use crate::clients::ClientView;
@@ -36,7 +36,7 @@ pub(super) async fn gather(core: &CoreRc) -> WebDetails {
     let of = |core: &CoreRc| {
         let clients = core.connections.borrow().as_ref().map(|open| open.busiest(core.id.index(), ROWS));
         let state = &mut *core.state.borrow_mut();
-        (state.slowlog.newest(ROWS), state.hot_keys(), clients.unwrap_or_default())
+        (state.logs.slow.newest(ROWS), state.hot_keys(), clients.unwrap_or_default())
     };
     let (slow, hot_keys, clients): (Vec<_>, Vec<_>, Vec<_>) = each_core(core, of).await.into_iter().collect();
     let (slow, mut hot_keys, now) = (slowlog::merge(slow, ROWS), hot_keys.concat(), unix_ms());

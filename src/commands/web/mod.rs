@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use data_encoding::HEXLOWER;
-use gridkv_net::session::{AccessRefusal, RefusalKind, SessionUser};
+use gridkv_net::request::{AccessRefusal, RefusalContext, RefusalKind, SessionUser};
 use serde_json::json;
 
 use crate::clients::http::connection::WebQuestion;
@@ -20,9 +20,8 @@ use crate::clients::http::logins;
 use crate::clients::http::web::{self, WebCall, WebReply};
 use crate::commands::pages::AFTER_REFUSED_LOGIN;
 use crate::cores::CoreRc;
-use crate::data::CoreState;
 use crate::executor;
-use crate::users::address::ClientAddress;
+use crate::users::address::{ClientAddress, ClientLabel};
 
 const WRONG_LOGIN: &str = "Wrong name or password, or the user is off or has no password.\n";
 const NO_LOGIN: &str = "Log in to see keys, commands and clients.\n";
@@ -80,13 +79,12 @@ fn guest(core: &CoreRc, is_local: bool) -> Option<Arc<SessionUser>> {
 
 /// Returns the token of a new login. A refusal is recorded like one of `AUTH`.
 fn log_in(core: &CoreRc, name: &[u8], password: &[u8], from: &ClientAddress) -> Option<String> {
-    let CoreState { users, refusals, metrics, settings, now, .. } = &mut *core.state.borrow_mut();
-    let Some(user) = logins::admitted(users, name, password) else {
-        // Name and password may have been exchanged.
-        let user = if users.get(name).is_some() { name } else { b"(unknown)" };
-        let refusal = AccessRefusal { kind: RefusalKind::Login, in_transaction: false, object: b"HTTP", user };
-        refusals.record(*now, refusal, (0, from, ""), settings.config.acllog_len);
-        metrics.record_error(b"WRONGPASS");
+    let state = &mut *core.state.borrow_mut();
+    let Some(user) = logins::admitted(&state.users, name, password) else {
+        let (kind, context) = (RefusalKind::Login, RefusalContext::Alone);
+        let client = ClientLabel { id: 0, addr: from.clone(), name: String::new() };
+        state.deny(&client, AccessRefusal { kind, context, object: b"HTTP", user: name });
+        state.accounts().refuse(None, b"WRONGPASS");
         return None;
     };
     let mut random = [0; 32];

@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::backend::Registry;
 use gridkv_engine::command::scan::{ScanOptions, cursor, scan_while};
-use gridkv_engine::command::{Merge, Route, Spec, accepts_flush};
+use gridkv_engine::command::{Merge, PatternValueSink, Route, Spec, accepts_flush};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::{LentEntry, Store, StoreConfig};
 use gridkv_net::budget::MemoryNeed;
 use gridkv_net::frame::ReplyStatus;
+use gridkv_net::request::packed::{fields, joined};
+use gridkv_net::request::{Gathering, RemoteAnswer};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::{Gathering, RemoteAnswer};
 
 use super::hold::HeldCores;
-use super::work::{fields, joined};
-use super::{KeySpan, WorkHalt, WorkPart, WorkReach};
+use super::{KeySpan, WorkHalt, WorkPart, WorkReach, patterns};
 use crate::clock::random_seed;
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::Runner;
@@ -127,14 +127,13 @@ impl WorkReach<'_, '_> {
                 let args = joined(args.iter().copied().chain([&*database.inner(b"")]));
                 let inputs = cores.clone().map(|core| (core, args.clone()));
                 let parts = self.on_each(inputs, move |part, args| part.reply_to(spec, &args, protocol))?;
-                let mut whole = Gathering::new(merge, parts.len() as u32, parts.len(), Vec::new(), false);
+                let mut whole = Gathering::new(merge, parts.len(), Vec::new(), false);
                 for (core, (bytes, aux)) in parts.iter().enumerate() {
                     whole.add(core, &RemoteAnswer { status: ReplyStatus::Encoded, aux: *aux, bytes });
                 }
                 whole.finish(protocol, out);
                 return Ok(());
             }
-            self.own.runner.metrics.record_command(spec, 1);
             let out = &mut Writer::new(protocol, out);
             match spec.name {
                 "scan" => {
@@ -169,7 +168,7 @@ impl WorkReach<'_, '_> {
 
 impl WorkPart<'_> {
     fn lend(&mut self, keys: BTreeSet<Vec<u8>>, needs_values: bool) -> Result<Vec<LentEntry>, String> {
-        let mut room = self.budget.filter(|_| needs_values).map(|budget| TransactionRoom::new(budget, 0));
+        let mut room = self.budget().filter(|_| needs_values).map(|budget| TransactionRoom::new(budget, 0));
         let lend = |key: Vec<u8>| {
             let (hash, Runner { store, now, .. }) = (self.touch(&key), &mut self.runner);
             room.as_mut()
@@ -189,8 +188,12 @@ impl WorkPart<'_> {
     ) -> Vec<LentEntry> {
         let mut scratch = scratch_like(self.runner.store);
         scratch.work_for(self.runner.store);
-        let changed = scratch.run_on_lent(lent, self.runner.now, |store| {
-            _ = self.run_on(Some((store, held)), spec, args, protocol, out)
+        let now = self.runner.now;
+        let changed = scratch.run_on_lent(lent, now, |store| {
+            let read = &mut |own: &mut Store, keys: &[_], found: &mut PatternValueSink<'_>| {
+                patterns::read(own, held, now, keys, found)
+            };
+            self.run_on(Some((store, read)), (spec, args), protocol, out);
         });
         let (hits, misses) = scratch.take_reads();
         self.runner.store.count_reads(hits, misses);

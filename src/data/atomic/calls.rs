@@ -6,25 +6,24 @@
 //! Redis never refuses such a command, so no script expects to end there.
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::rights::RightsDenial;
-use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Flags, Property, Route, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Property, Route, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::slot_of_inner;
 use gridkv_engine::reply::Reply;
 use gridkv_lua::{ScriptAbort, ScriptFlags, ScriptHost};
+use gridkv_net::request::{CallRefusal, ClientAccess, NodeRules, RefusalContext, RequestSource, Requester, numbered};
 use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::{answer_stateless, inner_arguments, is_stateless, numbered};
+use gridkv_net::session::{answer_stateless, is_stateless};
 
 use super::questions::NodeQuestion;
 use super::script::why_stop;
 use super::work::{DeferredCommand, owned};
-use super::{AtomicWork, KeySpan, WorkHalt, WorkReach};
+use super::{KeySpan, WorkHalt, WorkReach};
 use crate::clock;
 use crate::messages::monitor::ScriptLines;
 use crate::messages::topics::TopicKind;
+use crate::metrics::slowlog;
 
-const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 /// What a message takes besides its channel and its text.
 const PER_MESSAGE: usize = 256;
 /// The bytes of the arguments of a question.
@@ -54,7 +53,6 @@ impl From<WorkHalt> for ScriptStop {
 }
 
 pub(super) struct ScriptCalls<'r, 'a, 'h> {
-    work: &'r AtomicWork,
     reach: &'r mut WorkReach<'a, 'h>,
     /// `None` while nobody monitors.
     shown: Option<&'r mut ScriptLines>,
@@ -72,7 +70,6 @@ pub(super) struct ScriptCalls<'r, 'a, 'h> {
 impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     /// For a script with these flags, which that command calls. Fails if they forbid it to begin.
     pub(super) fn new(
-        work: &'r AtomicWork,
         reach: &'r mut WorkReach<'a, 'h>,
         shown: &'r mut ScriptLines,
         database: Database,
@@ -88,7 +85,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 _ if is_call_read_only => {
                     return Err("ERR Can not execute a script with write flag using *_ro command.".into());
                 }
-                _ if work.is_read_only => return Err(READ_ONLY.into()),
+                _ if reach.work.is_read_only => return Err(Requester::READ_ONLY.into()),
                 Some(why) if !flags.allow_oom => return Err(why.to_string()),
                 _ => {}
             }
@@ -96,7 +93,6 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         let only_reads = is_call_read_only || flags.no_writes;
         let (has_written, lines, messages, message_bytes, flush, stop) = Default::default();
         Ok(ScriptCalls {
-            work,
             shown: reach.messages.is_monitored().then_some(shown),
             reach,
             database,
@@ -111,39 +107,27 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         })
     }
 
-    fn denial(&self, spec: &Spec, args: &[&[u8]]) -> Option<String> {
-        let user = self.work.user.as_ref()?;
-        let why = match user.rights.check_in(self.database, spec, args).err()? {
-            RightsDenial::Command => {
-                &format!("User {} has no permissions to run the '{}' command", user.name, spec.name)
-            }
-            RightsDenial::Key(_) if spec.first_key == 0 => "No permissions to access a channel",
-            RightsDenial::Key(_) => "No permissions to access a key",
-        };
-        Some(format!("ERR ACL failure in script: {why}"))
+    fn requester(&self) -> Requester<'a> {
+        let source = RequestSource::Script { only_reads: self.only_reads };
+        Requester { source, user: self.reach.work.user.as_deref(), database: self.database }
     }
 
-    /// The command, or the error that the script gets.
-    fn admit(&self, args: &[&[u8]]) -> Result<&'static Spec, String> {
-        let spec = command::resolve(args).map_err(|refusal| match refusal.command() {
-            Some(_) => "ERR Wrong number of args calling Redis command from script",
-            None => "ERR Unknown Redis command called from script",
-        })?;
-        let writes = spec.flags.contains(Flags::WRITE);
-        let refusal = match () {
-            () if spec.flags.contains(Flags::NO_SCRIPT) => NOT_ALLOWED,
-            () if self.only_reads && (writes || spec.has(Property::PUBLISHES)) => {
-                "ERR Write commands are not allowed from read-only scripts."
-            }
-            () if writes && self.work.is_read_only => READ_ONLY,
-            () => {
-                let keyless = CommandRefusal::keyless(spec, args).map(|refusal| refusal.to_string());
-                return keyless.or_else(|| self.denial(spec, args)).map_or(Ok(spec), Err);
-            }
-        };
-        Err(refusal.into())
+    /// Answers a call that does not run, and accounts it.
+    #[cold]
+    fn refuse(&mut self, command: Option<CommandId>, refusal: &CallRefusal, out: &mut dyn Reply) {
+        out.error(refusal.text());
+        if !self.reach.are_new(1) {
+            return;
+        }
+        self.reach.last_error = Some(refusal.text().into());
+        let (work, accounts) = (self.reach.work, &mut self.reach.own.runner.accounts);
+        accounts.refuse(command, refusal.text().as_bytes());
+        if let (CallRefusal::Denied(denial), Some(user)) = (refusal, &work.user) {
+            accounts.deny(&work.client, denial.refusal(&user.name, RefusalContext::Script));
+        }
     }
 
+    /// Runs an admitted command.
     fn run(
         &mut self,
         spec: &'static Spec,
@@ -151,19 +135,9 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
-        let start = reply.len();
+        let (start, watch, mut has_ended) = (reply.len(), self.reach.own.runner.accounts.begin(spec, args), true);
         match spec.atomic_role() {
-            AtomicRole::Keyed if self.has_inner_keys(spec, args) => self.reach.command(spec, args, protocol, reply)?,
-            AtomicRole::Keyed => match inner_arguments(spec, args, self.database, &self.reach.settings.together) {
-                Ok(inner) if spec.keys(&inner).any(|at| inner[at].len() > self.reach.settings.max_key) => {
-                    Writer::new(protocol, reply)
-                        .error(&format!("ERR key is longer than {} bytes", self.reach.settings.max_key));
-                }
-                Ok(inner) => {
-                    self.reach.command(spec, &inner.iter().map(AsRef::as_ref).collect::<Vec<_>>(), protocol, reply)?
-                }
-                Err(text) => Writer::new(protocol, reply).error(text),
-            },
+            AtomicRole::Keyed => self.reach.command(spec, args, protocol, reply)?,
             AtomicRole::AllShards => {
                 if spec.flags.contains(Flags::WRITE) {
                     // A flush may fail halfway.
@@ -171,10 +145,13 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
                 }
                 self.reach.on_all_shards((spec, args, self.database), protocol, reply)?
             }
-            _ => self.without_keys(spec, args, protocol, reply)?,
+            _ => has_ended = self.without_keys(spec, args, protocol, reply)?,
+        }
+        if has_ended {
+            self.reach.account(spec, args, watch, &reply[start..]);
         }
         if let Some(shown) = self.shown.as_mut().filter(|_| !spec.flags.contains(Flags::ADMIN)) {
-            shown.add(clock::unix_us(), self.database, args);
+            shown.add(clock::unix_us(), self.database, &slowlog::as_sent(args));
         }
         match &reply[start..] {
             [b'-', text @ ..] if self.has_written && (text.starts_with(b"OOM ") || text.starts_with(b"MISCONF ")) => {
@@ -186,24 +163,17 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         why_stop().map_or(Ok(()), |why| Err(why.to_owned().into()))
     }
 
-    /// Whether the keys of a command are valid inner keys as they are.
-    fn has_inner_keys(&self, spec: &Spec, args: &[&[u8]]) -> bool {
-        let settings = &self.reach.settings;
-        let is_inner =
-            |key: &[u8]| key.len() <= settings.max_key && settings.together.mark(self.database, key).is_none();
-        !spec.has(Property::OTHER_DATABASE) && spec.keys(args).all(|at| is_inner(args[at]))
-    }
-
+    /// Returns whether the command has ended here. Otherwise a task runs and accounts it.
     fn without_keys(
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
         protocol: Protocol,
         reply: &mut Vec<u8>,
-    ) -> Result<(), ScriptStop> {
+    ) -> Result<bool, ScriptStop> {
         let out = &mut Writer::new(protocol, reply);
         match spec.name {
-            _ if spec.has(Property::PUBLISHES) => return Ok(self.publish(spec, args, out)?),
+            _ if spec.has(Property::PUBLISHES) => return Ok(self.publish(spec, args, out).map(|()| false)?),
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),
             "ping" => out.error("ERR wrong number of arguments for 'ping' command"),
             "select" => match numbered(args[1]) {
@@ -222,14 +192,13 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             }
             // A primary shares its answers among all clients, and knows nothing of this one's earlier writes.
             "wait" | "waitaof" if matches!(self.reach.span, KeySpan::Shard(..)) => no_copies(args, out),
-            _ if spec.route != Route::Node => out.error(NOT_ALLOWED),
+            _ if spec.route != Route::Node => out.error(Requester::NOT_IN_SCRIPT),
             _ if args.iter().map(|arg| arg.len() + 1).sum::<usize>() > LONGEST_QUESTION => {
                 out.error("ERR in a script the arguments of a command about the node may have 4 KiB");
             }
-            _ => return Ok(self.ask_node(spec, args, protocol, reply)?),
+            _ => return Ok(self.ask_node(spec, args, protocol, reply).map(|()| false)?),
         }
-        self.reach.own.runner.metrics.record_command(spec, 1);
-        Ok(())
+        Ok(true)
     }
 
     fn publish(&mut self, spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {
@@ -281,16 +250,26 @@ fn no_copies(args: &[&[u8]], out: &mut dyn Reply) {
 impl ScriptHost for ScriptCalls<'_, '_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) -> Result<(), ScriptAbort> {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        match self.admit(args) {
-            Ok(spec) => self.stop = self.run(spec, args, protocol, reply).err(),
-            Err(text) => Writer::new(protocol, reply).error(&text),
+        let WorkReach { work, settings, .. } = &self.reach;
+        let access = if work.is_read_only { ClientAccess::ReadOnly } else { ClientAccess::Full };
+        let rules = NodeRules { access, together: &settings.together, max_key: settings.max_key };
+        match command::resolve(args).map(|spec| (spec, self.requester().admit(&rules, spec, args))) {
+            Ok((spec, Ok(call))) => self.stop = self.run(spec, call.args(&mut Vec::new()), protocol, reply).err(),
+            Ok((spec, Err(refusal))) => self.refuse(Some(spec.id), &refusal, &mut Writer::new(protocol, reply)),
+            Err(refusal) => {
+                let text = match refusal.command() {
+                    Some(_) => "ERR Wrong number of args calling Redis command from script",
+                    None => "ERR Unknown Redis command called from script",
+                };
+                self.refuse(refusal.command(), &text.into(), &mut Writer::new(protocol, reply));
+            }
         }
         if self.stop.is_some() { Err(ScriptAbort) } else { Ok(()) }
     }
 
     fn may_call(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let spec = command::resolve(args).map_err(|_| "ERR Invalid command passed to redis.acl_check_cmd()")?;
-        Ok(self.denial(spec, args).is_none())
+        Ok(self.requester().user.is_none_or(|user| user.denial(self.database, spec, args).is_none()))
     }
 
     fn log(&mut self, level: u8, text: &[u8]) {

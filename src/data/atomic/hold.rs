@@ -3,20 +3,23 @@
 //! All are held before the work begins, and released together, so it is one step at one time for everybody else. Only
 //! the core with the node's one permit may hold, so no two wait for each other.
 //!
-//! Not here: the permit (`commands/atomic.rs`), and joint changes on disk ([`crate::data::keep`]).
+//! Not here: the permit (`coordinate/holds.rs`), and joint changes on disk ([`crate::data::keep`]).
 
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_engine::Millis;
+use gridkv_net::request::KeyPlacement;
 
 use super::{AtomicWork, WorkHalt, WorkPart};
 use crate::data::CoreState;
 use crate::data::keep::JointMoment;
-use crate::data::owners::Owners;
-use crate::data::run::Runner;
+use crate::data::run::{CallSender, Runner};
+use crate::data::terms::ReplyTerms;
+use crate::users::address::ClientLabel;
 
 /// How long a core looks for the next message before it sleeps.
 const SPIN: Duration = Duration::from_micros(50);
@@ -31,6 +34,7 @@ enum HoldOrder {
         now: Millis,
         is_limited: bool,
         work_bytes: usize,
+        client: Arc<ClientLabel>,
     },
     Run(HeldJob),
     End(Option<JointMoment>),
@@ -50,9 +54,10 @@ impl HoldRequest {
         let _ = self.results.send(Box::new(()));
         loop {
             let mut order = receive(&self.orders);
-            if let Some(HoldOrder::Begin { now, is_limited, work_bytes }) = order {
+            if let Some(HoldOrder::Begin { now, is_limited, work_bytes, client }) = order {
                 let budget = is_limited.then(|| state.mesh.budget().clone());
-                let mut part = WorkPart::new(Runner { now, ..state.runner() }, budget.as_ref(), work_bytes);
+                let runner = Runner { now, sender: CallSender::Known(&client), ..state.runner() };
+                let mut part = WorkPart::new(runner, ReplyTerms::new(budget.as_ref(), false), work_bytes);
                 order = loop {
                     match receive(&self.orders) {
                         Some(HoldOrder::Run(job)) => _ = job(&mut part).map(|result| self.results.send(result)),
@@ -82,7 +87,7 @@ fn receive<T>(from: &Receiver<T>) -> Option<T> {
 
 /// The siblings that one core holds. Dropping it releases them, and undoes their open attempts.
 pub(crate) struct HeldCores<'a> {
-    pub(super) owners: &'a Owners,
+    pub(super) owners: &'a KeyPlacement,
     pub(super) here: usize,
     /// Gives a request to a sibling.
     summon: &'a dyn Fn(usize, HoldRequest),
@@ -92,7 +97,7 @@ pub(crate) struct HeldCores<'a> {
 }
 
 impl<'a> HeldCores<'a> {
-    pub(crate) fn new(owners: &'a Owners, here: usize, summon: &'a dyn Fn(usize, HoldRequest)) -> HeldCores<'a> {
+    pub(crate) fn new(owners: &'a KeyPlacement, here: usize, summon: &'a dyn Fn(usize, HoldRequest)) -> HeldCores<'a> {
         let links = (0..owners.cores()).map(|_| None).collect();
         HeldCores { owners, here, summon, links, writers: (None, false) }
     }
@@ -112,10 +117,8 @@ impl<'a> HeldCores<'a> {
     /// Has the held cores begin their parts.
     pub(crate) fn begin_work(&self, work: &AtomicWork, now: Millis) {
         let (is_limited, work_bytes) = (work.is_limited, work.packed.len());
-        self.links
-            .iter()
-            .flatten()
-            .for_each(|(orders, _)| _ = orders.send(HoldOrder::Begin { now, is_limited, work_bytes }));
+        let begin = || HoldOrder::Begin { now, is_limited, work_bytes, client: work.client.clone() };
+        self.links.iter().flatten().for_each(|(orders, _)| _ = orders.send(begin()));
     }
 
     /// Has a sibling begin a job. Take its [result](HeldCores::result) before that of the next one.

@@ -12,22 +12,22 @@
 //! | file | decides |
 //! |---|---|
 //! | `work` | what is asked and answered, also as bytes for a primary |
-//! | `steps` | whether work begins, and which of its commands travel together |
+//! | `steps` | which cores check a transaction, and which of its commands travel together |
 //! | `reach` | which store runs a command |
 //! | `across`, `patterns` | commands whose keys are on several cores, and those for all shards; the patterns of SORT |
-//! | `part`, `hold` | what one core does for the work; how a sibling is held and asked |
+//! | `hold` | how a sibling is held and asked |
 //! | `script`, `calls` | a core's interpreter and its budgets; what a script may call |
 //! | `questions` | how a script gets the reply of a command about the node |
 //! | `sources`, `libraries` | which scripts and functions a node remembers |
 //!
-//! Not here: choosing the span, and waiting (`commands/atomic.rs`). The reasons: `docs/decisions/0036-holds.md`.
+//! Not here: what one store does ([`WorkPart`]), choosing the span, and waiting (`coordinate/`). The reasons:
+//! `docs/decisions/0036-holds.md`.
 
 mod across;
 #[cfg(feature = "lua")]
 mod calls;
 pub(crate) mod hold;
 pub(crate) mod libraries;
-mod part;
 mod patterns;
 pub(crate) mod questions;
 mod reach;
@@ -37,7 +37,7 @@ pub(crate) mod sources;
 mod steps;
 mod work;
 
-pub(crate) use part::WorkPart;
+pub(crate) use crate::data::run::WorkPart;
 pub(crate) use reach::{KeySpan, WorkReach};
 pub(crate) use steps::run;
-pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, WorkStep, fields, joined, read_result, write_result};
+pub(crate) use work::{AtomicWork, WorkHalt, WorkResult, in_database, read_result, write_result};

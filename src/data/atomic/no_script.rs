@@ -6,7 +6,7 @@ use gridkv_engine::database::Database;
 use super::libraries::StoredFunction;
 use super::reach::WorkSettings;
 use super::sources::{ScriptName, ScriptSource};
-use super::{AtomicWork, WorkHalt, WorkReach, WorkResult};
+use super::{WorkHalt, WorkReach, WorkResult};
 
 const NO_LUA: &str = "ERR this node, or the primary of the keys, has no scripts: build the application that embeds it \
     with the feature `lua` of the crate gridkv";
@@ -24,10 +24,10 @@ pub(crate) fn list_library(_: &[u8], _: &WorkSettings) -> Result<(String, Vec<St
 }
 
 pub(super) fn run(
-    _: &AtomicWork,
     _: &mut WorkReach<'_, '_>,
     _: (&'static Spec, &[&[u8]], Database),
     _: &mut WorkResult,
+    _: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
     Err(WorkHalt::Error(NO_LUA.into()))
 }

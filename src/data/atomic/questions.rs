@@ -8,7 +8,7 @@
 //!   on a primary           halt ─▶ a task of that core asks ─▶ the answer lies on the shelf ─▶ the work is sent again
 //! ```
 //!
-//! Not here: the tasks (`commands/atomic.rs`).
+//! Not here: the tasks (`commands/coordinated.rs`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,27 +1,29 @@
 //! The keys that atomic work may use, and the way to the stores that have them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{Flags, Spec};
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::{self, TogetherRules};
+use gridkv_net::request::CallEnd;
+use gridkv_net::request::packed::{fields, joined};
 use gridkv_net::resp::Protocol;
 
 use super::hold::HeldCores;
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
-use super::work::{fields, joined};
-use super::{WorkHalt, WorkPart};
+use super::{AtomicWork, WorkHalt, WorkPart};
 use crate::config::settings::Settings;
-use crate::data::transaction::ShardPast;
 use crate::messages::CoreMessages;
+use crate::metrics::Watch;
 
 /// Which keys work may use.
 pub(crate) enum KeySpan<'a, 'h> {
     /// None: in a cluster its shard is not known yet.
     Nothing,
     /// Those of one shard, on its primary.
-    Shard(ShardId, ShardPast<'a>),
+    Shard(ShardId),
     /// Those of this core.
     Core,
     /// All.
@@ -50,6 +52,7 @@ impl Settings {
 
 #[cfg_attr(not(feature = "lua"), expect(dead_code))]
 pub(crate) struct WorkReach<'a, 'h> {
+    pub(super) work: &'a AtomicWork,
     pub(super) own: WorkPart<'a>,
     pub(super) span: KeySpan<'a, 'h>,
     pub(super) settings: WorkSettings,
@@ -62,18 +65,58 @@ pub(crate) struct WorkReach<'a, 'h> {
     pub(super) script_time: Duration,
     /// The first key in the shard, for the error about one beyond.
     first_key: Option<Vec<u8>>,
+    /// The commands that have ended in this try.
+    ended: usize,
+    /// The last error that it has accounted.
+    pub(super) last_error: Option<Vec<u8>>,
 }
 
 impl<'a, 'h> WorkReach<'a, 'h> {
     pub(crate) fn new(
+        work: &'a AtomicWork,
         own: WorkPart<'a>,
         span: KeySpan<'a, 'h>,
-        settings: WorkSettings,
         messages: &'a CoreMessages,
         answers: Vec<Arc<NodeAnswer>>,
     ) -> WorkReach<'a, 'h> {
-        let (began, script_time) = (Instant::now(), Duration::ZERO);
-        WorkReach { own, span, settings, messages, answers, used_answers: 0, began, script_time, first_key: None }
+        let (settings, began) = (own.runner.accounts.settings.for_work(), Instant::now());
+        let (used_answers, script_time, first_key, ended, last_error) = Default::default();
+        WorkReach {
+            work,
+            own,
+            span,
+            settings,
+            messages,
+            answers,
+            used_answers,
+            began,
+            script_time,
+            first_key,
+            ended,
+            last_error,
+        }
+    }
+
+    /// Notes that so many commands end. Returns whether they must be accounted, because no earlier try has done that.
+    pub(super) fn are_new(&mut self, commands: usize) -> bool {
+        self.ended += commands;
+        let are_new = self.ended > self.work.accounted.load(Ordering::Relaxed);
+        if are_new {
+            self.work.accounted.store(self.ended, Ordering::Relaxed);
+        }
+        are_new
+    }
+
+    /// Accounts a command of a transaction or a script, which has this reply.
+    #[inline]
+    pub(super) fn account(&mut self, spec: &Spec, args: &[&[u8]], watch: Option<Watch>, reply: &[u8]) {
+        if self.are_new(1) {
+            let end = CallEnd::of_reply(reply);
+            self.own.runner.accounts.end(self.own.runner.sender, spec, args, watch, end);
+            if let CallEnd::Failed(text) = end {
+                self.last_error = Some(text.to_vec());
+            }
+        }
     }
 
     /// The reply to a script's command about the node.
@@ -107,7 +150,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             (KeySpan::Node(held), hash) => Ok(held.owners.owner_of(hash).index()),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(0),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
-            (KeySpan::Shard(shard, _), hash) => {
+            (KeySpan::Shard(shard), hash) => {
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 if store.keyspace().shard(hash) == *shard {
                     Ok(0)

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{Spec, script_keys};
 use gridkv_engine::database::Database;
+use gridkv_engine::reply::Reply;
 use gridkv_lua::{Interpreter, Invocation, LibraryFunction, ScriptEnd, ScriptFlags, ScriptHash};
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
-use gridkv_net::resp::Protocol;
+use gridkv_net::resp::{Protocol, Writer};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::calls::{ScriptCalls, ScriptStop};
@@ -165,12 +166,12 @@ fn compiled(
     Ok((hash, found.ok_or_else(|| "ERR Function not found".to_owned())?.flags))
 }
 
-/// Runs a script that is named by its hash, and adds its reply and its messages to `result`.
+/// Runs a script that is named by its hash, appends its reply to `out`, and adds its messages to `result`.
 pub(super) fn run(
-    work: &AtomicWork,
     reach: &mut WorkReach<'_, '_>,
     (spec, args, database): (&'static Spec, &[&[u8]], Database),
     result: &mut WorkResult,
+    out: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
     let (is_alone, memory) = (matches!(reach.span, KeySpan::Core | KeySpan::Node(_)), memory_of(&reach.settings));
     let is_wary = LAST_RUNAWAY.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
@@ -178,8 +179,9 @@ pub(super) fn run(
     let allowed = if is_alone { reach.settings.time } else { reach.settings.time.min(in_cluster) };
     // The scripts of a transaction have one budget.
     let allowed = allowed.saturating_sub(reach.script_time);
-    let (began, start) = (Instant::now(), result.reply.len());
+    let (work, began, start) = (reach.work, Instant::now(), out.len());
     let has_written = matches!(&reach.span, KeySpan::Node(held) if held.has_written());
+    reach.last_error = None;
     let ran = with_interpreter(memory, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
         let (name, function) = args[1].split_at(args[1].len().min(size_of::<ScriptName>()));
@@ -199,12 +201,12 @@ pub(super) fn run(
             reach.owner(&reach.settings.together.inner(database, first))?;
         }
         reach.attempt(true, |reach| {
-            let budget = reach.own.budget;
-            let mut calls = ScriptCalls::new(work, reach, &mut result.shown, database, (spec, flags), memory)?;
+            let budget = reach.own.budget();
+            let mut calls = ScriptCalls::new(reach, &mut result.shown, database, (spec, flags), memory)?;
             let call = Invocation { keys, args, resp3, most_reply_bytes: memory };
             let end = match function {
-                [] => lua.run(hash, &call, &mut calls, &mut result.reply),
-                _ => lua.run_function(hash, function, &call, &mut calls, &mut result.reply),
+                [] => lua.run(hash, &call, &mut calls, out),
+                _ => lua.run_function(hash, function, &call, &mut calls, out),
             };
             match end {
                 ScriptEnd::Replied => {}
@@ -212,7 +214,7 @@ pub(super) fn run(
                 ScriptEnd::Interrupted => return Err(why_stop().unwrap_or(TOO_LONG).to_owned().into()),
                 ScriptEnd::OutOfMemory => return Err(TOO_LARGE.to_owned().into()),
             }
-            let need = MemoryNeed::of(result.reply.len() - start + calls.message_bytes);
+            let need = MemoryNeed::of(out.len() - start + calls.message_bytes);
             if let Some(budget) = budget.filter(|_| need.bytes > FREE_BYTES || work.is_transaction)
                 && !budget.grant(&mut result.counted, need, Urgency::Next)
             {
@@ -227,20 +229,23 @@ pub(super) fn run(
     reach.script_time +=
         began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |(since, _)| cpu_time() - since);
     match ran {
-        Err(ScriptStop::Halted(WorkHalt::Asks(_))) if has_written => result.put_error(AFTER_WRITES),
+        Err(ScriptStop::Halted(WorkHalt::Asks(_))) if has_written => {
+            Writer::new(work.protocol, out).error(AFTER_WRITES)
+        }
         Err(ScriptStop::Halted(halt)) => return Err(halt),
         Err(ScriptStop::Refused(text)) => {
             if text == TOO_LONG && !is_wary {
                 LAST_RUNAWAY.set(Some(Instant::now()));
             }
-            result.reply.truncate(start);
-            result.put_error(&text);
+            out.truncate(start);
+            Writer::new(work.protocol, out).error(&text);
         }
         Ok(()) => {}
     }
-    // A session sees only the reply of the whole transaction.
-    if let Some(text) = result.reply[start..].strip_prefix(b"-").filter(|_| work.is_transaction) {
-        reach.own.runner.metrics.record_error(text);
+    if let Some(text) = reach.last_error.take()
+        && out[start..].strip_prefix(b"-").is_some_and(|reply| reply.starts_with(&text))
+    {
+        reach.own.runner.accounts.pass_on(&text);
     }
     Ok(())
 }

@@ -15,6 +15,8 @@ const MOST_EVALUATED: (usize, usize) = (500, 8 << 20);
 const TOO_MANY: &str = "OOM a node keeps at most 10000 loaded scripts, with 16 MiB in all: pass what changes as \
     arguments, and send SCRIPT FLUSH";
 
+pub(crate) const UNKNOWN_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
 /// The SHA-1 of a script, as hexadecimal digits in lower case.
 pub(crate) type ScriptName = [u8; 40];
 

@@ -4,28 +4,25 @@
 //!   work     fields: flags │ packed transaction │ the user's name │ rules │ texts of scripts …
 //!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
 //! ```
-//!
-//! A field is a little-endian `u32` and so many bytes.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Spec};
 use gridkv_engine::database::Database;
-use gridkv_engine::reply::Reply;
-use gridkv_net::budget::Reservation;
-use gridkv_net::resp::{Protocol, Writer};
-use gridkv_net::session::SessionUser;
-use gridkv_net::session::transaction::{Transaction, TransactionStep, Watched};
+use gridkv_net::budget::{ClientBudget, Reservation};
+use gridkv_net::request::SessionUser;
+use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
+use gridkv_net::resp::Protocol;
 
 use super::questions::NodeQuestion;
 use super::sources::{KnownScripts, ScriptSource};
+use crate::data::run::{CallSender, Runner, WorkPart};
+use crate::data::terms::ReplyTerms;
 use crate::messages::monitor::ScriptLines;
+use crate::users::address::{ClientLabel, OF_CLUSTER};
 use crate::users::whole_rules;
-
-/// Most calls of scripts fit into these without growing.
-const USUAL_BYTES: usize = 256;
-const USUAL_ARGUMENTS: usize = 16;
 
 /// A transaction, or a single command.
 #[derive(Debug)]
@@ -44,12 +41,9 @@ pub(crate) struct AtomicWork {
     /// For `SCRIPT KILL`; `None` on a primary.
     #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     pub(crate) known: Option<Arc<KnownScripts>>,
-}
-
-pub(crate) enum WorkStep<'a> {
-    Reply(&'a [u8]),
-    /// With the database of a command that has no inner keys.
-    Command(&'static Spec, Vec<&'a [u8]>, Database),
+    pub(crate) client: Arc<ClientLabel>,
+    /// How many of its commands earlier tries have accounted. The next try repeats them, and does not account them.
+    pub(crate) accounted: AtomicUsize,
 }
 
 /// A command that the client's node runs when the work is safe.
@@ -68,7 +62,7 @@ pub(crate) struct WorkResult {
     pub(crate) counted: Reservation,
     /// For the monitors of the node where the work has run.
     pub(crate) shown: ScriptLines,
-    /// The last `FLUSHALL` or `FLUSHDB` of its scripts, for the log.
+    /// The last `FLUSHALL` or `FLUSHDB`, for the log.
     pub(crate) flush: Option<&'static Spec>,
 }
 
@@ -87,33 +81,38 @@ pub(crate) enum WorkHalt {
     Error(String),
 }
 
-impl WorkStep<'_> {
-    /// The watched keys and the steps of a packed transaction; `None` if it is malformed.
-    pub(crate) fn all_of(packed: &[u8]) -> Option<(Vec<Watched>, Vec<WorkStep<'_>>)> {
-        let (mut packed, mut watched, mut steps) = (Transaction::new(packed), Vec::new(), Vec::new());
-        let add = |hash, key: &[u8], state| {
-            watched.push(Watched { key: key.to_vec(), hash, state });
-            true
-        };
-        packed.watched(add).ok()?;
-        let count = packed.steps().ok()?;
-        for _ in 0..count {
-            let mut args = Vec::with_capacity(if count == 1 { USUAL_ARGUMENTS } else { 0 });
-            steps.push(match packed.step(&mut args).ok()? {
-                TransactionStep::Raw(reply) => WorkStep::Reply(reply),
-                TransactionStep::Command(spec) => {
-                    let number = if spec.first_key == 0 { *args.pop()?.first()? } else { 0 };
-                    let has_keys = || spec.first_key == 0 || CommandRefusal::keyless(spec, &args).is_none();
-                    let database = Database::new(number.into()).filter(|_| spec.accepts(args.len()) && has_keys())?;
-                    WorkStep::Command(spec, args, database)
-                }
-            });
-        }
-        Some((watched, steps))
+impl From<MalformedTransaction> for WorkHalt {
+    fn from(error: MalformedTransaction) -> WorkHalt {
+        WorkHalt::Error(error.into())
     }
 }
 
+/// The arguments of a packed command, and the database of one that has no inner keys. `None` if that is malformed.
+pub(crate) fn in_database<'a>(spec: &Spec, args: &'a [&'a [u8]]) -> Option<(&'a [&'a [u8]], Database)> {
+    if spec.first_key != 0 {
+        return Some((args, Database::FIRST));
+    }
+    let (number, args) = args.split_last()?;
+    Some((args, Database::new((*number.first()?).into())?))
+}
+
+/// Checks the steps that another node has packed.
+fn is_sound(packed: &[u8]) -> Result<(), MalformedTransaction> {
+    Transaction::read(packed)?.try_each(|spec, args| {
+        let (args, _) =
+            in_database(spec, args).filter(|(args, _)| spec.accepts(args.len())).ok_or(MalformedTransaction)?;
+        let has_keys = spec.first_key == 0 || CommandRefusal::keyless(spec, args).is_none();
+        has_keys.then_some(()).ok_or(MalformedTransaction)
+    })
+}
+
 impl AtomicWork {
+    /// One store's part in it.
+    pub(crate) fn part<'a>(&'a self, runner: Runner<'a>, budget: &'a Arc<ClientBudget>) -> WorkPart<'a> {
+        let terms = ReplyTerms::new(self.is_limited.then_some(budget), false);
+        WorkPart::new(Runner { sender: CallSender::Known(&self.client), ..runner }, terms, self.packed.len())
+    }
+
     pub(crate) fn to_bytes(&self, has_sources: bool) -> Vec<u8> {
         let flags =
             [self.protocol.flag(), self.is_transaction.into(), self.is_limited.into(), self.is_read_only.into()];
@@ -127,6 +126,7 @@ impl AtomicWork {
         else {
             return None;
         };
+        is_sound(packed).ok()?;
         let mut user = None;
         if !rules.is_empty() {
             let (mut rights, words) = (Rights::default(), rules.split(|byte| *byte == b' ').collect::<Vec<_>>());
@@ -144,13 +144,9 @@ impl AtomicWork {
             user,
             sources: sources.collect(),
             known: None,
+            client: Arc::new(OF_CLUSTER.clone()),
+            accounted: 0.into(),
         })
-    }
-}
-
-impl WorkResult {
-    pub(super) fn put_error(&mut self, text: &str) {
-        Writer::new(Protocol::Resp2, &mut self.reply).error(text);
     }
 }
 
@@ -211,26 +207,6 @@ pub(super) fn owned(args: &[&[u8]]) -> Vec<Vec<u8>> {
     args.iter().map(|arg| arg.to_vec()).collect()
 }
 
-pub(crate) fn joined(fields: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(USUAL_BYTES);
-    for field in fields {
-        bytes.extend_from_slice(&(field.as_ref().len() as u32).to_le_bytes());
-        bytes.extend_from_slice(field.as_ref());
-    }
-    bytes
-}
-
-pub(crate) fn fields(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut fields = Vec::with_capacity(USUAL_ARGUMENTS);
-    while !bytes.is_empty() {
-        let (len, rest) = bytes.split_first_chunk()?;
-        let (field, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-        fields.push(field);
-        bytes = rest;
-    }
-    Some(fields)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -257,13 +233,13 @@ mod tests {
     proptest! {
         #[test]
         fn changed_work_is_refused_or_has_sound_steps(at: prop::sample::Index, byte: u8) {
-            let packed = gridkv_net::session::transaction::packed(&[(command::lookup(b"get").unwrap(), &[b"get", b"k"])]);
+            let packed = gridkv_net::request::packed::packed(&[(command::lookup(b"get").unwrap(), &[b"get", b"k"])]);
             let mut bytes = joined([&[2, 1, 1, 0][..], &packed, b"ann", b"~k* +get (~a +set)"]);
             prop_assert!(AtomicWork::read(&bytes).is_some_and(|work| work.packed == packed && work.user.is_some()));
             *at.get_mut(&mut bytes) = byte;
-            let work = AtomicWork::read(&bytes);
-            for step in work.iter().flat_map(|work| WorkStep::all_of(&work.packed)).flat_map(|(_, steps)| steps) {
-                prop_assert!(!matches!(step, WorkStep::Command(spec, args, _) if !spec.accepts(args.len())));
+            if let Some(work) = AtomicWork::read(&bytes) {
+                let is_unsound = |spec: &Spec, args: &[&[u8]]| !spec.accepts(in_database(spec, args).unwrap().0.len());
+                prop_assert!(!Transaction::read(&work.packed).unwrap().any(is_unsound));
             }
         }
     }
@@ -276,7 +252,7 @@ mod tests {
         }
         let words = [&b"evalsha"[..], &[b'a'; 40], b"1", b"key", b"argument"];
         let work = AtomicWork {
-            packed: gridkv_net::session::transaction::packed(&[(command::resolve(&words).unwrap(), &words)]),
+            packed: gridkv_net::request::packed::packed(&[(command::resolve(&words).unwrap(), &words)]),
             is_transaction: false,
             protocol: Protocol::Resp3,
             is_limited: true,
@@ -284,6 +260,8 @@ mod tests {
             user: Some(Arc::new(SessionUser { id: 0, name: "ann".into(), rights })),
             sources: vec![ScriptSource::new([b'a'; 40], b"return 1")],
             known: None,
+            client: Arc::new(OF_CLUSTER.clone()),
+            accounted: 0.into(),
         };
         let samples = [
             work.to_bytes(true),

@@ -7,13 +7,15 @@ use std::time::{Duration, Instant};
 use futures_channel::oneshot;
 use gridkv_engine::command::Spec;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
+use gridkv_net::request::{CallEnd, CommandDenial};
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::{Client, CommandDenial};
+use gridkv_net::session::Client;
 
 use super::call::{BlockedCall, CallTerms, Interruption};
 use super::reply::AttemptReply;
 use super::{BlockedCalls, BlockedWork, FirstPass};
 use crate::data::CoreState;
+use crate::data::run::CallSender;
 
 /// The end of a wait of so many milliseconds. Timers take no time beyond some decades.
 pub(crate) fn after_ms(ms: u64) -> Instant {
@@ -124,7 +126,8 @@ impl BlockedCalls {
 
 impl CoreState {
     /// Begins the command of a client, if the clients' memory has room for it.
-    pub(crate) fn block(&mut self, recipient: CallRecipient, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+    pub(crate) fn block(&mut self, conn: ConnId, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        let recipient = CallRecipient::Client(conn, slot);
         let (budget, mut memory) = (self.mesh.budget(), Reservation::default());
         let (need, home) = (MemoryNeed::of(BlockedCall::bytes(spec, args)), self.mesh.here());
         let terms = CallTerms { home, client: Some(client.id), protocol: client.protocol, level: client.level };
@@ -136,7 +139,8 @@ impl CoreState {
         match call {
             Ok(call) => self.blocked.begin(call, recipient),
             Err(text) => {
-                self.metrics.record_call(spec.id, Duration::ZERO, Some(text.as_bytes()));
+                let end = CallEnd::Failed(text.as_bytes());
+                self.accounts().end(CallSender::Connection(home, conn.to_bits()), spec, args, None, end);
                 self.blocked.push(BlockedWork::Refused(recipient, AttemptReply::error(&text)));
             }
         }

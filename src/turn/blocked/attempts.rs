@@ -7,22 +7,22 @@ use std::time::Instant;
 
 use futures_lite::FutureExt;
 use gridkv_engine::command::{self, Spec};
-use gridkv_engine::database::Database;
 use gridkv_net::frame::FrameHead;
 use gridkv_net::request::Request;
 
 use super::BlockedStep;
 use crate::clients::Caller;
+use crate::coordinate::{self, PlacedWork, WorkRound};
 use crate::cores::{CoreRc, Counted};
+use crate::data::LOCAL;
 use crate::data::blocked::call::{BlockedCall, CallTerms};
 use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::{ATTEMPT_SLOT, AttemptPurpose, BlockedWork};
 use crate::data::replies::RespReply;
-use crate::data::run::{Asker, Runner};
 use crate::data::terms::ReplyTerms;
-use crate::data::{CoreState, LOCAL};
 use crate::error::PANIC_REPLY;
-use crate::{cluster, commands, executor};
+use crate::users::address::{APPLICATION, ClientLabel};
+use crate::{cluster, executor};
 
 const MOVE_APART: &str = "CROSSSLOT in a cluster both lists must be in one shard; nothing was done. Keep them in one \
                           with the setting together, or with a hash tag";
@@ -64,44 +64,40 @@ impl BlockedStep<'_> {
                 // This checks the arguments, and names no key of that core.
                 return Ok(Some(self.run_here(call, spec, &[&args[..2], &args[1..2], &args[3..]].concat())));
             }
-            move_between_cores(self.core, call.clone(), number);
+            coordinate_attempt(self.core, call.clone(), number);
         } else if !self.state.solo {
             cluster::begin_here(&self.core.cluster_part, self.state, head, request);
         } else if self.state.waits(hash, &request) {
             self.state.wait_here(head, request);
         } else {
-            spec.note_keys(args, &mut self.state.store);
             return Ok(Some(self.run_here(call, spec, args)));
         }
         Ok(None)
     }
 
     fn run_here(&mut self, call: &BlockedCall, spec: &'static Spec, args: &[&[u8]]) -> AttemptReply {
-        let CoreState { store, metrics, now, mesh, .. } = &mut *self.state;
-        let (began, mut bytes) = (Instant::now(), Vec::new());
-        Runner { store, metrics, now: *now, own: None }.command(
-            spec,
-            args,
-            Asker::APPLICATION,
-            &mut ReplyTerms::new(call.terms.client.map(|_| mesh.budget()), false),
-            &mut RespReply::new(call.terms.protocol, &mut bytes),
-        );
+        let (began, mut bytes, budget) = (Instant::now(), Vec::new(), self.state.mesh.budget().clone());
+        let terms = &mut ReplyTerms::new(call.terms.client.map(|_| &budget), false);
+        let reply = &mut RespReply::new(call.terms.protocol, &mut bytes);
+        self.state.runner().call(spec, args, terms, reply);
         call.add_work(began.elapsed());
-        AttemptReply::new(bytes, mesh.budget())
+        AttemptReply::new(bytes, &budget)
     }
 }
 
-/// Has a task run a move whose lists belong to two cores. The session has checked the rights.
-fn move_between_cores(core: &CoreRc, call: Arc<BlockedCall>, number: usize) {
+/// Has a task coordinate the attempt of a move whose lists belong to two cores.
+fn coordinate_attempt(core: &CoreRc, call: Arc<BlockedCall>, number: usize) {
     let (core, counted) = (core.clone(), Counted::new(core));
     executor::spawn_later(async move {
         let (_counted, CallTerms { client, protocol, level, .. }) = (counted, call.terms);
-        let (client, database) = (client.unwrap_or(0), Database::of(&call.command.keys()[0]).0);
-        let caller = Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None };
+        let client = ClientLabel { id: client.unwrap_or(0), ..APPLICATION.clone() };
+        let caller = Caller { protocol, ..Caller::trusted(client, level) };
         let args: Vec<&[u8]> = call.command.words.iter().map(|word| &**word).collect();
-        let moved = commands::atomic::command(&core, &caller, call.command.spec, &args);
-        let reply = match AssertUnwindSafe(moved).catch_unwind().await {
-            Ok(bytes) => AttemptReply::new(bytes, core.state.borrow().mesh.budget()),
+        let round = WorkRound::from([PlacedWork::command(&core, &caller, call.command.spec, &args)]);
+        let results = AssertUnwindSafe(coordinate::run(&core, &round)).catch_unwind().await;
+        let reply = match results.map(|mut results| results.swap_remove(0).0) {
+            Ok(Ok(result)) => AttemptReply::new(result.reply, core.state.borrow().mesh.budget()),
+            Ok(Err(halt)) => AttemptReply::error(&halt.into_text()),
             Err(_) => AttemptReply::error(PANIC_REPLY),
         };
         core.state.borrow_mut().blocked.push(BlockedWork::Tried(number, reply));

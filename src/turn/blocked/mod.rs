@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_net::mesh::CoreId;
+use gridkv_net::request::CallEnd;
 
 use crate::cores::{Core, CoreRc};
 use crate::data::CoreState;
@@ -18,6 +19,8 @@ use crate::data::blocked::BlockedWork;
 use crate::data::blocked::call::{BlockedCall, Interruption};
 use crate::data::blocked::callers::CallRecipient;
 use crate::data::blocked::reply::AttemptReply;
+use crate::data::run::CallSender;
+use crate::metrics::slowlog;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -125,7 +128,7 @@ impl BlockedStep<'_> {
             Some(Interruption::Unblocked) => AttemptReply::error(UNBLOCKED),
             _ => AttemptReply::null(call.terms.protocol),
         });
-        self.count(&call, &reply);
+        self.account(&call, &reply);
         let recipient = self.state.blocked.callers.remove(call.ticket).expect("a call ends once");
         if let Some(untaken) = self.deliver(recipient, reply, call.command.timeout_ms.is_some()) {
             self.undo(call, untaken);
@@ -144,20 +147,15 @@ impl BlockedStep<'_> {
         AttemptReply::error(&denial.text)
     }
 
-    /// Counts a call once, without its wait.
-    fn count(&mut self, call: &BlockedCall, reply: &AttemptReply) {
-        let (spec, took) = (call.command.spec, call.work());
-        if reply.is_error_of(&["NOPERM"]) {
-            return self.state.metrics.record_rejected(spec.id);
-        }
-        self.state.metrics.record_call(spec.id, took, reply.error_text());
-        if self.state.settings.is_slow(took)
-            && let Some(conn) = self.state.blocked.callers.connection(call.ticket)
-            && let Some(connections) = &mut *self.core.connections.borrow_mut()
-            && let Some((addr, name)) = connections.who(conn.to_bits())
-        {
-            let args: Vec<&[u8]> = call.command.words.iter().map(|word| &**word).collect();
-            self.state.notes().note(spec, took, &args, &addr, &name);
+    /// Accounts a call once, without its wait.
+    fn account(&mut self, call: &BlockedCall, reply: &AttemptReply) {
+        let conn = self.state.blocked.callers.connection(call.ticket);
+        let sender = conn.map_or(CallSender::APPLICATION, |conn| CallSender::Connection(self.core.id, conn.to_bits()));
+        let shown = || slowlog::shown(&call.command.words.iter().map(|word| &**word).collect::<Vec<_>>());
+        let (spec, mut accounts) = (call.command.spec, self.state.accounts());
+        match CallEnd::of_reply(&reply.bytes) {
+            CallEnd::Failed(text) if reply.is_error_of(&["NOPERM"]) => accounts.refuse(Some(spec.id), text),
+            end => accounts.account(sender, spec, &shown, Some(call.work().into()), end),
         }
     }
 

@@ -1,34 +1,23 @@
 //! Translates keys: clients name keys of the database that they have selected, cores use inner keys.
 //!
-//! Each command passes here once, before it is queued or sent anywhere. A GET or SET that is read ahead passes
-//! only if its inner key differs from its key.
+//! Each command passes here at most once, when it is admitted.
 
 use std::borrow::Cow;
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::database::{Database, KeyMark};
+use gridkv_engine::database::Database;
 use gridkv_engine::together::TogetherRules;
 
-use super::NOT_AN_INTEGER;
-use crate::resp::ArgumentSpan;
+const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
 /// A command's arguments, with inner keys.
-pub type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
-
-/// Appends an inner key that differs from its key to a buffer. Returns its position.
-#[inline(never)]
-pub(super) fn add_inner(mark: KeyMark, key: &[u8], inner_keys: &mut Vec<u8>) -> ArgumentSpan {
-    let at = inner_keys.len();
-    mark.write_before(key, inner_keys);
-    ArgumentSpan { at: at as u32, len: (inner_keys.len() - at) as u32 }
-}
+pub(super) type InnerArguments<'a> = Vec<Cow<'a, [u8]>>;
 
 /// Parses the number of a database.
 ///
 /// # Errors
 /// Redis's error text.
-#[doc(hidden)]
 pub fn numbered(text: &[u8]) -> Result<Database, &'static str> {
     let number = parse_i64(text).ok_or(NOT_AN_INTEGER)?;
     Database::new(number).ok_or("ERR DB index is out of range")
@@ -38,7 +27,7 @@ pub fn numbered(text: &[u8]) -> Result<Database, &'static str> {
 ///
 /// # Errors
 /// Why MOVE is refused.
-pub fn inner_arguments<'a>(
+pub(super) fn inner_arguments<'a>(
     spec: &Spec,
     args: &[&'a [u8]],
     database: Database,

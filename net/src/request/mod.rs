@@ -1,13 +1,40 @@
-//! A request to the core that owns the data. All callers use this form: clients, foreign threads, code on a core,
-//! other nodes.
+//! What happens to a request before it runs, whoever has sent it: a client, a script, or the application. Pure.
 //!
-//! A request is written into a batch as one frame, and read in place. The frame's head says who waits for the
+//! ```text
+//!   words ──▶ admit ──▶ plan ──▶ Request ──▶ a call, a lane, an inbox or the log ──▶ run, account (crate gridkv)
+//! ```
+//!
+//! | file | decides |
+//! |---|---|
+//! | `admit`, `rights`, `keys` | whether a command may run, and its inner keys |
+//! | `plan`, `placement` | where a command or a transaction runs |
+//! | `split`, `gather` | the parts of a command for several cores or shards, and their one reply |
+//! | [`packed`] | a transaction as bytes |
+//!
+//! A [`Request`] is written into a batch as one frame, and read in place. The frame's head says who waits for the
 //! reply, and how many replicas must answer.
+
+mod admit;
+mod gather;
+mod keys;
+pub mod packed;
+mod placement;
+mod plan;
+mod rights;
+mod split;
 
 use gridkv_engine::command::{self, CommandId, Spec};
 
 use crate::frame::{Batch, Frame, FrameError, FrameHead, FrameKind};
 use crate::resp::Protocol;
+
+pub use admit::{AdmittedCall, CallRefusal, ClientAccess, NodeRules, RequestSource, Requester};
+pub use gather::{CallEnd, Gathering, PART_WRITTEN, PartedCall, RemoteAnswer};
+pub use keys::numbered;
+pub use placement::{CoreId, KeyPlacement, KeysByOwner, shards_of};
+pub use plan::{RequestPlan, ShardSharing, TransactionPlan};
+pub use rights::{AccessRefusal, CommandDenial, RefusalContext, RefusalKind, SessionUser};
+pub use split::{CommandPart, PartIndex, SplitCommand};
 
 /// A request to the core that owns its data.
 #[derive(Clone, Copy, Debug)]
@@ -18,12 +45,12 @@ pub enum Request<'a> {
     Set(&'a [u8], &'a [u8], u64),
     /// Delete a key. The reply is the number of keys deleted.
     Delete(&'a [u8]),
-    /// Get the version of a key. The reply is [`crate::session::transaction::version_bytes`] or nil.
+    /// Get the version of a key. The reply is [`packed::version_bytes`] or nil.
     Version(&'a [u8]),
     /// Run a command with its name and arguments. The reply is encoded in that protocol; without one, it is a
     /// scalar.
     Command(&'static Spec, &'a [&'a [u8]], Option<Protocol>),
-    /// Run a [`crate::session::transaction`]. The reply is encoded in that protocol.
+    /// Run a [`packed`] transaction. The reply is encoded in that protocol.
     Exec(&'a [u8], Protocol),
 }
 

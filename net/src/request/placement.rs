@@ -12,72 +12,86 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::together::TogetherRules;
-use gridkv_net::mesh::CoreId;
+
+/// One pinned executor of a node, counted from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct CoreId(pub u16);
+
+impl CoreId {
+    /// As an index.
+    #[inline]
+    pub fn index(self) -> usize {
+        self.0 as usize
+    }
+}
 
 /// The owner of each shard, and how keys map to shards.
-pub(crate) struct Owners {
+#[derive(Debug)]
+pub struct KeyPlacement {
     shards: ShardCount,
     by_slots: bool,
-    pub(crate) together: TogetherRules,
+    /// Which keys are kept together.
+    pub together: TogetherRules,
     /// Seed of the key hash. A node that joins a cluster adopts its seed before the first client can connect.
     seed: AtomicU64,
     owners: Box<[CoreId]>,
     cores: usize,
 }
 
-impl Owners {
+impl KeyPlacement {
     /// Distributes the shards over `cores`.
-    pub(crate) fn new(keyspace: Keyspace, cores: usize) -> Owners {
+    pub fn new(keyspace: Keyspace, cores: usize) -> KeyPlacement {
         let shards = u32::from(keyspace.shards.get());
         let owners = (0..cores).flat_map(|core| shards_of(core, cores, shards).map(move |_| CoreId(core as u16)));
         let Keyspace { seed, shards, by_slots } = keyspace;
         let together = TogetherRules::NONE;
-        Owners { shards, by_slots, together, seed: AtomicU64::new(seed), owners: owners.collect(), cores }
+        KeyPlacement { shards, by_slots, together, seed: AtomicU64::new(seed), owners: owners.collect(), cores }
     }
 
     /// How keys map to shards.
     #[inline]
-    pub(crate) fn keyspace(&self) -> Keyspace {
+    pub fn keyspace(&self) -> Keyspace {
         Keyspace { seed: self.seed.load(Ordering::Relaxed), shards: self.shards, by_slots: self.by_slots }
     }
 
     /// The same for one who computes a key's slot from its name alone, as readers of the change feed do. With rules,
     /// any shard may have keys of any such slot. Not for locating keys.
-    pub(crate) fn keyspace_by_names(&self) -> Keyspace {
+    pub fn keyspace_by_names(&self) -> Keyspace {
         Keyspace { by_slots: self.by_slots && !self.together.has_rules(), ..self.keyspace() }
     }
 
     /// Adopts the seed of the cluster that this node joins. No key was hashed before.
-    pub(crate) fn set_seed(&self, seed: u64) {
+    pub fn set_seed(&self, seed: u64) {
         self.seed.store(seed, Ordering::Relaxed);
     }
 
     /// The core that owns the shard.
     #[inline]
-    pub(crate) fn owner(&self, shard: ShardId) -> CoreId {
+    pub fn owner(&self, shard: ShardId) -> CoreId {
         self.owners[shard.index()]
     }
 
     /// The core that owns a key with this hash.
     #[inline]
-    pub(crate) fn owner_of(&self, hash: KeyHash) -> CoreId {
+    pub fn owner_of(&self, hash: KeyHash) -> CoreId {
         self.owner(self.keyspace().shard(hash))
     }
 
     /// Number of cores.
-    pub(crate) fn cores(&self) -> usize {
+    #[inline]
+    pub fn cores(&self) -> usize {
         self.cores
     }
 }
 
 /// The keys of a group by their owners, each as its hash and its position in the group. Keeps its memory.
 #[derive(Debug, Default)]
-pub(crate) struct KeysByOwner(Vec<Vec<(KeyHash, u32)>>);
+pub struct KeysByOwner(Vec<Vec<(KeyHash, u32)>>);
 
 impl KeysByOwner {
     /// Replaces its content by a part of `keys`. No branch depends on an owner, which the CPU could not predict.
     #[inline]
-    pub(crate) fn sort<K: AsRef<[u8]>>(&mut self, owners: &Owners, keys: &[K], part: Range<usize>) {
+    pub fn sort<K: AsRef<[u8]>>(&mut self, owners: &KeyPlacement, keys: &[K], part: Range<usize>) {
         self.0.resize_with(owners.cores, Vec::new);
         self.0.iter_mut().for_each(Vec::clear);
         let (keyspace, table, lists) = (owners.keyspace(), &*owners.owners, &mut *self.0);
@@ -95,21 +109,22 @@ impl KeysByOwner {
         }
     }
 
+    /// The keys of one core.
     #[inline]
-    pub(crate) fn of(&mut self, owner: CoreId) -> &mut Vec<(KeyHash, u32)> {
+    pub fn of(&mut self, owner: CoreId) -> &mut Vec<(KeyHash, u32)> {
         &mut self.0[owner.index()]
     }
 
     /// The other cores that own keys.
     #[inline]
-    pub(crate) fn others(&self, here: CoreId) -> impl Iterator<Item = (CoreId, &[(KeyHash, u32)])> {
+    pub fn others(&self, here: CoreId) -> impl Iterator<Item = (CoreId, &[(KeyHash, u32)])> {
         let all = (0..).map(CoreId).zip(self.0.iter().map(Vec::as_slice));
         all.filter(move |(owner, keys)| *owner != here && !keys.is_empty())
     }
 }
 
 /// The contiguous range of shards that `core` of `cores` owns. Sizes differ by at most one.
-pub(crate) fn shards_of(core: usize, cores: usize, shards: u32) -> Range<u32> {
+pub fn shards_of(core: usize, cores: usize, shards: u32) -> Range<u32> {
     let cut = |i: usize| (i as u64 * u64::from(shards) / cores as u64) as u32;
     cut(core)..cut(core + 1)
 }

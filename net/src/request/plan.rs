@@ -1,0 +1,179 @@
+//! The second step of every request: where an admitted command or a transaction runs.
+//!
+//! | its keys | on a node that is alone | in a cluster |
+//! |---|---|---|
+//! | one shard | its owner | its owner |
+//! | one core | that core | as the next row |
+//! | any | coordinated | refused, or a transaction in parts: see `docs/TRANSACTIONS.md` |
+//!
+//! Scripts are always coordinated, and so are transactions with messages, commands for all shards, or patterns of SORT.
+//! A transaction in parts runs its commands in order, each on its own. That is enough for client libraries that wrap
+//! their pipelines in MULTI.
+
+use gridkv_engine::command::{AtomicRole, CommandRefusal, Flags, Merge, Route, Spec, blocking};
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::together;
+
+use super::packed::{QueuedCommand, Watched};
+use super::placement::KeyPlacement;
+
+/// Whether other nodes hold copies of this node's shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardSharing {
+    /// None does. Each core serves its requests in order.
+    Alone,
+    /// They do, and a request may end before an earlier one. Only SETs of one key keep their order.
+    Unordered,
+    /// They do, through a replicated log: all writes of one key keep their order.
+    Logged,
+}
+
+/// Where a command runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestPlan {
+    /// In the session of its connection.
+    Session,
+    /// In a task of the node.
+    Node,
+    /// On the core of this key, which has all its keys.
+    Owner(KeyHash),
+    /// In parts, on the cores of its keys.
+    Split(Merge),
+    /// On every core.
+    Every(Merge),
+    /// At its keys in turn, and again when they change.
+    Wait,
+    /// As one step on several cores, or on keys that it does not name.
+    Coordinated,
+}
+
+/// Where a transaction runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransactionPlan {
+    /// On the core of this key, which has all its keys. Without a key it touches no data.
+    Owner(Option<KeyHash>),
+    /// As [`RequestPlan::Coordinated`].
+    Coordinated,
+    /// Each command by itself.
+    InParts {
+        /// Whether other clients can notice that.
+        has_keys: bool,
+    },
+}
+
+impl KeyPlacement {
+    /// Plans a command. One that blocks answers at once unless it `may_wait`.
+    ///
+    /// # Errors
+    /// The error for the client.
+    #[inline]
+    pub fn plan(
+        &self,
+        sharing: ShardSharing,
+        spec: &Spec,
+        args: &[&[u8]],
+        may_wait: bool,
+    ) -> Result<RequestPlan, String> {
+        Ok(match spec.route {
+            Route::Session => RequestPlan::Session,
+            Route::Node if spec.atomic_role() == AtomicRole::Script => RequestPlan::Coordinated,
+            Route::Node => RequestPlan::Node,
+            Route::Every(merge) => RequestPlan::Every(merge),
+            _ if self.leaves_shard(spec, args) && sharing == ShardSharing::Alone => RequestPlan::Coordinated,
+            Route::Key => RequestPlan::Owner(self.keyspace().locate(args[spec.first_key as usize])),
+            Route::Shard | Route::Split(_) => return self.plan_several(sharing, spec, args, may_wait),
+        })
+    }
+
+    fn plan_several(
+        &self,
+        sharing: ShardSharing,
+        spec: &Spec,
+        args: &[&[u8]],
+        may_wait: bool,
+    ) -> Result<RequestPlan, String> {
+        if spec.first_key == 1 && !(args.len() - 1).is_multiple_of(spec.step as usize) {
+            return Err(CommandRefusal::arity(spec).to_string());
+        }
+        let (route, is_alone) = (spec.route_of(args), sharing == ShardSharing::Alone);
+        let by_core = is_alone || route != Route::Shard;
+        let (first, apart) = self.first_and_apart(spec.keys(args).map(|at| args[at]), by_core);
+        // In a cluster, a read of streams in several shards visits them in turn even without `BLOCK`.
+        if may_wait && spec.awaits_keys() && (!is_alone && apart.is_some() || blocking::may_wait(spec, args)) {
+            return Ok(RequestPlan::Wait);
+        }
+        match (apart, route) {
+            (None, _) => Ok(RequestPlan::Owner(first.expect("a command without its keys is not admitted"))),
+            (Some(_), Route::Split(merge)) => Ok(RequestPlan::Split(merge)),
+            (Some(_), _) if is_alone => Ok(RequestPlan::Coordinated),
+            (Some([a, b]), _) => Err(together::apart(a, b)),
+        }
+    }
+
+    /// Plans a transaction. Unless it `may_be_split`, it is never planned in parts.
+    ///
+    /// # Errors
+    /// The error for the client.
+    pub fn plan_transaction(
+        &self,
+        sharing: ShardSharing,
+        queue: &[QueuedCommand],
+        watched: &[Watched],
+        may_be_split: bool,
+    ) -> Result<TransactionPlan, String> {
+        let (is_alone, is_watching) = (sharing == ShardSharing::Alone, !watched.is_empty());
+        let (first, apart) = self.first_and_apart(QueuedCommand::keys(queue, watched), is_alone);
+        let (mut is_coordinated, mut has_script, mut obstacle) = (false, false, None);
+        for QueuedCommand { spec, args } in queue {
+            let role = spec.atomic_role();
+            let fits = match role {
+                AtomicRole::Keyed if is_alone && self.leaves_shard(spec, args) => true,
+                AtomicRole::Session | AtomicRole::Keyed => continue,
+                AtomicRole::Script | AtomicRole::Deferred => sharing != ShardSharing::Unordered,
+                AtomicRole::AllShards => is_alone,
+                AtomicRole::Apart => false,
+            };
+            (is_coordinated, has_script) = (true, has_script || role == AtomicRole::Script);
+            obstacle = obstacle.or((!fits && may_be_split).then_some(spec.name));
+        }
+        // A command over several shards would fail, and the ones behind it may count on it: RENAME, then DEL.
+        let needs_whole = |QueuedCommand { spec, args }: &QueuedCommand| {
+            let crosses = || self.first_and_apart(spec.keys(args).map(|at| &*args[at]), false).1.is_some();
+            spec.flags.contains(Flags::WRITE) && spec.shows_elements() && spec.group != "hyperloglog"
+                || spec.route == Route::Shard && crosses()
+        };
+        let (may_be_split, in_parts) =
+            (may_be_split && !is_watching, TransactionPlan::InParts { has_keys: first.is_some() || has_script });
+        match (apart, obstacle) {
+            (None, _) if !is_coordinated => Ok(TransactionPlan::Owner(first)),
+            _ if may_be_split && (apart.is_some() || has_script) && self.together.is_loose() => Ok(in_parts),
+            (Some([a, b]), _) if !is_alone => match may_be_split && !has_script && !queue.iter().any(needs_whole) {
+                true => Ok(in_parts),
+                false => Err(together::apart(a, b)),
+            },
+            (_, None) => Ok(TransactionPlan::Coordinated),
+            (_, Some(_)) if may_be_split => Ok(in_parts),
+            (_, Some(name)) => Err(format!(
+                "ERR '{name}' works on all shards or on the node; a transaction with WATCH cannot have it: send it apart"
+            )),
+        }
+    }
+
+    /// Whether a command may read keys of other shards than those of the keys that it names.
+    #[inline]
+    pub fn leaves_shard(&self, spec: &Spec, args: &[impl AsRef<[u8]>]) -> bool {
+        spec.may_leave_shard(args, self.keyspace(), &self.together)
+    }
+
+    /// The hash of the first key; and that key with one of another core, or shard, if there is one.
+    fn first_and_apart<'k>(
+        &self,
+        mut keys: impl Iterator<Item = &'k [u8]>,
+        by_core: bool,
+    ) -> (Option<KeyHash>, Option<[&'k [u8]; 2]>) {
+        let (Some(first), keyspace) = (keys.next(), self.keyspace()) else { return (None, None) };
+        let place = |hash| if by_core { self.owner_of(hash).0 } else { keyspace.shard(hash).0 };
+        let hash = keyspace.locate(first);
+        (Some(hash), keys.find(|key| place(keyspace.locate(key)) != place(hash)).map(|other| [first, other]))
+    }
+}

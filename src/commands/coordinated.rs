@@ -1,0 +1,123 @@
+//! Answers coordinated work: runs the commands about the node that its scripts ask for, and those that it defers.
+//!
+//! Not here: where the work runs ([`crate::coordinate`]).
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_lite::FutureExt;
+use gridkv_net::budget::{MemoryNeed, Urgency};
+
+use super::{after_panic, audit};
+use crate::clients::{Caller, ScriptCall};
+use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
+use crate::cores::{CoreRc, Counted};
+use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
+use crate::data::atomic::{WorkHalt, WorkResult};
+use crate::data::replies::error_reply;
+use crate::executor;
+use crate::users::address::OF_CLUSTER;
+
+/// A deferred reply of up to this size fits into the memory of its queued command.
+const SHORT_REPLY: usize = 64;
+
+/// Runs the first script, and maybe further ones. Returns their replies and times.
+pub(super) async fn scripts(core: &CoreRc, caller: &Caller, calls: &[ScriptCall]) -> Vec<(Vec<u8>, Duration)> {
+    let most = if core.topology.flushes.is_shared() { 1 } else { calls.len() };
+    let mut round = Vec::<PlacedWork>::with_capacity(most);
+    for call in &calls[..most] {
+        let placed = PlacedWork::command(core, caller, call.spec, &call.args());
+        if round.first().is_some_and(|first| !first.shares_round_with(&placed, core)) {
+            break;
+        }
+        // An unknown script must be answered before a later `EVAL` makes it known.
+        let is_refused = placed.work.sources.is_empty();
+        round.push(placed);
+        if is_refused {
+            break;
+        }
+    }
+    let (round, mut replies) = (round.into(), Vec::with_capacity(most));
+    for (result, took) in with_answers(core, caller, &round).await {
+        replies.push((reply_of(core, caller, result, round[0].work.is_limited).await, took));
+    }
+    replies
+}
+
+/// Runs work, and returns its reply.
+pub(super) async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
+    let round = WorkRound::from([placed]);
+    let (result, _) = with_answers(core, caller, &round).await.swap_remove(0);
+    reply_of(core, caller, result, round[0].work.is_limited).await
+}
+
+/// Shows the commands of a result's scripts to monitors, and runs its deferred commands.
+async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, WorkHalt>, is_limited: bool) -> Vec<u8> {
+    if let Ok(WorkResult { flush: Some(spec), .. }) = result {
+        audit::order(core, caller, spec, &[], &Ok(()));
+    }
+    if let Some(result) = result.as_ref().ok().filter(|result| !result.shown.is_empty()) {
+        // This core has shown the client's command, so these lines follow it.
+        core.state.borrow_mut().messages.show_script_lines(&result.shown);
+        core.kick();
+    }
+    let WorkResult { reply, deferred, mut counted, .. } = match result {
+        Ok(result) if result.deferred.is_empty() => return result.reply,
+        Ok(result) => result,
+        Err(halt) => return error_reply(&halt.into_text()),
+    };
+    let (mut whole, mut copied) = (Vec::new(), 0);
+    for command in deferred {
+        let mut its = Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await;
+        if let Some(at) = command.at {
+            let (budget, need) = (core.state.borrow().mesh.budget().clone(), MemoryNeed::of(its.len()));
+            if is_limited && its.len() > SHORT_REPLY && !budget.grant(&mut counted, need, Urgency::Next) {
+                its = error_reply(&budget.refusal(&counted, need));
+            }
+            whole.extend_from_slice(&reply[std::mem::replace(&mut copied, at)..at]);
+            whole.extend_from_slice(&its);
+        }
+    }
+    whole.extend_from_slice(&reply[copied..]);
+    whole
+}
+
+/// Tries the first work until it has the answers to all its questions.
+async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> RoundResults {
+    loop {
+        let mut results = coordinate::run(core, round).await;
+        match results.pop_if(|(last, _)| matches!(last, Err(WorkHalt::Asks(_)))) {
+            Some((Err(WorkHalt::Asks(question)), _)) if results.is_empty() => {
+                if round[0].answers().len() == MOST_ANSWERS {
+                    return failed(1, TOO_MANY_QUESTIONS);
+                }
+                let answer = ask_node(core, caller, *question).await;
+                round[0].answers().push(answer);
+            }
+            _ => return results,
+        }
+    }
+}
+
+async fn ask_node(core: &CoreRc, caller: &Caller, question: NodeQuestion) -> Arc<NodeAnswer> {
+    let caller = Caller { protocol: question.protocol, database: question.database, ..caller.clone() };
+    let reply = Box::pin(super::answer(core.clone(), caller, question.spec, question.args.clone()));
+    let reply = AssertUnwindSafe(reply).catch_unwind().await.unwrap_or_else(|_| after_panic(core));
+    NodeAnswer::new(question, reply)
+}
+
+/// Starts the tasks that answer the questions of the scripts that this core runs as a primary.
+pub(crate) fn attend_shelf(core: &CoreRc) {
+    let questions = core.state.borrow_mut().shelf.take_questions(Instant::now());
+    for question in questions {
+        let (core, counted) = (core.clone(), Counted::new(core));
+        executor::spawn_later(async move {
+            let _counted = counted;
+            // The script has checked its user's rights.
+            let caller = Caller::trusted(OF_CLUSTER.clone(), 0);
+            let answer = ask_node(&core, &caller, question).await;
+            core.state.borrow_mut().shelf.on_answer(Instant::now(), answer);
+        });
+    }
+}

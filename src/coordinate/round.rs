@@ -1,0 +1,90 @@
+//! Runs works in a row on one core, alone or with the siblings that it holds.
+//!
+//! On a node that is alone, scripts of one pipeline that need the same place share such a round: one hop, or one hold.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use gridkv_net::mesh::CoreId;
+
+use super::work::PlacedWork;
+use crate::clock::unix_ms;
+use crate::cores::CoreRc;
+use crate::cores::gather::on_core;
+use crate::data::CoreState;
+use crate::data::atomic::hold::{CORE_LOST, HeldCores};
+use crate::data::atomic::{self, KeySpan, WorkHalt, WorkReach, WorkResult};
+use crate::data::pace::SLICE;
+use crate::data::run::{Runner, time_of};
+
+/// A round ends when its replies have so many bytes.
+const ROUND_BYTES: usize = 32 << 10;
+/// After so many holds a core logs, once, how to do without.
+const MANY_HOLDS: u64 = 100_000;
+
+/// Work that runs in one place, in order. Only scripts share one.
+pub(crate) type WorkRound = Arc<[PlacedWork]>;
+
+/// The results of the first works of a round, at least one, each with its time.
+pub(crate) type RoundResults = Vec<(Result<WorkResult, WorkHalt>, Duration)>;
+
+pub(crate) fn failed(works: usize, text: &str) -> RoundResults {
+    (0..works).map(|_| (Err(WorkHalt::Error(text.into())), Duration::ZERO)).collect()
+}
+
+/// Runs works until one halts or defers commands, or they have used their time or bytes.
+pub(super) fn run_round(
+    state: &mut CoreState,
+    works: &[PlacedWork],
+    mut held: Option<&mut HeldCores<'_>>,
+) -> RoundResults {
+    let (began, mut spent, mut bytes, mut results) =
+        (Instant::now(), Duration::ZERO, 0, Vec::with_capacity(works.len()));
+    for placed @ PlacedWork { work, level, .. } in works {
+        state.now = unix_ms();
+        if let Some(held) = &held {
+            count_hold(state);
+            held.begin_work(work, time_of(*level, state.now));
+        }
+        let span = held.as_deref_mut().map_or(if state.solo { KeySpan::Core } else { KeySpan::Nothing }, KeySpan::Node);
+        let (budget, answers) = (state.mesh.budget().clone(), placed.answers().clone());
+        let (runner, messages) = state.runner_and_messages();
+        let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
+        let result = atomic::run(WorkReach::new(work, part, span, messages, answers));
+        if let Some(held) = &mut held {
+            held.end_work(state);
+        }
+        let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
+        bytes += result.as_ref().map_or(0, |result| result.reply.len());
+        let before = std::mem::replace(&mut spent, began.elapsed());
+        results.push((result, spent - before));
+        if !is_complete || spent > SLICE || bytes > ROUND_BYTES {
+            break;
+        }
+    }
+    results
+}
+
+/// Runs up to `most` works on one core, without holds.
+pub(super) async fn on_one_core(core: &CoreRc, home: CoreId, round: &WorkRound, most: usize) -> RoundResults {
+    let round = round.clone();
+    let run = move |core: &CoreRc| {
+        let results = run_round(&mut core.state.borrow_mut(), &round[..most], None);
+        core.kick();
+        (results, core.logged())
+    };
+    let Some((results, logged)) = on_core(core, home.index(), run).await else {
+        return failed(most, CORE_LOST);
+    };
+    if results[0].0.is_err() || logged.await { results } else { failed(results.len(), CORE_LOST) }
+}
+
+fn count_hold(state: &mut CoreState) {
+    state.metrics.holds += 1;
+    if state.metrics.holds == MANY_HOLDS {
+        tracing::info!(
+            hint = "keep the application's keys in one shard with the setting `together`; a cluster needs that, too",
+            "transactions or scripts often span cores, which then wait for each other"
+        );
+    }
+}

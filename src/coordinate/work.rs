@@ -1,0 +1,176 @@
+//! Packs coordinated work for the core or the node that will run it, and finds the keys that it names.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use gridkv_engine::command::{AtomicRole, Spec, script_keys};
+use gridkv_engine::database::Database;
+use gridkv_engine::hash::KeyHash;
+use gridkv_net::frame::OF_PRIMARY;
+use gridkv_net::mesh::CoreId;
+use gridkv_net::request::packed::{Packer, Transaction, TransactionStep};
+use gridkv_net::request::{CallEnd, ClientAccess, KeyPlacement};
+
+use crate::clients::Caller;
+use crate::cores::CoreRc;
+use crate::data::atomic::questions::NodeAnswer;
+use crate::data::atomic::sources::{ScriptSource, UNKNOWN_SCRIPT};
+use crate::data::atomic::{AtomicWork, in_database, script};
+use crate::data::replies::error_reply;
+
+/// The keys that work is known to use.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeySet {
+    pub(super) first: Option<KeyHash>,
+    others: Vec<KeyHash>,
+    /// Whether it is known to use others, too, whose names only a run can tell.
+    pub(super) is_open: bool,
+}
+
+impl KeySet {
+    pub(super) fn add(&mut self, key: KeyHash) {
+        if *self.first.get_or_insert(key) != key {
+            self.others.push(key);
+        }
+    }
+
+    /// The same keys, and any others.
+    pub(super) fn opened(&self) -> KeySet {
+        KeySet { is_open: true, ..self.clone() }
+    }
+
+    /// The owners of its keys; each may come several times.
+    pub(super) fn cores<'a>(&'a self, owners: &'a KeyPlacement) -> impl Iterator<Item = CoreId> + 'a {
+        self.first.iter().chain(&self.others).map(|key| owners.owner_of(*key))
+    }
+
+    /// The one core that has all keys, if there is one. Without a key that is the core which asks.
+    pub(super) fn home(&self, core: &CoreRc) -> Option<CoreId> {
+        let mut cores = self.cores(&core.topology.owners);
+        let home = cores.next().unwrap_or(core.id);
+        (!self.is_open && cores.all(|other| other == home)).then_some(home)
+    }
+}
+
+/// Work, with what its coordination must know.
+pub(crate) struct PlacedWork {
+    pub(crate) work: AtomicWork,
+    pub(super) level: u32,
+    pub(super) keys: KeySet,
+    /// What its scripts have asked in earlier tries.
+    answers: Mutex<Vec<Arc<NodeAnswer>>>,
+}
+
+impl PlacedWork {
+    /// A script, or a command with inner keys of any cores.
+    pub(crate) fn command(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&[u8]]) -> PlacedWork {
+        let (mut placed, mut packer) = (PlacedWork::new(core, caller, false), Packer::default());
+        if let Err(text) = placed.add(core, (spec, args, caller.database), &mut packer) {
+            packer.raw(&error_reply(&text));
+        }
+        placed.finish(core, packer)
+    }
+
+    /// A transaction that this node has packed.
+    pub(crate) fn transaction(core: &CoreRc, caller: &Caller, packed: &[u8]) -> PlacedWork {
+        let (mut placed, sound) = (PlacedWork::new(core, caller, true), "this node has checked and packed it");
+        let (mut steps, mut args) = (Transaction::read(packed).expect(sound), Vec::new());
+        let mut packer = Packer::new(&steps.watched().collect::<Vec<_>>());
+        steps.watched().for_each(|watched| placed.keys.add(watched.hash));
+        while let Some(step) = steps.next_step(&mut args).expect(sound) {
+            let spec = match step {
+                TransactionStep::Command(spec) => spec,
+                TransactionStep::Raw(reply) => {
+                    packer.raw(reply);
+                    continue;
+                }
+            };
+            let (args, database) = in_database(spec, &args).expect(sound);
+            if let Err(text) = placed.add(core, (spec, args, database), &mut packer) {
+                let end = CallEnd::Failed(text.as_bytes());
+                core.state.borrow_mut().accounts().end(caller.sender(), spec, args, None, end);
+                packer.raw(&error_reply(&text));
+            }
+        }
+        placed.finish(core, packer)
+    }
+
+    fn new(core: &CoreRc, caller: &Caller, is_transaction: bool) -> PlacedWork {
+        let is_followed = caller.level == OF_PRIMARY;
+        let work = AtomicWork {
+            packed: Vec::new(),
+            is_transaction,
+            protocol: caller.protocol,
+            is_limited: caller.client.id != 0 && !is_followed,
+            is_read_only: !is_followed && core.state.borrow().following.access() != ClientAccess::Full,
+            user: caller.user.clone().filter(|user| !user.rights.needs_no_check()),
+            sources: Vec::new(),
+            known: None,
+            client: caller.client.clone(),
+            accounted: 0.into(),
+        };
+        PlacedWork { work, level: caller.level, keys: KeySet::default(), answers: Mutex::default() }
+    }
+
+    /// Packs a command, and notes its keys. Fails if it calls a script that cannot run.
+    fn add(
+        &mut self,
+        core: &CoreRc,
+        (spec, args, database): (&'static Spec, &[&[u8]], Database),
+        packer: &mut Packer,
+    ) -> Result<(), Cow<'static, str>> {
+        let (owners, role) = (&core.topology.owners, spec.atomic_role());
+        if role != AtomicRole::Script {
+            self.keys.is_open |= role == AtomicRole::AllShards || owners.leaves_shard(spec, args);
+            spec.keys(args).for_each(|at| self.keys.add(owners.keyspace().locate(args[at])));
+            packer.command_in(database, spec, args);
+            return Ok(());
+        }
+        let (keys, source) = (script_keys(args)?, source_of(core, spec, args[1])?);
+        args[keys]
+            .iter()
+            .for_each(|key| self.keys.add(owners.keyspace().locate(&owners.together.inner(database, key))));
+        let name = [&source.name[..], if spec.name.starts_with("fcall") { args[1] } else { b"" }].concat();
+        packer.command_in(database, spec, &[&[args[0], &name], &args[2..]].concat());
+        self.keys.is_open |= source.strays.load(Ordering::Relaxed);
+        self.work.sources.push(source);
+        Ok(())
+    }
+
+    fn finish(mut self, core: &CoreRc, packer: Packer) -> PlacedWork {
+        let AtomicWork { packed, sources, known, .. } = &mut self.work;
+        sources.sort_unstable_by_key(|source| source.name);
+        sources.dedup_by_key(|source| source.name);
+        (*packed, *known) = (packer.into_bytes(), (!sources.is_empty()).then(|| core.topology.scripts.clone()));
+        self
+    }
+
+    /// Whether it can run in one round with other work, because both need the same core, or both need holds.
+    pub(crate) fn shares_round_with(&self, other: &PlacedWork, core: &CoreRc) -> bool {
+        self.keys.home(core) == other.keys.home(core)
+    }
+
+    pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The script that this command names by its text or by its hash; or the library of a function.
+pub(crate) fn source_of(core: &CoreRc, spec: &Spec, script: &[u8]) -> Result<Arc<ScriptSource>, Cow<'static, str>> {
+    let known = &core.topology.scripts;
+    if spec.name.starts_with("fcall") {
+        return Ok(known.functions.load().source_of(script)?);
+    }
+    if spec.name.starts_with("evalsha") {
+        return known.get(script).ok_or(UNKNOWN_SCRIPT.into());
+    }
+    let name = script::name_of(script)?;
+    if let Some(source) = known.get(&name) {
+        return Ok(source);
+    }
+    let source = ScriptSource::new(name, script);
+    script::check(&source, &core.state.borrow().settings.for_work())?;
+    known.remember(&source);
+    Ok(source)
+}

@@ -1,0 +1,102 @@
+//! The one executor of transactions. No other request runs between their commands.
+//!
+//! All that can discard a transaction is checked before its first step. A command that fails afterwards, panics, or
+//! gets no memory for its reply has an error as its reply, and the commands behind it still run.
+//!
+//! Not here: which store runs a step. That is the [`KeyReach`]: one [`WorkPart`], or several in `data/atomic/steps.rs`.
+
+use gridkv_engine::command::Spec;
+use gridkv_engine::reply::Reply;
+use gridkv_net::request::packed::{MalformedTransaction, Transaction, TransactionStep};
+use gridkv_net::resp::{Protocol, Writer};
+
+use super::WorkPart;
+
+/// The stores that a transaction can use.
+pub(crate) trait KeyReach {
+    /// Why a transaction has no reply of its own.
+    type Halt: From<MalformedTransaction>;
+
+    /// Checks all that can discard a transaction. False if a watched key has changed.
+    fn may_begin(&mut self, transaction: Transaction<'_>) -> Result<bool, Self::Halt>;
+    /// Runs and accounts a command. Its reply may wait for [`KeyReach::catch_up`].
+    fn step(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Self::Halt>;
+    /// Appends the replies that have waited.
+    fn catch_up(&mut self, protocol: Protocol, out: &mut Vec<u8>) -> Result<(), Self::Halt>;
+}
+
+/// Runs a transaction, and appends the reply of its EXEC.
+#[inline]
+pub(crate) fn run<R: KeyReach>(
+    reach: &mut R,
+    packed: &[u8],
+    protocol: Protocol,
+    out: &mut Vec<u8>,
+) -> Result<(), R::Halt> {
+    let transaction = Transaction::read(packed)?;
+    if !reach.may_begin(transaction)? {
+        Writer::new(protocol, out).null_array();
+        return Ok(());
+    }
+    Writer::new(protocol, out).array(transaction.steps_left());
+    run_steps(reach, transaction, protocol, out)
+}
+
+/// Runs steps that may begin, and appends their replies.
+#[inline]
+pub(crate) fn run_steps<R: KeyReach>(
+    reach: &mut R,
+    mut steps: Transaction<'_>,
+    protocol: Protocol,
+    out: &mut Vec<u8>,
+) -> Result<(), R::Halt> {
+    let mut args = Vec::new();
+    while let Some(step) = steps.next_step(&mut args)? {
+        match step {
+            TransactionStep::Command(spec) => reach.step(spec, &args, protocol, out)?,
+            TransactionStep::Raw(reply) => {
+                reach.catch_up(protocol, out)?;
+                out.extend_from_slice(reply);
+            }
+        }
+    }
+    reach.catch_up(protocol, out)
+}
+
+/// As [`run`] on one store, where a halt is the error for the client.
+pub(super) fn on_one_store(part: &mut WorkPart<'_>, packed: &[u8], protocol: Protocol, out: &mut Vec<u8>) {
+    let start = out.len();
+    if let Err(text) = run(part, packed, protocol, out) {
+        out.truncate(start);
+        Writer::new(protocol, out).error(&text);
+    }
+}
+
+impl KeyReach for WorkPart<'_> {
+    type Halt = String;
+
+    fn may_begin(&mut self, transaction: Transaction<'_>) -> Result<bool, String> {
+        self.check(transaction, false)
+    }
+
+    fn step(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        self.accounted_command(spec, args, protocol, out);
+        Ok(())
+    }
+
+    fn catch_up(&mut self, _: Protocol, _: &mut Vec<u8>) -> Result<(), String> {
+        Ok(())
+    }
+}

@@ -1,0 +1,203 @@
+//! One store's part in a transaction or a script. While it lasts nothing is evicted, and all changes go into one frame
+//! of the log.
+
+use std::sync::Arc;
+
+use gridkv_engine::command::{Flags, PatternKey, PatternReader, PatternValueSink, Spec};
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hlc::Version;
+use gridkv_engine::store::{Store, StoreError};
+use gridkv_net::budget::{ClientBudget, MemoryNeed};
+use gridkv_net::request::CallEnd;
+use gridkv_net::request::packed::{Transaction, WatchedState, discarded};
+use gridkv_net::resp::Protocol;
+
+use crate::data::replies::{ReplySink, RespReply};
+use crate::data::room::{self, TransactionRoom};
+use crate::data::run::{Runner, StoreRole};
+use crate::data::terms::ReplyTerms;
+use crate::data::work::{self, TOO_MUCH_WORK};
+
+/// The most bytes of changes and inverses that an attempt holds on one core, if half of the clients' memory is more.
+const MOST_ATTEMPTED: usize = 256 << 20;
+const TOO_MUCH_UNDO: &str = "OOM a script may replace and write at most 256 MiB on a core, and half of \
+    maxmemory-clients; nothing was done: work in several calls";
+
+/// A [`PatternReader`] that is given the store of the part.
+type OwnPatternReader<'a> = dyn FnMut(&mut Store, &[PatternKey], &mut PatternValueSink<'_>) -> Result<(), String> + 'a;
+
+pub(crate) struct WorkPart<'a> {
+    pub(crate) runner: Runner<'a>,
+    terms: ReplyTerms<'a>,
+    room: Option<TransactionRoom<'a>>,
+    /// Why writes that need memory are refused, as of the beginning.
+    pub(crate) full: Option<StoreError>,
+    /// The open attempts: whether each is a script's.
+    attempts: Vec<bool>,
+}
+
+impl<'a> WorkPart<'a> {
+    /// Without a budget in `terms` neither memory nor work is limited. `work_bytes` is the size of the request.
+    #[inline]
+    pub(crate) fn new(runner: Runner<'a>, terms: ReplyTerms<'a>, work_bytes: usize) -> WorkPart<'a> {
+        // This may evict entries, also watched ones, so it comes first.
+        let may_evict = !matches!(runner.role, StoreRole::Logged(past) if past.is_read);
+        let full = runner.store.budget().is_disk_full().then_some(StoreError::DiskFull);
+        let full = full.or_else(|| (may_evict && runner.store.is_full(runner.now)).then_some(StoreError::OutOfMemory));
+        if full.is_none() && may_evict {
+            runner.store.allow_overdraft(work_bytes, runner.now);
+        }
+        // A later command must still find what an earlier one has written or read.
+        runner.store.hold_together(true);
+        let room = terms.budget.map(|budget| TransactionRoom::new(budget, terms.promised));
+        WorkPart { runner, terms, room, full, attempts: Vec::new() }
+    }
+
+    /// `None` if the work is not limited.
+    pub(crate) fn budget(&self) -> Option<&'a Arc<ClientBudget>> {
+        self.terms.budget
+    }
+
+    /// Checks all that can discard a transaction. False if a watched key has changed. `takes_memory` says that further
+    /// commands will write here.
+    pub(crate) fn check(&mut self, transaction: Transaction<'_>, takes_memory: bool) -> Result<bool, String> {
+        for watched in transaction.watched() {
+            let hash = self.touch(watched.key);
+            let version = self.runner.store.version(hash, watched.key, self.runner.now);
+            if !is_unchanged(self.runner.role, watched.key, watched.state, version) {
+                return Ok(false);
+            }
+        }
+        if let Some(why) = &self.full
+            && (takes_memory || transaction.any(|spec, _| spec.flags.contains(Flags::DENYOOM)))
+        {
+            return Err(discarded(&why.to_string()));
+        }
+        if self.budget().is_some() && work::is_too_much(self.runner.store, self.runner.now, transaction) {
+            return Err(discarded(TOO_MUCH_WORK));
+        }
+        Ok(true)
+    }
+
+    /// Call it before each use of a key.
+    pub(crate) fn touch(&mut self, key: &[u8]) -> KeyHash {
+        let Runner { store, now, role, .. } = &mut self.runner;
+        let hash = store.locate(key);
+        store.attempt_on(hash);
+        if matches!(role, StoreRole::Logged(past) if !past.is_read) && store.has_expired(hash, key, *now) {
+            // The next primary's clock may be behind. If the backend fails, so does the command.
+            let _ = store.remove_expired(hash, key, *now);
+        }
+        hash
+    }
+
+    /// As [`WorkPart::command`], and accounts it.
+    #[inline]
+    pub(crate) fn accounted_command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) {
+        let (watch, start) = (self.runner.accounts.begin(spec, args), out.len());
+        self.command(spec, args, protocol, out);
+        self.runner.accounts.end(self.runner.sender, spec, args, watch, CallEnd::of_reply(&out[start..]));
+    }
+
+    /// Runs a command whose keys are all here, and appends its reply. Returns the number that it sets besides.
+    #[inline]
+    pub(crate) fn command(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> i64 {
+        if !self.attempts.is_empty() || matches!(self.runner.role, StoreRole::Logged(_)) {
+            spec.keys(args).for_each(|at| _ = self.touch(args[at]));
+        }
+        self.run_on(None, (spec, args), protocol, out)
+    }
+
+    /// The same on a scratch store, if there is one. Then `read` finds the keys of patterns; it gets this part's store.
+    pub(crate) fn run_on(
+        &mut self,
+        scratch: Option<(&mut Store, &mut OwnPatternReader<'_>)>,
+        (spec, args): (&'static Spec, &[&[u8]]),
+        protocol: Protocol,
+        out: &mut Vec<u8>,
+    ) -> i64 {
+        let (has_undo_room, reply) = (self.check_undo(), &mut RespReply::new(protocol, out));
+        // The replies to a script are gone when it calls the next command.
+        let passing = |budget| (ReplyTerms::new(budget, false), budget.map(|budget| TransactionRoom::new(budget, 0)));
+        let mut passing = self.attempts.contains(&true).then(|| passing(self.terms.budget));
+        let (terms, room) = passing.as_mut().map_or((&mut self.terms, &mut self.room), |(terms, room)| (terms, room));
+        let Runner { store: own, now, role, sender, accounts } = &mut self.runner;
+        let (store, role, read) = match scratch {
+            Some((store, read)) => (store, StoreRole::Scratch, Some((&mut **own, read))),
+            None => (&mut **own, *role, None),
+        };
+        let has_room = room.as_mut().map_or(Ok(()), |room| room.take(room::of_command(store, *now, spec, args)));
+        if let Err(text) = has_undo_room.and(has_room) {
+            reply.put_error(&text);
+            return 0;
+        }
+        let mut runner = Runner { store, role, now: *now, sender: *sender, accounts: accounts.lend() };
+        match read.filter(|_| spec.key_pattern(args).is_some()) {
+            Some((own, read)) => {
+                let reader: &mut PatternReader<'_> = &mut |keys, found| read(own, keys, found);
+                runner.call_by(|it| spec.run_with_reader(it, reader), (spec, args), terms, reply)
+            }
+            None => runner.call(spec, args, terms, reply),
+        }
+    }
+
+    /// Takes the memory for a reply that no command has made.
+    pub(crate) fn take_room(&mut self, bytes: usize) -> Result<(), String> {
+        let room = self.room.as_mut().filter(|_| !self.attempts.contains(&true));
+        room.map_or(Ok(()), |room| room.take(MemoryNeed::of(bytes)))
+    }
+
+    /// Whether the open attempts may hold more.
+    pub(crate) fn check_undo(&self) -> Result<(), String> {
+        let most = self.budget().map_or(MOST_ATTEMPTED, |budget| MOST_ATTEMPTED.min(budget.limit() / 2));
+        if self.runner.store.recorder().attempted_bytes() > most { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
+    }
+
+    pub(crate) fn begin_attempt(&mut self, is_script: bool) {
+        self.attempts.push(is_script);
+        self.runner.store.begin_attempt(self.runner.now);
+    }
+
+    pub(crate) fn end_attempt(&mut self, is_kept: bool) {
+        self.attempts.pop();
+        if let Err(error) = self.runner.store.end_attempt(is_kept) {
+            tracing::error!(%error, "the changes of a script or a command could not all be undone");
+        }
+    }
+}
+
+impl Drop for WorkPart<'_> {
+    fn drop(&mut self) {
+        while self.runner.store.recorder().is_attempting() {
+            self.end_attempt(false);
+        }
+        self.runner.store.hold_together(false);
+    }
+}
+
+/// Whether a watched key, which has this version now, is known not to have changed.
+fn is_unchanged(role: StoreRole<'_>, key: &[u8], watched: WatchedState, version: Option<Version>) -> bool {
+    let past = if let StoreRole::Logged(past) = role { Some(past) } else { None };
+    match (watched, past) {
+        (WatchedState::Present(watched), _) => version == Some(watched),
+        (WatchedState::Absent, None) => version.is_none(),
+        (WatchedState::AbsentAt { index, losses }, Some(past)) => {
+            let is_known = losses == past.losses as u16 && index <= past.history.index();
+            version.is_none() && is_known && !past.history.has_changed(key, index)
+        }
+        // The shard has got a log since the WATCH, or has ceased to write one.
+        (WatchedState::Absent, Some(_)) | (WatchedState::AbsentAt { .. }, None) => false,
+    }
+}
