@@ -223,7 +223,7 @@ impl LoadWorker {
             let place = number % shared.addrs.len();
             let addr = shared.addrs[place];
             let id = match &shared.tls {
-                None => ring.connect(addr)?,
+                None => ring.port().connect(addr)?,
                 Some(keys) => ring.port().connect_tls(addr, keys)?,
             };
             assert_eq!(id.index(), expected, "a fresh ring gives its places in order");
@@ -713,7 +713,7 @@ impl WorkerState {
             self.last_reply = self.clock.elapsed().as_nanos() as u64;
         }
         conn.sending = true;
-        match ring.send(conn.id, std::mem::take(&mut conn.buf)) {
+        match ring.port().send(conn.id, std::mem::take(&mut conn.buf)) {
             Ok(()) => Ok(()),
             Err(_) => Err(RunFailure::HungUp { addr: conn.addr, reason: "it is gone".into() }),
         }

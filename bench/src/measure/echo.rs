@@ -224,17 +224,17 @@ impl EchoState {
         for conn in self.dirty.drain(..) {
             let Some(state) = self.conns[conn.index()].as_mut() else { continue };
             state.queued = false;
-            if state.id != Some(conn) || ring.is_sending(conn) {
+            if state.id != Some(conn) || ring.port().is_sending(conn) {
                 continue;
             }
             if state.out.is_empty() {
                 if state.eof {
-                    ring.close(conn);
+                    ring.port().close(conn);
                 }
                 continue;
             }
             let next = std::mem::take(&mut state.spare);
-            if let Err(back) = ring.send(conn, std::mem::replace(&mut state.out, next)) {
+            if let Err(back) = ring.port().send(conn, std::mem::replace(&mut state.out, next)) {
                 state.spare = back;
             }
         }

@@ -19,7 +19,7 @@
 //! - [`Ring::turn`] never blocks. [`Ring::wait`] blocks, for owners with their own thread. On a shared thread,
 //!   sleep on [`Ring::wake_fd`] instead, until [`Ring::deadline`] at most, after [`Ring::set_wakeups`]`(true)` and a
 //!   last check of [`Ring::has_work`].
-//! - **Data** is borrowed during the handler's call. After [`Ring::pause_reads`], data that the kernel has already
+//! - **Data** is borrowed during the handler's call. After [`RingPort::pause_reads`], data that the kernel has already
 //!   received still arrives; keep it.
 //! - **One send at a time** per connection: pass a buffer, get it back empty with [`RingEvent::Sent`], pass the
 //!   next. The ring continues short writes itself. So a client that never reads makes the ring hold one buffer at
@@ -104,8 +104,8 @@ pub struct RingConfig {
     pub buffers: u16,
     /// Bytes per receive buffer: the most in one [`RingEvent::Data`], and 16 KiB more if the connection is encrypted.
     pub buffer_len: u32,
-    /// Limit for client connections. Above it, an accepted one is reported as `over_limit` and [`Ring::connect`]
-    /// fails. Connections to peers have their own limit, [`MAX_PEERS`].
+    /// Limit for client connections. Above it, an accepted one is reported as `over_limit` and
+    /// [`RingPort::connect`] fails. Connections to peers have their own limit, [`MAX_PEERS`].
     pub max_connections: u32,
 }
 
@@ -354,7 +354,8 @@ impl Ring {
         self.inner.kernel.io()
     }
 
-    /// The operations, as a handler gets them.
+    /// The operations on connections, as a handler gets them.
+    #[inline]
     pub fn port(&mut self) -> RingPort<'_> {
         RingPort { inner: &mut self.inner }
     }
@@ -396,26 +397,6 @@ impl Ring {
         self.port().watch_as(eventfd, true);
     }
 
-    /// See [`RingPort::connect`].
-    pub fn connect(&mut self, addr: SocketAddr) -> Result<ConnId, RingError> {
-        self.port().connect(addr)
-    }
-
-    /// See [`RingPort::send`].
-    pub fn send(&mut self, conn: ConnId, buf: Vec<u8>) -> Result<(), Vec<u8>> {
-        self.port().send(conn, buf)
-    }
-
-    /// See [`RingPort::is_sending`].
-    pub fn is_sending(&mut self, conn: ConnId) -> bool {
-        self.port().is_sending(conn)
-    }
-
-    /// See [`RingPort::pause_reads`].
-    pub fn pause_reads(&mut self, conn: ConnId) {
-        self.port().pause_reads(conn);
-    }
-
     /// While this is on, a client is read one buffer at a time, so nothing more arrives after it is paused. Otherwise
     /// the kernel may have filled all buffers of the ring from one client by then.
     #[inline]
@@ -426,25 +407,10 @@ impl Ring {
         for conn in self.inner.places.ids().collect::<Vec<_>>() {
             if self.inner.places.get(conn).is_some_and(|place| place.class == ConnectionClass::Client && place.reading)
             {
-                self.pause_reads(conn);
-                self.resume_reads(conn);
+                self.port().pause_reads(conn);
+                self.port().resume_reads(conn);
             }
         }
-    }
-
-    /// See [`RingPort::resume_reads`].
-    pub fn resume_reads(&mut self, conn: ConnId) {
-        self.port().resume_reads(conn);
-    }
-
-    /// See [`RingPort::finish`].
-    pub fn finish(&mut self, conn: ConnId) {
-        self.port().finish(conn);
-    }
-
-    /// See [`RingPort::close`].
-    pub fn close(&mut self, conn: ConnId) {
-        self.port().close(conn);
     }
 
     /// Submits queued operations, takes the completions, and passes each event to `on`. Never blocks. Returns the
@@ -755,33 +721,34 @@ impl RingPort<'_> {
         self.inner.places.get(conn).is_some_and(RingConnection::has_buffer)
     }
 
+    fn tls(&self, conn: ConnId) -> Option<&Tls> {
+        self.inner.places.get(conn)?.tls.as_deref()
+    }
+
     /// Whether the connection is encrypted. Not known before the first [`RingEvent::Data`].
     pub fn is_encrypted(&self, conn: ConnId) -> bool {
-        self.inner.places.get(conn).is_some_and(|place| place.tls.as_ref().is_some_and(|tls| tls.is_up()))
+        self.tls(conn).is_some_and(Tls::is_up)
     }
 
     /// Whether a TLS handshake has begun and not ended.
     pub fn is_greeting(&self, conn: ConnId) -> bool {
-        let tls = self.inner.places.get(conn).and_then(|place| place.tls.as_ref());
-        tls.is_some_and(|tls| !tls.is_up() && !tls.is_undecided())
+        self.tls(conn).is_some_and(|tls| !tls.is_up() && !tls.is_undecided())
     }
 
     /// What the peer of an encrypted connection has shown: its certificate, or on a link its public key.
     pub(crate) fn shown(&self, conn: ConnId) -> Option<&[u8]> {
-        self.inner.places.get(conn)?.tls.as_ref()?.shown()
+        self.tls(conn)?.shown()
     }
 
     /// All certificates that a client has shown, end to end.
     pub fn certificates(&self, conn: ConnId) -> Vec<u8> {
-        let tls = self.inner.places.get(conn).and_then(|place| place.tls.as_ref());
-        tls.map_or(Vec::new(), |tls| tls.chain().iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat())
+        self.tls(conn).map_or(Vec::new(), |tls| tls.chain().iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat())
     }
 
     /// Whether `keys` would have accepted the certificate of this client `at` that Unix time. Checks signatures, which
     /// takes a tenth of a millisecond.
     pub fn is_certified_by(&self, conn: ConnId, keys: &TlsKeys, at: Duration) -> bool {
-        let tls = self.inner.places.get(conn).and_then(|place| place.tls.as_ref());
-        tls.is_some_and(|tls| keys.accepts_client(tls.chain(), at))
+        self.tls(conn).is_some_and(|tls| keys.accepts_client(tls.chain(), at))
     }
 
     /// Bytes of the current send that the kernel has taken.

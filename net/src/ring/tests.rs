@@ -110,7 +110,7 @@ impl World {
     }
 
     fn connect(&mut self, addr: SocketAddr) -> ConnId {
-        let conn = self.ring.connect(addr).unwrap();
+        let conn = self.ring.port().connect(addr).unwrap();
         self.opened += 1;
         assert!(self.peers.insert(conn, Peer::default()).is_none());
         conn
@@ -316,8 +316,8 @@ fn a_paused_connection_gets_nothing_until_resumed() {
     world.echo = false;
     let mut stream = client(addr);
     let conn = world.accepted();
-    world.ring.pause_reads(conn);
-    world.ring.pause_reads(conn);
+    world.ring.port().pause_reads(conn);
+    world.ring.port().pause_reads(conn);
     world.until(|world| !world.ring.has_work());
     stream.write_all(b"later").unwrap();
     // Traffic on another connection shows that time has passed for this one too.
@@ -326,9 +326,9 @@ fn a_paused_connection_gets_nothing_until_resumed() {
     world.join(thread);
     world.until(|world| world.peers.values().any(|peer| peer.received == 3) || world.closed.len() == 1);
     assert_eq!(world.peers[&conn].received, 0);
-    world.ring.resume_reads(conn);
-    world.ring.pause_reads(conn);
-    world.ring.resume_reads(conn);
+    world.ring.port().resume_reads(conn);
+    world.ring.port().pause_reads(conn);
+    world.ring.port().resume_reads(conn);
     world.until(|world| world.peers[&conn].received == 5);
 }
 
@@ -341,12 +341,12 @@ fn an_id_of_an_ended_connection_touches_nothing() {
     let stream = client(addr);
     let fresh = world.accepted();
     assert_eq!(stale.index(), fresh.index(), "the place is used again");
-    assert_eq!(world.ring.send(stale, b"x".to_vec()), Err(b"x".to_vec()));
-    assert!(!world.ring.is_sending(stale));
-    world.ring.pause_reads(stale);
-    world.ring.finish(stale);
-    world.ring.close(stale);
-    world.ring.close(ConnId::from_bits(u64::MAX));
+    assert_eq!(world.ring.port().send(stale, b"x".to_vec()), Err(b"x".to_vec()));
+    assert!(!world.ring.port().is_sending(stale));
+    world.ring.port().pause_reads(stale);
+    world.ring.port().finish(stale);
+    world.ring.port().close(stale);
+    world.ring.port().close(ConnId::from_bits(u64::MAX));
     let thread = std::thread::spawn(move || assert_eq!(round_trip(&stream, b"hello"), b"hello"));
     world.join(thread);
 }
@@ -406,7 +406,7 @@ fn beyond_the_limit_a_client_is_told_and_a_freed_place_serves_again() {
     });
     assert_eq!(world.join(thread), "full");
     world.until(|world| world.closed.len() == 1);
-    assert!(matches!(world.ring.connect(addr), Err(RingError::TooManyConnections { limit: 2 })));
+    assert!(matches!(world.ring.port().connect(addr), Err(RingError::TooManyConnections { limit: 2 })));
     drop(first);
     world.until(|world| world.closed.len() == 2);
     let third = client(addr);
@@ -425,12 +425,12 @@ fn one_ring_talks_to_itself_both_ways() {
         let mut world = World::over(ring);
         world.echo = false;
         let conn = world.connect(addr);
-        assert_eq!(world.ring.send(conn, b"early".to_vec()), Err(b"early".to_vec()), "not yet connected");
+        assert_eq!(world.ring.port().send(conn, b"early".to_vec()), Err(b"early".to_vec()), "not yet connected");
         world.until(|world| world.peers.len() == 2 && !world.ring.has_work());
-        world.ring.send(conn, b"hello".to_vec()).unwrap();
-        assert_eq!(world.ring.send(conn, b"again".to_vec()), Err(b"again".to_vec()), "one at a time");
+        world.ring.port().send(conn, b"hello".to_vec()).unwrap();
+        assert_eq!(world.ring.port().send(conn, b"again".to_vec()), Err(b"again".to_vec()), "one at a time");
         world.until(|world| world.peers.values().any(|peer| peer.received == 5));
-        world.ring.close(conn);
+        world.ring.port().close(conn);
         world.until(|world| world.closed.len() == 2);
     }
 }
@@ -464,11 +464,11 @@ fn finishing_sends_the_rest_and_closing_abandons_it() {
     world.until(|world| world.peers.len() == 2);
     let second = *world.peers.keys().find(|conn| **conn != first).unwrap();
     for conn in [first, second] {
-        world.ring.send(conn, vec![b'z'; 20 << 20]).unwrap();
+        world.ring.port().send(conn, vec![b'z'; 20 << 20]).unwrap();
     }
-    world.ring.finish(first);
-    world.ring.finish(second);
-    assert_eq!(world.ring.send(first, b"more".to_vec()), Err(b"more".to_vec()), "nothing follows a finish");
+    world.ring.port().finish(first);
+    world.ring.port().finish(second);
+    assert_eq!(world.ring.port().send(first, b"more".to_vec()), Err(b"more".to_vec()), "nothing follows a finish");
     let thread = std::thread::spawn(move || {
         let mut all = Vec::new();
         (&reader).read_to_end(&mut all).unwrap();
@@ -476,8 +476,8 @@ fn finishing_sends_the_rest_and_closing_abandons_it() {
     });
     assert_eq!(world.join(thread), 20 << 20);
     world.until(|world| world.closed.len() == 1);
-    assert!(world.ring.is_sending(second), "who does not read keeps its connection until it is closed");
-    world.ring.close(second);
+    assert!(world.ring.port().is_sending(second), "who does not read keeps its connection until it is closed");
+    world.ring.port().close(second);
     world.until(|world| world.closed.len() == 2);
     assert!(world.closed.iter().all(|(_, error)| error.is_none()));
     drop(deaf);
@@ -564,7 +564,7 @@ fn a_dropped_ring_ends_what_is_under_way() {
     world.until(|world| world.peers.len() == 20);
     for (at, conn) in world.peers.keys().copied().collect::<Vec<_>>().into_iter().enumerate() {
         if at % 2 == 0 {
-            world.ring.send(conn, vec![1; 8 << 20]).unwrap();
+            world.ring.port().send(conn, vec![1; 8 << 20]).unwrap();
         }
     }
     // A listener with a full backlog leaves further connections waiting. They must end, too.
@@ -613,18 +613,18 @@ fn whatever_the_owner_does_each_connection_is_closed_once() {
         let conns: Vec<_> = world.peers.keys().copied().collect();
         for conn in conns {
             match random.below(60) {
-                0 => world.ring.close(conn),
-                1 => world.ring.finish(conn),
-                2..10 => world.ring.pause_reads(conn),
-                10..30 => world.ring.resume_reads(conn),
-                30..33 => drop(world.ring.send(conn, vec![3; 100_000])),
+                0 => world.ring.port().close(conn),
+                1 => world.ring.port().finish(conn),
+                2..10 => world.ring.port().pause_reads(conn),
+                10..30 => world.ring.port().resume_reads(conn),
+                30..33 => drop(world.ring.port().send(conn, vec![3; 100_000])),
                 _ => {}
             }
         }
         world.ring.wait(Some(Duration::from_millis(1))).unwrap();
     }
     for conn in world.peers.keys().copied().collect::<Vec<_>>() {
-        world.ring.close(conn);
+        world.ring.port().close(conn);
     }
     world.until(|world| world.ring.connections() == 0 && !world.ring.has_work());
     assert_eq!(world.closed.len(), world.opened);
@@ -757,7 +757,7 @@ fn clients_do_not_take_the_places_of_peers() {
         &mut ring,
         |_, event| matches!(event, RingEvent::Accepted { listener, over_limit: false, .. } if listener == peers),
     );
-    assert!(matches!(ring.connect(addr), Err(RingError::TooManyConnections { limit: 1 })));
+    assert!(matches!(ring.port().connect(addr), Err(RingError::TooManyConnections { limit: 1 })));
     assert!(ring.port().connect_peer(peer_addr, None).is_ok());
 }
 
@@ -870,7 +870,7 @@ fn what_is_left_at_a_pause_arrives_though_the_peer_sends_no_more() {
                 }
                 paused.is_some()
             });
-            ring.resume_reads(paused.unwrap());
+            ring.port().resume_reads(paused.unwrap());
         }
     }
 }
@@ -897,7 +897,7 @@ fn a_ring_that_reads_sparingly_delivers_nothing_after_a_pause() {
                 }
                 paused.is_some()
             });
-            ring.resume_reads(paused.unwrap());
+            ring.port().resume_reads(paused.unwrap());
         }
     }
 }

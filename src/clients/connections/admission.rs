@@ -178,7 +178,7 @@ impl Connections {
                     conn.refuse();
                     mark(&mut table.marked, conn);
                 }
-                _ => ring.finish(id),
+                _ => ring.port().finish(id),
             }
             !is_silent
         });
@@ -207,7 +207,7 @@ impl Connections {
             let count = closed.len();
             tracing::warn!(count, left_out, "closed clients that did not log in, or did not end their TLS handshake");
         }
-        closed.iter().for_each(|id| ring.close(*id));
+        closed.iter().for_each(|id| ring.port().close(*id));
         !closed.is_empty()
     }
 
@@ -221,7 +221,7 @@ impl Connections {
             let (first, count) = (&conn.client.label.addr, revoked.len());
             tracing::warn!(%first, count, "closed clients whose certificates are no longer accepted");
         }
-        revoked.iter().for_each(|id| ring.close(*id));
+        revoked.iter().for_each(|id| ring.port().close(*id));
         !revoked.is_empty()
     }
 }

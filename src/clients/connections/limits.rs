@@ -138,7 +138,7 @@ impl Connections {
                     let (client, held) = (&conn.client.label.addr, conn.memory.bytes());
                     tracing::warn!(%client, held, limit, setting, left_out, "closed a client that {fault}");
                 }
-                ring.close(id);
+                ring.port().close(id);
                 return false;
             }
             true

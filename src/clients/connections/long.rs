@@ -108,7 +108,7 @@ impl Connections {
                     if let Some(left_out) = table.greedy.due(conn.client.last_active) {
                         tracing::warn!(client = %conn.client.label.addr, why, left_out, "closed a client within a long reply");
                     }
-                    ring.close(reply.conn);
+                    ring.port().close(reply.conn);
                 }
             }
             if Instant::now() >= until {
@@ -136,7 +136,7 @@ impl Connections {
                     let (client, setting) = (&conn.client.label.addr, "maxmemory_clients");
                     tracing::warn!(%client, setting, left_out, "closed a client that reads a large collection slowly");
                 }
-                ring.close(reply.conn);
+                ring.port().close(reply.conn);
             }
         }
         !table.unfinished.is_empty()

@@ -484,7 +484,7 @@ impl Connections {
                 ConnectionKind::Surplus | ConnectionKind::Refused => {}
             }
             waits |= conn.sending > 0 || !conn.out.is_empty();
-            ring.pause_reads(conn.id);
+            ring.port().pause_reads(conn.id);
             mark(&mut table.marked, conn);
         }
         waits
@@ -691,8 +691,8 @@ impl ClientConnection {
 
 /// Ends a connection that is no longer read: at once if its client has not even received what was sent.
 fn end(ring: &mut Ring, marked: &mut Vec<ConnId>, conn: &mut ClientConnection) {
-    if ring.is_sending(conn.id) {
-        ring.close(conn.id);
+    if ring.port().is_sending(conn.id) {
+        ring.port().close(conn.id);
     } else {
         mark(marked, conn);
     }
@@ -921,7 +921,7 @@ impl ConnectionTable {
             // Also while the kernel is sending, because output of a later turn may have to wait longer.
             conn.gated.seal(gate.position(), conn.out.len());
         }
-        if ring.is_sending(id) {
+        if ring.port().is_sending(id) {
             return;
         }
         let may_wait = may_wait && conn.returned.is_empty() && !conn.memory.lacks();
@@ -949,9 +949,9 @@ impl ConnectionTable {
             let out = std::mem::replace(&mut conn.out, rest);
             core.state.borrow_mut().metrics.bytes_out += out.len() as u64;
             (conn.sending, conn.sending_held) = (out.len(), buffer_bytes(&out));
-            if let Err(unsent) = ring.send(id, out) {
+            if let Err(unsent) = ring.port().send(id, out) {
                 drop(unsent);
-                ring.close(id);
+                ring.port().close(id);
                 return;
             }
         }
@@ -984,7 +984,7 @@ impl ConnectionTable {
             ConnectionKind::Refused => (true, false),
         };
         if conn.out.is_empty() && (finished || conn.eof && !waiting) {
-            ring.finish(id);
+            ring.port().finish(id);
         }
     }
 
