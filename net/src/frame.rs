@@ -142,11 +142,12 @@ impl FrameKind {
 }
 
 /// How to read a [`FrameKind::Reply`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 // A whole word: a reply with a byte and padding is copied in overlapping parts, which stalls the CPU.
 #[repr(u64)]
 pub enum ReplyStatus {
     /// The key has no value.
+    #[default]
     Nil = 0,
     /// The payload is a value.
     Value = 1,

@@ -247,18 +247,11 @@ fn error_in(status: ReplyStatus, bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// A reply in memory of its own, for the handles.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OwnedReply {
     pub(crate) status: ReplyStatus,
     pub(crate) aux: i64,
     pub(crate) bytes: Bytes,
-}
-
-impl Default for OwnedReply {
-    #[inline]
-    fn default() -> OwnedReply {
-        OwnedReply { status: ReplyStatus::Nil, aux: 0, bytes: Bytes::new() }
-    }
 }
 
 impl OwnedReply {
@@ -330,16 +323,11 @@ impl ReplySink for OwnedReply {
 
 /// The reply of a command as a status, a number and bytes. Suits commands with one scalar as reply; of an array
 /// only the last element would remain.
+#[derive(Default)]
 struct Scalar {
     status: ReplyStatus,
     aux: i64,
     bytes: Vec<u8>,
-}
-
-impl Default for Scalar {
-    fn default() -> Scalar {
-        Scalar { status: ReplyStatus::Nil, aux: 0, bytes: Vec::new() }
-    }
 }
 
 impl Scalar {

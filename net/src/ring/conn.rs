@@ -70,8 +70,9 @@ impl fmt::Debug for ConnId {
 }
 
 /// Where a connection is in its life.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
+    #[default]
     Free,
     Connecting,
     Open,
@@ -79,16 +80,18 @@ pub(super) enum ConnectionPhase {
 }
 
 /// The limit that a connection counts against. Clients and peers cannot take each other's places.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum ConnectionClass {
+    #[default]
     Client,
     Peer,
 }
 
 /// The multishot receive of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Recv {
     /// The kernel has none.
+    #[default]
     Idle,
     /// The kernel has one.
     Armed,
@@ -96,7 +99,8 @@ pub(super) enum Recv {
     Cancelling,
 }
 
-/// A place of the table.
+/// A place of the table; a free one by default.
+#[derive(Default)]
 pub(super) struct RingConnection {
     pub(super) generation: u32,
     pub(super) phase: ConnectionPhase,
@@ -128,27 +132,6 @@ pub(super) struct RingConnection {
 }
 
 impl RingConnection {
-    fn vacant() -> RingConnection {
-        RingConnection {
-            generation: 1,
-            phase: ConnectionPhase::Free,
-            class: ConnectionClass::Client,
-            recv: Recv::Idle,
-            reading: false,
-            eof: false,
-            sending: false,
-            finishing: false,
-            errno: 0,
-            fd: None,
-            detaching: false,
-            detached: None,
-            tls: None,
-            buf: Vec::new(),
-            sent: 0,
-            target: None,
-        }
-    }
-
     /// Whether the kernel has an operation that uses this place.
     pub(super) fn busy(&self) -> bool {
         self.recv != Recv::Idle || self.sending || self.target.is_some()
@@ -190,6 +173,7 @@ impl RingConnection {
 }
 
 /// The table of connections.
+#[derive(Default)]
 pub(super) struct Places {
     places: Vec<RingConnection>,
     free: Vec<u32>,
@@ -198,10 +182,6 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn new() -> Places {
-        Places { places: Vec::new(), free: Vec::new(), peers: 0 }
-    }
-
     /// Places in use.
     pub(super) fn live(&self) -> usize {
         self.places.len() - self.free.len()
@@ -220,7 +200,7 @@ impl Places {
         let index = self.free.pop().unwrap_or_else(|| {
             let index = self.places.len() as u32;
             assert!(index < MAX_PLACES, "the ring bounds its connections below what an id can name");
-            self.places.push(RingConnection::vacant());
+            self.places.push(RingConnection { generation: 1, ..RingConnection::default() });
             index
         });
         let conn = &mut self.places[index as usize];
@@ -253,7 +233,7 @@ impl Places {
         let conn = self.get_mut(id).expect("only a live place is released");
         assert!(!conn.busy(), "a place is released when the kernel is done with it");
         let (generation, class) = (conn.generation.wrapping_add(1), conn.class);
-        *conn = RingConnection { generation, ..RingConnection::vacant() };
+        *conn = RingConnection { generation, ..RingConnection::default() };
         self.peers -= usize::from(class == ConnectionClass::Peer);
         self.free.push(id.index() as u32);
     }
@@ -286,7 +266,7 @@ mod tests {
 
     #[test]
     fn an_id_of_an_earlier_life_names_nothing() {
-        let mut places = Places::new();
+        let mut places = Places::default();
         let first = places.take(fd(), ConnectionPhase::Open, ConnectionClass::Client);
         assert_eq!(places.live(), 1);
         places.release(first);
@@ -299,7 +279,7 @@ mod tests {
 
     #[test]
     fn classes_are_counted_apart() {
-        let mut places = Places::new();
+        let mut places = Places::default();
         let peer = places.take(fd(), ConnectionPhase::Open, ConnectionClass::Peer);
         places.take(fd(), ConnectionPhase::Open, ConnectionClass::Client);
         assert_eq!((places.live_of(ConnectionClass::Peer), places.live_of(ConnectionClass::Client)), (1, 1));
@@ -311,7 +291,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "when the kernel is done with it")]
     fn a_place_with_an_operation_under_way_is_not_released() {
-        let mut places = Places::new();
+        let mut places = Places::default();
         let id = places.take(fd(), ConnectionPhase::Open, ConnectionClass::Client);
         places.get_mut(id).unwrap().recv = Recv::Armed;
         places.release(id);

@@ -333,7 +333,7 @@ impl Ring {
         Ok(Ring {
             inner: RingState {
                 kernel,
-                places: Places::new(),
+                places: Places::default(),
                 is_sparing: false,
                 listeners: Vec::new(),
                 watches: Vec::new(),

@@ -24,9 +24,10 @@ const KEPT: usize = 1 << 20;
 pub struct SplitError(&'static str);
 
 /// What the next bytes are.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 enum Awaited {
     /// The line that begins a command or a word.
+    #[default]
     Line,
     /// So many bytes of a word, of which the first `kept` are kept.
     Word { missing: u64, kept: usize },
@@ -35,7 +36,7 @@ enum Awaited {
 }
 
 /// Collects a **batch**: one command, or all commands of a transaction.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CommandSplitter {
     /// A word is cut off at this length, which no key and no value has that can be stored.
     longest_word: usize,
@@ -58,19 +59,7 @@ pub struct CommandSplitter {
 impl CommandSplitter {
     /// For a node that takes values of up to `max_value` bytes.
     pub fn new(max_value: usize, longest_transaction: usize) -> CommandSplitter {
-        CommandSplitter {
-            longest_word: longest_word(max_value),
-            longest_transaction,
-            awaited: Awaited::Line,
-            line: Vec::new(),
-            missing_words: 0,
-            bytes: Vec::new(),
-            word_ends: Vec::new(),
-            command_ends: Vec::new(),
-            taken: 0,
-            is_in_transaction: false,
-            is_whole: false,
-        }
+        CommandSplitter { longest_word: longest_word(max_value), longest_transaction, ..CommandSplitter::default() }
     }
 
     /// Sets the longest value of the next batch.
