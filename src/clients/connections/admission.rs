@@ -199,7 +199,7 @@ impl Connections {
         let mut closed: Vec<ConnId> = slow.map(|conn| conn.id).collect();
         let all = table.clients.strangers.load(Ordering::Relaxed);
         if need_login && all > 0 {
-            closed.extend(table.strangers.leaving(now, all, table.config_limits.max_connections.into()));
+            closed.extend(table.strangers.leaving(now, all, table.limits.set.max_connections.into()));
         }
         if !closed.is_empty()
             && let Some(left_out) = table.unknown.due(now)
@@ -333,7 +333,7 @@ impl ConnectionTable {
     /// Makes room for a client by closing one that has not logged in, if this core has one that must go.
     fn close_a_stranger(&mut self, port: &mut RingPort<'_>) -> bool {
         let all = self.clients.strangers.load(Ordering::Relaxed);
-        let id = self.strangers.displaced(all, self.config_limits.max_connections.into());
+        let id = self.strangers.displaced(all, self.limits.set.max_connections.into());
         let Some(conn) = id.and_then(|id| live(&mut self.conns, id)) else { return false };
         conn.make_known(&mut self.strangers, &self.clients);
         port.close(conn.id);

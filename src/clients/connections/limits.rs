@@ -39,18 +39,37 @@ const RECEIVED_AHEAD: usize = 4 << 20;
 /// How long an idle client keeps its empty buffers.
 const IDLE_BUFFERS_MS: Millis = 2000;
 
-pub(super) fn session_limits(limits: &config::RequestLimits) -> SessionLimits {
-    SessionLimits {
-        wire: WireLimits {
-            max_args: u32::try_from(limits.max_args).unwrap_or(u32::MAX),
-            max_bulk: u32::try_from(limits.max_value).unwrap_or(u32::MAX),
-            ..WireLimits::default()
-        },
-        max_key: limits.max_key,
-        query_buffer: limits.query_buffer,
-        output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
-        max_pending: limits.max_pending,
-        multi_queue: limits.multi_queue,
+/// The limits on clients as they are set, and what follows from them for a session.
+pub(super) struct ClientLimits {
+    pub(super) set: config::RequestLimits,
+    pub(super) usual: SessionLimits,
+    /// As `usual`, but with little output per connection: while the budget is tight.
+    pub(super) tight: SessionLimits,
+}
+
+impl ClientLimits {
+    pub(super) fn of(limits: &config::RequestLimits) -> ClientLimits {
+        let usual = SessionLimits {
+            wire: WireLimits {
+                max_args: u32::try_from(limits.max_args).unwrap_or(u32::MAX),
+                max_bulk: u32::try_from(limits.max_value).unwrap_or(u32::MAX),
+                ..WireLimits::default()
+            },
+            max_key: limits.max_key,
+            query_buffer: limits.query_buffer,
+            output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
+            max_pending: limits.max_pending,
+            multi_queue: limits.multi_queue,
+        };
+        let output_high_water = usual.output_high_water.min(TIGHT_OUTPUT);
+        let tight = SessionLimits { output_high_water, max_pending: usual.max_pending.min(TIGHT_PENDING), ..usual };
+        ClientLimits { set: limits.clone(), usual, tight }
+    }
+}
+
+impl Default for ClientLimits {
+    fn default() -> ClientLimits {
+        ClientLimits::of(&config::RequestLimits::default())
     }
 }
 
@@ -68,11 +87,6 @@ pub(super) fn limits_of<'a>(session: &Session, of_clients: &'a SessionLimits) ->
         multi_queue: 0,
     };
     if session.client().is_primary { &OF_PRIMARY } else { of_clients }
-}
-
-pub(super) fn tight(limits: SessionLimits) -> SessionLimits {
-    let output_high_water = limits.output_high_water.min(TIGHT_OUTPUT);
-    SessionLimits { output_high_water, max_pending: limits.max_pending.min(TIGHT_PENDING), ..limits }
 }
 
 impl Connections {
@@ -129,9 +143,9 @@ impl Connections {
                 (*before, *since) = (came, now);
             } else if now.saturating_sub(*since) > if is_hog { patience } else { PATIENCE_MS } {
                 some = true;
-                let own = table.config_limits.client_output_buffer_limit;
+                let own = table.limits.set.client_output_buffer_limit;
                 let (setting, limit) = match is_hog || conn.held <= own {
-                    true => ("maxmemory_clients", table.config_limits.maxmemory_clients),
+                    true => ("maxmemory_clients", table.limits.set.maxmemory_clients),
                     false => ("client_output_buffer_limit", own),
                 };
                 if let Some(left_out) = table.greedy.due(now) {
@@ -209,12 +223,10 @@ impl ConnectionTable {
     #[inline]
     pub(super) fn follow_limits(&mut self, state: &CoreState) {
         let config = &state.settings.config;
-        if config.limits == self.config_limits && Some(config.max_memory) == self.max_memory {
+        if config.limits == self.limits.set && Some(config.max_memory) == self.max_memory {
             return;
         }
-        (self.config_limits, self.max_memory) = (config.limits.clone(), Some(config.max_memory));
-        self.limits = session_limits(&config.limits);
-        self.tight = tight(self.limits.clone());
+        (self.limits, self.max_memory) = (ClientLimits::of(&config.limits), Some(config.max_memory));
         self.budget = state.mesh.budget().clone();
         let passing = if config.max_memory == 0 { config.limits.max_value } else { 0 };
         self.budget.set_limit(config.limits.maxmemory_clients, passing);
@@ -238,7 +250,7 @@ impl ConnectionTable {
 
     /// How many bytes may be held for a connection before its socket is no longer read.
     fn allowance(&self, is_tight: bool) -> usize {
-        let own = self.config_limits.client_output_buffer_limit;
+        let own = self.limits.set.client_output_buffer_limit;
         if is_tight { self.share().max(TIGHT_OUTPUT).min(own) } else { own }
     }
 
@@ -246,7 +258,8 @@ impl ConnectionTable {
     #[cold]
     pub(super) fn regulate(&mut self, port: &mut RingPort<'_>, id: ConnId, now: Millis) {
         let is_tight = self.budget.is_tight();
-        let (limits, most_waiting) = if is_tight { (&self.tight, TIGHT_OUTPUT) } else { (&self.limits, PAUSE_ABOVE) };
+        let (limits, most_waiting) =
+            if is_tight { (&self.limits.tight, TIGHT_OUTPUT) } else { (&self.limits.usual, PAUSE_ABOVE) };
         let (allowance, high_water) = (self.allowance(is_tight), limits.output_high_water);
         let most_input = limits.query_buffer / 2;
         let Some(conn) = live(&mut self.conns, id) else { return };

@@ -69,7 +69,7 @@ use crate::{Error, config};
 
 use admission::ClientListener;
 pub(crate) use admission::{MOST_PAGES, ring_config};
-use limits::{buffer_bytes, limits_of, session_limits, settle, tight};
+use limits::{ClientLimits, buffer_bytes, limits_of, settle};
 pub(crate) use long::UnfinishedReply;
 
 /// Larger send buffers are freed.
@@ -214,6 +214,7 @@ pub(crate) struct Connections {
     keys: ConnectionKeys,
 }
 
+#[derive(Default)]
 struct ConnectionTable {
     conns: Vec<Option<ClientConnection>>,
     marked: Vec<ConnId>,
@@ -249,10 +250,7 @@ struct ConnectionTable {
     questions: Vec<Question>,
     /// The listeners for RESP clients; all others serve HTTP.
     resp: Vec<ClientListener>,
-    config_limits: config::RequestLimits,
-    limits: SessionLimits,
-    /// As `limits`, but with little output per connection.
-    tight: SessionLimits,
+    limits: ClientLimits,
     clients: Arc<Clients>,
     strangers: Strangers,
     revocation: Revocation,
@@ -278,40 +276,11 @@ impl Connections {
         keys: ConnectionKeys,
     ) -> Connections {
         let table = ConnectionTable {
-            conns: Vec::new(),
-            marked: Vec::new(),
-            stalled: Vec::new(),
-            out_of_time: Vec::new(),
-            waiting: Vec::new(),
-            held_back: Vec::new(),
-            early: Vec::new(),
-            early_since: 0,
-            safe: 0,
-            held: 0,
-            budget: Arc::default(),
-            is_sparing: false,
-            max_memory: None,
-            look_at_buffers: 0,
-            full: Vec::new(),
-            refusing: Vec::new(),
-            made: VecDeque::new(),
-            unfinished: VecDeque::new(),
-            questions: Vec::new(),
-            resp: Vec::new(),
-            config_limits: limits.clone(),
-            limits: session_limits(limits),
-            tight: tight(session_limits(limits)),
+            limits: ClientLimits::of(limits),
             clients,
-            strangers: Strangers::default(),
-            revocation: Revocation::default(),
             tls_keys: keys.clients.clone(),
             pages_need_tls: keys.tls == TlsMode::Required,
-            look_at_pages: 0,
-            look_at_strangers: 0,
-            greedy: Seldom::default(),
-            unknown: Seldom::default(),
-            failed_tls: Seldom::default(),
-            times: RequestTimes::default(),
+            ..ConnectionTable::default()
         };
         Connections { ring, table, links: None, keys }
     }
@@ -506,7 +475,7 @@ impl Connections {
     pub(crate) fn waits_for_client(&mut self, id: ConnId) -> Option<bool> {
         let conn = live(&mut self.table.conns, id)?;
         let ConnectionKind::Resp(session) = &conn.kind else { return None };
-        let high_water = limits_of(session, &self.table.limits).output_high_water;
+        let high_water = limits_of(session, &self.table.limits.usual).output_high_water;
         (!session.is_closing()).then(|| session.waits_for_client(conn.out.len(), high_water.max(session.input_bytes())))
     }
 
@@ -527,7 +496,7 @@ impl Connections {
             return table.on_returned(core, id, frame);
         }
         let Some(conn) = live(&mut table.conns, id) else { return };
-        let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits);
+        let shared = (&mut table.questions, &mut table.unfinished, &*table.clients, &table.limits.usual);
         conn.with_session(core, &mut core.state.borrow_mut(), shared, &mut table.times, |session, backplane, out| {
             if frame.status() != ReplyStatus::Values {
                 if frame.head.hash != 0 {
@@ -760,7 +729,7 @@ impl ConnectionTable {
     #[inline]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
         self.collect_messages(core, port);
-        let limits = if self.budget.is_tight() { &self.tight } else { &self.limits };
+        let limits = if self.budget.is_tight() { &self.limits.tight } else { &self.limits.usual };
         let Some(conn) = live(&mut self.conns, id) else { return };
         let state = &mut *core.state.borrow_mut();
         state.metrics.bytes_in += bytes.len() as u64;
@@ -816,7 +785,7 @@ impl ConnectionTable {
     /// Lets a stalled session continue if it can.
     #[inline]
     fn try_again(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId) {
-        let limits = if self.budget.is_tight() { &self.tight } else { &self.limits };
+        let limits = if self.budget.is_tight() { &self.limits.tight } else { &self.limits.usual };
         let Some(conn) = live(&mut self.conns, id) else { return };
         if !conn.stalled && conn.returned.is_empty() || conn.listed {
             return;
@@ -870,7 +839,7 @@ impl ConnectionTable {
         match &mut conn.kind {
             ConnectionKind::Resp(_) => {
                 let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: &bytes };
-                let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits);
+                let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits.usual);
                 conn.with_session(
                     core,
                     &mut core.state.borrow_mut(),
