@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_engine::reply::Reply;
-use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::resp::encode_command;
 use gridkv_net::text;
 use gridkv_net::trust::client::{TlsStream, TrustedServers};
 
@@ -85,10 +84,7 @@ impl PrimarySocket {
 
     /// Sends a command.
     pub(super) fn send(&mut self, words: &[&[u8]]) -> Result<(), LinkError> {
-        let mut bytes = Vec::new();
-        let mut command = Writer::new(Protocol::Resp2, &mut bytes);
-        command.array(words.len());
-        words.iter().for_each(|word| command.bulk(word));
+        let bytes = encode_command(words);
         let sent = match &mut self.tls {
             Some(tls) => tls.write_all(&bytes).and_then(|()| tls.flush()),
             None => self.socket.write_all(&bytes),

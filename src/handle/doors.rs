@@ -225,11 +225,7 @@ impl Judge {
             }
             Door::Call => told_typed(self.db.command(&words[0]).args(&words[1..]).wait()),
             Door::Socket => {
-                let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-                for word in words {
-                    bytes.extend([format!("${}\r\n", word.len()).as_bytes(), &word, b"\r\n"].concat());
-                }
-                self.to.write_all(&bytes).unwrap();
+                self.to.write_all(&gridkv_net::resp::encode_command(&words)).unwrap();
                 read_reply(&mut self.from)
             }
         }

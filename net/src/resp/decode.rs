@@ -26,6 +26,8 @@
 
 use std::fmt;
 
+use gridkv_engine::command::number::parse_i64;
+
 use super::skip::SkippedCommand;
 
 /// Position of an argument: offset and length, counted from the first byte of its command.
@@ -416,7 +418,7 @@ impl Decoder {
             Some(found) if from + found + 1 < input.len() => {
                 self.scanned = 0;
                 let end = from + found;
-                Ok(Line::Number(decimal(&input[self.at..end]), end + 2))
+                Ok(Line::Number(parse_i64(&input[self.at..end]), end + 2))
             }
             Some(found) => {
                 self.scanned += found;
@@ -502,20 +504,6 @@ fn too_long(limits: &DecodeLimits, len: u32) -> ProtocolError {
         len if len <= DecodeLimits::default().max_bulk => ProtocolError::LongBulk { len, most: limits.max_bulk },
         _ => ProtocolError::BulkLength,
     }
-}
-
-/// A decimal number as Redis prints it: no plus sign, no leading zeros, no spaces.
-fn decimal(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = match digits {
-        [b'0'] => digits.len() == text.len(),
-        [b'1'..=b'9', ..] => digits.iter().all(u8::is_ascii_digit),
-        _ => false,
-    };
-    if !plain {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 fn is_space(c: u8) -> bool {
@@ -630,6 +618,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], into: &mut Vec<u8>) -> Result<&'a [u8],
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp::encode_command;
     use proptest::prelude::*;
 
     /// Compares the result of [`Decoder::short`] with that of the decoder.
@@ -643,17 +632,6 @@ mod tests {
         }
     }
 
-    /// A command in the form that clients use.
-    fn written(args: &[&[u8]]) -> Vec<u8> {
-        let mut wire = format!("*{}\r\n", args.len()).into_bytes();
-        for arg in args {
-            wire.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-            wire.extend_from_slice(arg);
-            wire.extend_from_slice(b"\r\n");
-        }
-        wire
-    }
-
     #[test]
     fn the_short_way_takes_gets_and_sets_of_usual_sizes_and_no_part_of_one() {
         let decoder = Decoder::new();
@@ -663,7 +641,7 @@ mod tests {
             for args in
                 [vec![&b"GET"[..], &arg], vec![b"get", &arg], vec![b"SeT", b"key", &arg], vec![b"SET", &arg, b""]]
             {
-                let wire = written(&args);
+                let wire = encode_command(&args);
                 let short = decoder.short(&wire, &limits).expect("a usual command");
                 assert_eq!((short.key.of(&wire), short.consumed), (args[1], wire.len()));
                 assert_eq!(short.value.map(|value| value.of(&wire)), args.get(2).copied());
@@ -679,13 +657,13 @@ mod tests {
         for args in
             [vec![&b"GET"[..]], vec![b"get", b"k", b"v"], vec![b"SET", b"k"], vec![b"DEL", b"k"], vec![b"GETX", b"k"]]
         {
-            assert_eq!(decoder.short(&written(&args), &limits), None, "{args:?}");
+            assert_eq!(decoder.short(&encode_command(&args), &limits), None, "{args:?}");
         }
     }
 
     #[test]
     fn no_wrong_byte_is_taken_the_short_way() {
-        for wire in [written(&[b"GET", b"key"]), written(&[b"SET", b"a key of 15 byt", b"value"])] {
+        for wire in [encode_command(&["GET", "key"]), encode_command(&["SET", "a key of 15 byt", "value"])] {
             for (at, byte) in (0..wire.len()).flat_map(|at| b"19$\r\nxG ".iter().map(move |&byte| (at, byte))) {
                 let mut wrong = wire.clone();
                 wrong[at] = byte;
@@ -697,7 +675,7 @@ mod tests {
     #[test]
     fn a_command_begun_is_never_taken_the_short_way() {
         let (mut decoder, mut spans, limits) = (Decoder::new(), Vec::new(), DecodeLimits::default());
-        let wire = written(&[b"GET", b"k"]);
+        let wire = encode_command(&["GET", "k"]);
         for cut in 1..wire.len() {
             assert!(matches!(decoder.parse(&wire[..cut], &limits, &mut spans), Ok(ParsedInput::Incomplete { .. })));
             let said = decoder.short(&wire, &limits);
@@ -836,7 +814,7 @@ mod tests {
         }
         // Lines that a person may type, and a command in an array.
         let lines = "SET page \"GET / HTTP/1.1\"\r\nSET b HTTP/1.1x\r\nSET Host: x\r\nGET /\r\nSET gr\u{fc}n ja\r\n";
-        let packed = written(&[b"SET", b"k", b"\0 HTTP/1.1"]);
+        let packed = encode_command(&["SET", "k", "\0 HTTP/1.1"]);
         let (found, error) = commands(&[lines.as_bytes(), &packed].concat(), &[], &DecodeLimits::default());
         assert_eq!((found.len(), error), (6, None));
     }
@@ -915,7 +893,7 @@ mod tests {
         ) {
             let mut bytes = Vec::new();
             for command in &sent {
-                bytes.extend(written(&command.iter().map(Vec::as_slice).collect::<Vec<_>>()));
+                bytes.extend(encode_command(command));
             }
             let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len())).collect();
             cuts.sort_unstable();
@@ -939,7 +917,7 @@ mod tests {
             for (name, lens) in &sent {
                 let args: Vec<Vec<u8>> = lens.iter().map(|&len| vec![b'x'; len]).collect();
                 let words: Vec<&[u8]> = [name.as_bytes()].into_iter().chain(args.iter().map(Vec::as_slice)).collect();
-                bytes.extend(written(&words));
+                bytes.extend(encode_command(&words));
             }
             if let Some((at, byte)) = wrong {
                 let at = at.index(bytes.len());

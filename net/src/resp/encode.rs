@@ -112,6 +112,15 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// A command in the form that clients send.
+pub fn encode_command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let mut command = Writer::new(Protocol::Resp2, &mut bytes);
+    command.array(words.len());
+    words.iter().for_each(|word| command.bulk(word.as_ref()));
+    bytes
+}
+
 impl Reply for Writer<'_> {
     #[inline]
     fn is_resp3(&self) -> bool {

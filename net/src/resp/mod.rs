@@ -12,5 +12,5 @@ pub mod encode;
 mod skip;
 
 pub use decode::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput, ProtocolError, Short};
-pub use encode::{Protocol, Writer};
+pub use encode::{Protocol, Writer, encode_command};
 pub(crate) use skip::SkippedCommand;

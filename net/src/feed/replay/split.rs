@@ -208,12 +208,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    fn encoded(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
-        let word = |word: &[u8]| [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat();
-        [format!("*{}\r\n", words.len()).into_bytes(), words.iter().flat_map(|one| word(one.as_ref())).collect()]
-            .concat()
-    }
+    use crate::resp::encode_command;
 
     /// The whole batches in `input`, which arrives in pieces, with their lengths.
     fn batches(splitter: &mut CommandSplitter, input: &[u8], piece: usize) -> Vec<(Vec<Vec<Vec<u8>>>, u64)> {
@@ -229,18 +224,18 @@ mod tests {
 
     #[test]
     fn a_transaction_is_held_until_it_is_whole_or_too_long() {
-        let begun = [encoded(&["multi"]), b"#TS:1\r\n".to_vec(), encoded(&["INCR", "a"])].concat();
+        let begun = [encode_command(&["multi"]), b"#TS:1\r\n".to_vec(), encode_command(&["INCR", "a"])].concat();
         let mut splitter = CommandSplitter::new(100, 100);
         assert_eq!(batches(&mut splitter, &[b"\n", &begun[..]].concat(), 9), [(vec![], 1)]);
         assert_eq!(splitter.taken(), begun.len() as u64);
-        assert_eq!(batches(&mut splitter, &encoded(&["EXEC"]), 9)[0].0.len(), 3);
-        let long = [begun, encoded(&["SET", "a", &"v".repeat(100)])].concat();
+        assert_eq!(batches(&mut splitter, &encode_command(&["EXEC"]), 9)[0].0.len(), 3);
+        let long = [begun, encode_command(&["SET", "a", &"v".repeat(100)])].concat();
         assert_eq!(batches(&mut splitter, &long, 9)[0].0.len(), 3);
     }
 
     #[test]
     fn a_long_word_is_cut_off_and_stays_too_long() {
-        let input = encoded(&["SET", "k", &"v".repeat(200_000), "KEEPTTL"]);
+        let input = encode_command(&["SET", "k", &"v".repeat(200_000), "KEEPTTL"]);
         let [(commands, taken)] = &batches(&mut CommandSplitter::new(70_000, 0), &input, 999)[..] else { panic!() };
         assert_eq!(commands[0].iter().map(Vec::len).collect::<Vec<_>>(), [3, 1, 70_000 + AROUND_PAYLOAD, 7]);
         assert_eq!(*taken, input.len() as u64);
@@ -260,9 +255,9 @@ mod tests {
             commands in prop::collection::vec(prop::collection::vec("[\r\n*$#a1]{0,5}", 1..4), 0..9),
             piece in 1..40usize,
         ) {
-            let input: Vec<u8> = commands.iter().flat_map(|words| encoded(words)).collect();
+            let input: Vec<u8> = commands.iter().flat_map(|words| encode_command(words)).collect();
             let expected = commands.iter().map(|words| {
-                (vec![words.iter().map(|word| word.clone().into_bytes()).collect()], encoded(words).len() as u64)
+                (vec![words.iter().map(|word| word.clone().into_bytes()).collect()], encode_command(words).len() as u64)
             });
             prop_assert_eq!(batches(&mut CommandSplitter::new(9, 9), &input, piece), expected.collect::<Vec<_>>());
         }
