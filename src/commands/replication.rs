@@ -16,7 +16,7 @@ use crate::clients::Caller;
 use crate::commands::{Answered, Refused, following, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{all_logged, each_core, on_core};
-use crate::follow::{LinkSettings, LinkStart, LinkState, PrimaryLink};
+use crate::follow::{LinkSettings, LinkState, PrimaryLink};
 
 pub(super) const STOPPING: &str = "ERR the node is stopping";
 const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
@@ -88,12 +88,8 @@ async fn begin(core: &CoreRc, host: String, port: u16) -> Answered {
 pub(super) async fn start(core: &CoreRc, link: &Arc<PrimaryLink>, alive: flume::Sender<()>) -> Answered {
     let started = link.clone();
     let begun = on_core(core, 0, move |core| -> Result<(), Error> {
-        let start = {
-            let settings = &core.state.borrow().settings;
-            let listens = settings.facts.listen.map_or(0, |addr| addr.port());
-            LinkStart::new(started, alive, listens)
-        };
-        let fd = start.begin()?;
+        let listens = core.state.borrow().settings.facts.listen.map_or(0, |addr| addr.port());
+        let fd = started.start(alive, listens)?;
         let mut connections = core.connections.borrow_mut();
         let taken = connections.as_mut().map_or(Ok(()), |connections| connections.take_primary(&core.parts(), fd));
         drop(connections);

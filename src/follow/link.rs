@@ -22,7 +22,7 @@ use gridkv_engine::rdb::RdbReader;
 use super::apply::Applier;
 use super::failure::{LinkAttempt, LinkError, LinkRetries};
 use super::socket::{self, CHUNK, LOOK, PrimaryReader, ask, line};
-use super::{LinkSettings, LinkStart, LinkState, PrimaryLink};
+use super::{LinkSettings, LinkState, PrimaryLink};
 
 /// Time between two messages to the primary about the applied changes.
 const BETWEEN_ACKNOWLEDGEMENTS: Duration = Duration::from_secs(1);
@@ -33,13 +33,12 @@ const WITHOUT_SNAPSHOT: [&str; 8] =
     ["+CONTINUE", "-LOADING", "-NOMASTERLINK", "-MASTERDOWN", "-BUSY", "-NOAUTH", "-NOPERM", "-ERR unknown"];
 
 /// Follows the primary until the link is told to stop.
-pub(super) fn run(start: LinkStart, node: UnixStream) {
-    let link = start.link.clone();
+pub(super) fn run(link: Arc<PrimaryLink>, listens: u16, node: UnixStream) {
     let applier = match Applier::start(link.clone(), node) {
         Ok(applier) => applier,
         Err(error) => return link.give_up(&format!("a thread cannot be started: {error}")),
     };
-    let mut follower = Follower { link: link.clone(), listens: start.listens, applier, history: None };
+    let mut follower = Follower { link: link.clone(), listens, applier, history: None };
     let mut retries = LinkRetries::default();
     while !link.is_stopping() {
         let (settings, mut attempt) = (link.settings(), LinkAttempt::default());

@@ -139,15 +139,6 @@ pub(crate) struct PrimaryLink {
     ended: flume::Receiver<()>,
 }
 
-/// What a thread needs to follow a primary.
-pub(crate) struct LinkStart {
-    pub(crate) link: Arc<PrimaryLink>,
-    /// The port of this node that the primary shows.
-    pub(crate) listens: u16,
-    /// Dropped with the thread.
-    _alive: flume::Sender<()>,
-}
-
 impl PrimaryLink {
     /// A link that is not started yet. Whoever drops the sender ends it.
     pub(crate) fn new(
@@ -176,6 +167,24 @@ impl PrimaryLink {
             ended,
         };
         (Arc::new(link), alive)
+    }
+
+    /// Starts the thread, which keeps `alive` until it ends. `listens` is the port of this node that the primary shows.
+    /// Returns the other end of the thread's connection to this node, to be taken by a core.
+    ///
+    /// # Errors
+    /// The system's error.
+    pub(crate) fn start(self: Arc<Self>, alive: flume::Sender<()>, listens: u16) -> Result<OwnedFd, Error> {
+        let (here, there) = UnixStream::pair().map_err(|error| Error::os("making a pair of sockets", error))?;
+        let run = move || {
+            let _alive = alive;
+            // A thread inherits the CPU of the core that starts it. It must not compete with that core alone.
+            gridkv_engine::system::unpin_thread();
+            link::run(self, listens, here);
+        };
+        let thread = thread::Builder::new().name("gridkv-follow".to_owned()).spawn(run);
+        thread.map_err(|error| Error::os("starting a thread", error))?;
+        Ok(there.into())
     }
 
     pub(crate) fn state(&self) -> LinkState {
@@ -360,27 +369,5 @@ impl Following {
         link.keep_failure("this node was restarted with an incomplete copy");
         link.set_state(LinkState::Ended);
         Some(link)
-    }
-}
-
-impl LinkStart {
-    pub(crate) fn new(link: Arc<PrimaryLink>, alive: flume::Sender<()>, listens: u16) -> LinkStart {
-        LinkStart { link, listens, _alive: alive }
-    }
-
-    /// Starts the thread. Returns the other end of its connection to this node, to be taken by a core.
-    ///
-    /// # Errors
-    /// The system's error.
-    pub(crate) fn begin(self) -> Result<OwnedFd, Error> {
-        let (here, there) = UnixStream::pair().map_err(|error| Error::os("making a pair of sockets", error))?;
-        let run = move || {
-            // A thread inherits the CPU of the core that starts it. It must not compete with that core alone.
-            gridkv_engine::system::unpin_thread();
-            link::run(self, here);
-        };
-        let thread = thread::Builder::new().name("gridkv-follow".to_owned()).spawn(run);
-        thread.map_err(|error| Error::os("starting a thread", error))?;
-        Ok(there.into())
     }
 }
