@@ -249,8 +249,7 @@ fn password(args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let digits = (bits as usize).div_ceil(4);
     let mut random = vec![0; digits.div_ceil(2)];
     getrandom::fill(&mut random).map_err(|error| format!("ERR the system gives no random numbers: {error}"))?;
-    let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
-    out.bulk(&text.as_bytes()[..digits]);
+    out.bulk(&data_encoding::HEXLOWER.encode(&random).as_bytes()[..digits]);
     Ok(())
 }
 

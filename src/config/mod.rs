@@ -1096,18 +1096,11 @@ pub(crate) fn parse_ranges(text: &str) -> Result<Vec<usize>, String> {
 
 /// Writes ascending numbers as `0-3,6`.
 pub(crate) fn format_ranges(numbers: &[usize]) -> String {
-    let mut text = String::new();
-    let mut rest = numbers;
-    while let Some(&first) = rest.first() {
-        let run = rest.iter().zip(first..).take_while(|(number, expected)| *number == expected).count();
-        let separator = if text.is_empty() { "" } else { "," };
-        text += &match run {
-            1 => format!("{separator}{first}"),
-            _ => format!("{separator}{first}-{}", first + run - 1),
-        };
-        rest = &rest[run..];
-    }
-    text
+    let ranges = numbers.chunk_by(|one, next| one + 1 == *next).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        single => single[0].to_string(),
+    });
+    ranges.collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER;
 use gridkv_engine::command::rights::{Rights, RuleError, has_spaces};
 use gridkv_net::request::SessionUser;
 use gridkv_net::text;
@@ -84,18 +85,11 @@ impl PasswordHash {
     }
 
     fn parse(text: &[u8]) -> Option<PasswordHash> {
-        let digit = |byte: u8| match byte {
-            b'0'..=b'9' => Some(byte - b'0'),
-            b'a'..=b'f' => Some(byte - b'a' + 10),
-            _ => None,
-        };
-        let (pairs, []) = text.as_chunks::<2>() else { return None };
-        let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-        bytes?.try_into().ok().map(PasswordHash)
+        HEXLOWER.decode(text).ok()?.try_into().ok().map(PasswordHash)
     }
 
     fn text(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&self.0)
     }
 }
 

@@ -548,15 +548,8 @@ impl ScratchRequests {
 
     /// Retries commands that waited for an orderer.
     pub(crate) fn try_again(&mut self, lent: &mut RequestContext<'_>) {
-        let now = lent.now.mono;
-        let mut due = Vec::new();
-        self.again.retain(|&(at, token)| {
-            if at <= now {
-                due.push(token);
-            }
-            at > now
-        });
-        for token in due {
+        let due: Vec<_> = self.again.extract_if(.., |(at, _)| *at <= lent.now.mono).collect();
+        for (_, token) in due {
             self.run(lent, token, false);
         }
     }
