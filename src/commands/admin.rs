@@ -87,16 +87,10 @@ fn cost_of(view: &NodeView, args: &[&[u8]]) -> Result<Option<String>, Refused> {
 
 async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     match args {
-        [what, order] if word(what, "cost") && word(order, "shutdown") => {
-            out.bulk(shutdown::cost(core).await?.to_string().as_bytes());
-        }
-        [what, consent @ ..] if word(what, "shutdown") => {
-            out.bulk(shutdown::order(core, consent).await?.to_string().as_bytes());
-        }
-        [what, order @ ..] if word(what, "cost") => {
-            out.bulk(json!({ "cost": cost_of(view, order)? }).to_string().as_bytes());
-        }
-        [what] if word(what, "status") => out.bulk(whole_status(core, view).await.to_string().as_bytes()),
+        [what, order] if word(what, "cost") && word(order, "shutdown") => reply_json(out, &shutdown::cost(core).await?),
+        [what, consent @ ..] if word(what, "shutdown") => reply_json(out, &shutdown::order(core, consent).await?),
+        [what, order @ ..] if word(what, "cost") => reply_json(out, &json!({ "cost": cost_of(view, order)? })),
+        [what] if word(what, "status") => reply_json(out, &whole_status(core, view).await),
         [what, reset] if word(what, "links") && word(reset, "reset") => {
             if view.secret.as_ref().is_some_and(|secret| secret.stage != SecretStage::Only) {
                 return Err(
@@ -105,15 +99,12 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             }
             out.integer(view::outdated_links(core, true).await as i64);
         }
-        [what] if word(what, "members") => out.bulk(members(view).to_string().as_bytes()),
-        [what] if word(what, "shards") => out.bulk(shards(view).to_string().as_bytes()),
+        [what] if word(what, "members") => reply_json(out, &members(view)),
+        [what] if word(what, "shards") => reply_json(out, &shards(view)),
         [what, rest @ ..] if word(what, "repair") && rest.len() <= 1 => {
-            let sweep = repair(core, view, rest.first().copied()).await?;
-            out.bulk(swept(&sweep).to_string().as_bytes());
+            reply_json(out, &swept(&repair(core, view, rest.first().copied()).await?));
         }
-        [what] if word(what, "repair-status") => {
-            out.bulk(swept(&view::sweep(core).await).to_string().as_bytes());
-        }
+        [what] if word(what, "repair-status") => reply_json(out, &swept(&view::sweep(core).await)),
         [what, shards] if word(what, "accept-loss") => {
             let steps = accept_loss(view, shards)?;
             let count = steps.len();
@@ -130,10 +121,8 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             view::take_over(core).await.map_err(|why| format!("ERR {why}"))?;
             out.ok();
         }
-        [what, mode] if word(what, "replication") => {
-            out.bulk(switch::begin(core, view, mode).await?.to_string().as_bytes());
-        }
-        [what] if word(what, "replication-status") => out.bulk(switch::status(core).await.to_string().as_bytes()),
+        [what, mode] if word(what, "replication") => reply_json(out, &switch::begin(core, view, mode).await?),
+        [what] if word(what, "replication-status") => reply_json(out, &switch::status(core).await),
         [what] if word(what, "upgrade") => {
             view::upgrade(core).await.map_err(|why| format!("ERR {why}"))?;
             out.integer(HIGHEST_VERSION.into());
@@ -151,6 +140,10 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
         _ => return Err(USAGE.into()),
     }
     Ok(())
+}
+
+fn reply_json(out: &mut dyn Reply, json: &Value) {
+    out.bulk(json.to_string().as_bytes());
 }
 
 /// The JSON of `admin status`.

@@ -156,26 +156,17 @@ fn diagnosis(memory: &Memory) -> String {
     }
     // Clients may take up to half of the limit. Below that, refusals are over.
     let refused = memory.total.store.refused - memory.total.store.refused_by_disk;
-    text += &match limit {
-        0 => "There is no limit (maxmemory 0): when the machine is full, the system ends the process.\n".to_owned(),
-        _ if refused > 0 && data >= limit / 2 => {
-            format!(
-                "{} % of the limit of {} are in use, and {} writes were refused. Delete keys, let them expire, or raise maxmemory.\n",
-                data * 100 / limit,
-                human(limit),
-                refused
-            )
-        }
-        _ if data >= limit / 100 * NEARLY_FULL => {
-            format!(
-                "{} % of the limit of {} are in use: writes will soon be refused.\n",
-                data * 100 / limit,
-                human(limit)
-            )
-        }
-        _ => format!("{} % of the limit of {} are in use.\n", data * 100 / limit, human(limit)),
+    let Some(percent) = (data * 100).checked_div(limit) else {
+        return text + "There is no limit (maxmemory 0): when the machine is full, the system ends the process.\n";
     };
-    text
+    let outlook = if refused > 0 && data >= limit / 2 {
+        format!(", and {refused} writes were refused. Delete keys, let them expire, or raise maxmemory")
+    } else if data >= limit / 100 * NEARLY_FULL {
+        ": writes will soon be refused".to_owned()
+    } else {
+        String::new()
+    };
+    format!("{text}{percent} % of the limit of {} are in use{outlook}.\n", human(limit))
 }
 
 /// `MEMORY PURGE`: each core asks the allocator to return idle memory.
