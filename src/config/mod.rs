@@ -480,27 +480,25 @@ impl Config {
     /// # Errors
     /// [`Error::Config`] about the first invalid setting.
     pub fn validate(&self) -> Result<(), Error> {
+        Ok(self.validate_settings()?)
+    }
+
+    fn validate_settings(&self) -> Result<(), ConfigError> {
         if let (Some(listen), Some(http)) = (self.listen, self.http)
             && listen == http
             && listen.port() != 0
         {
             return Err(ConfigError::new("http", format!("`listen` already uses {http}"))
-                .with_hint("give `listen` and `http` different ports")
-                .into());
+                .with_hint("give `listen` and `http` different ports"));
         }
         if self.is_cache() && self.max_memory == 0 {
-            return Err(ConfigError::new(
-                "maxmemory",
-                "the backend `cache` needs a memory limit: without one it never evicts",
-            )
-            .with_hint("for example `4gb`")
-            .into());
+            let problem = "the backend `cache` needs a memory limit: without one it never evicts";
+            return Err(ConfigError::new("maxmemory", problem).with_hint("for example `4gb`"));
         }
         if !self.is_cache() && !self.registry.names().any(|name| name == self.backend) {
             let names: Vec<&str> = self.registry.names().chain([CACHE]).collect();
             return Err(ConfigError::new("backend", format!("there is no backend {:?}", self.backend))
-                .with_hint(format!("the backends are {}", names.join(", ")))
-                .into());
+                .with_hint(format!("the backends are {}", names.join(", "))));
         }
         self.validate_data()?;
         self.validate_together()?;
@@ -509,14 +507,12 @@ impl Config {
                 "maxmemory",
                 format!("{} leaves no room for data", format_size(self.max_memory)),
             )
-            .with_hint(format!("0 means no limit; otherwise at least {}", format_size(MIN_MEMORY)))
-            .into());
+            .with_hint(format!("0 means no limit; otherwise at least {}", format_size(MIN_MEMORY))));
         }
         self.validate_client_addresses()?;
         if self.requirepass.as_ref().is_some_and(|password| password.0.is_empty()) {
             return Err(ConfigError::new("requirepass", "an empty password protects nothing")
-                .with_hint("choose a password, or leave the setting out to ask for none")
-                .into());
+                .with_hint("choose a password, or leave the setting out to ask for none"));
         }
         if let Some(cluster) = &self.cluster {
             cluster.validate()?;
@@ -524,8 +520,7 @@ impl Config {
                 let peer = cluster.peer_listen;
                 if addr == Some(peer) && peer.port() != 0 {
                     return Err(ConfigError::new("peer_listen", format!("{peer} is already the address of {whose}"))
-                        .with_hint("choose another port for one of them")
-                        .into());
+                        .with_hint("choose another port for one of them"));
                 }
             }
         }
@@ -534,13 +529,13 @@ impl Config {
         self.validate_protection()?;
         if !(64 << 10..=512 << 20).contains(&self.backlog_size) {
             let problem = format!("{} is not between 64kb and 512mb", format_size(self.backlog_size as u64));
-            return Err(ConfigError::new("backlog_size", problem).into());
+            return Err(ConfigError::new("backlog_size", problem));
         }
         if self.hot_key_cache != 0 && !(64 << 10..=64 << 20).contains(&self.hot_key_cache) {
             let problem = format!("{} is neither 0 nor between 64kb and 64mb", format_size(self.hot_key_cache as u64));
-            return Err(ConfigError::new("hot_key_cache", problem).into());
+            return Err(ConfigError::new("hot_key_cache", problem));
         }
-        Ok(self.limits.validate()?)
+        self.limits.validate()
     }
 
     /// Whether clients can use TLS.
@@ -682,17 +677,13 @@ impl Config {
         let (Some(listen), first @ 1..) = (self.listen, self.core_ports) else { return Ok(Vec::new()) };
         let ports = usize::from(first)..usize::from(first) + cores;
         let problem = if ports.end > usize::from(u16::MAX) + 1 {
-            Some(format!("{cores} cores need ports from {first} on, and the last port is 65535"))
+            format!("{cores} cores need ports from {first} on, and the last port is 65535")
+        } else if let Some(addr) = taken.iter().find(|addr| ports.contains(&usize::from(addr.port()))) {
+            format!("{cores} cores need the ports {first} to {}, but this node already uses {addr}", ports.end - 1)
         } else {
-            let taken = taken.iter().find(|addr| ports.contains(&usize::from(addr.port())));
-            taken.map(|addr| {
-                format!("{cores} cores need the ports {first} to {}, but this node already uses {addr}", ports.end - 1)
-            })
+            return Ok(ports.map(|port| SocketAddr::new(listen.ip(), port as u16)).collect());
         };
-        match problem {
-            None => Ok(ports.map(|port| SocketAddr::new(listen.ip(), port as u16)).collect()),
-            Some(why) => Err(ConfigError::new("core_ports", why).with_hint("choose a range of free ports")),
-        }
+        Err(ConfigError::new("core_ports", problem).with_hint("choose a range of free ports"))
     }
 
     fn validate_data(&self) -> Result<(), ConfigError> {
