@@ -62,31 +62,26 @@ pub(crate) fn prepare(
     let remembered = opened.remembered.if_founded(if has_data { 0 } else { cluster.expect_nodes.into() }, opened.id);
     let known = remembered.known();
     if has_data && known.is_none() && cluster.expect_nodes > 0 {
-        let why = "it has data on disk, which only the founder of a cluster may bring along".to_owned();
-        let hint = "start it once without --seed and --expect-nodes, before the others".to_owned();
-        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+        let why = "it has data on disk, which only the founder of a cluster may bring along";
+        return refused(why, "start it once without --seed and --expect-nodes, before the others");
     }
     if known.as_ref().is_some_and(|map| map.is_on_disk() != storage.lasts()) {
         let there = if storage.lasts() { "in memory" } else { "on disk" };
         let why = format!("its directory belongs to a cluster that keeps its data {there}");
-        let hint = format!("start it with a backend {there}, or choose another --dir");
-        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+        return refused(&why, &format!("start it with a backend {there}, or choose another --dir"));
     }
     if known.as_ref().is_some_and(|map| map.replication == ReplicationMode::Log) && storage == NodeStorage::Scratch {
-        let why = "its directory belongs to a cluster with --replication log, which `lsm-memory` lacks".to_owned();
-        let hint = "start it with a backend in memory, or choose another --dir".to_owned();
-        return Err(StartError::Cluster { why, hint: Some(hint) }.into());
+        let why = "its directory belongs to a cluster with --replication log, which `lsm-memory` lacks";
+        return refused(why, "start it with a backend in memory, or choose another --dir");
     }
     if known.is_none() && remembered.voter.promised != Ballot::default() && cluster.seeds.is_empty() {
-        let text = "its directory holds a vote, but not the cluster's map, and it has no seeds to ask".to_owned();
-        let hint = "set --seed to nodes of that cluster, or choose another --dir".to_owned();
-        return Err(StartError::Cluster { why: text, hint: Some(hint) }.into());
+        let why = "its directory holds a vote, but not the cluster's map, and it has no seeds to ask";
+        return refused(why, "set --seed to nodes of that cluster, or choose another --dir");
     }
     if let Some(map) = known.as_ref().filter(|map| map.placements.len() != usize::from(shards)) {
         let of_cluster = map.placements.len();
-        let text = format!("its directory belongs to a cluster with {of_cluster} shards, not {shards}");
-        let hint = format!("start it with --shards {of_cluster}, or choose another --dir");
-        return Err(StartError::Cluster { why: text, hint: Some(hint) }.into());
+        let why = format!("its directory belongs to a cluster with {of_cluster} shards, not {shards}");
+        return refused(&why, &format!("start it with --shards {of_cluster}, or choose another --dir"));
     }
     let seeds = Seeds::look_up(&cluster.seeds);
     let quorums = Quorums { n: cluster.replicas, w: cluster.write_quorum, r: cluster.read_quorum };
@@ -156,14 +151,16 @@ pub(crate) fn wait(verdict: &flume::Receiver<Result<(), Error>>) -> Result<(), E
                 "no node admitted it within {} s: no seed answers or has an address, or too few voters answer (see the log)",
                 ADMISSION.as_secs()
             );
-            let hint =
-                "--seed must name peer addresses (--peer-listen) of running nodes of one cluster, and most of its \
-                        voters must run; if they are lost, see \"Most voters are lost\" in OPERATIONS.md"
-                    .to_owned();
-            Err(StartError::Cluster { why, hint: Some(hint) }.into())
+            let hint = "--seed must name peer addresses (--peer-listen) of running nodes of one cluster, and most of \
+                        its voters must run; if they are lost, see \"Most voters are lost\" in OPERATIONS.md";
+            refused(&why, hint)
         }
         Err(flume::RecvTimeoutError::Disconnected) => {
             Err(StartError::Cluster { why: "the node stopped before it was admitted".into(), hint: None }.into())
         }
     }
+}
+
+fn refused<T>(why: &str, hint: &str) -> Result<T, Error> {
+    Err(StartError::Cluster { why: why.to_owned(), hint: Some(hint.to_owned()) }.into())
 }
