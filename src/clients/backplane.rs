@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{AtomicRole, CommandId, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
@@ -467,8 +468,8 @@ impl Listeners for CoreBackplane<'_> {
         self.state.messages.is_monitored()
     }
 
-    fn show_to_monitors(&mut self, client: &Client, args: &[&[u8]]) {
-        self.state.messages.show_to_monitors(crate::clock::unix_us(), client.database, &self.client.label.addr, args);
+    fn show_to_monitors(&mut self, database: Database, args: &[&[u8]]) {
+        self.state.messages.show_to_monitors(crate::clock::unix_us(), database, &self.client.label.addr, args);
     }
 }
 

@@ -156,7 +156,9 @@ pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, mu
             out = error_reply(&refused.0);
         }
     }
-    let (shown, took) = (|| slowlog::shown(&args), Some(began.elapsed().into()));
+    // As in Redis, the time for which a client has chosen to wait does not count.
+    let took = if spec.categories.contains("blocking") { Duration::ZERO } else { began.elapsed() };
+    let (shown, took) = (|| slowlog::shown(&args), Some(took.into()));
     core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&out));
     out
 }

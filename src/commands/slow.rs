@@ -26,12 +26,12 @@ const SHOWN: usize = 10;
 /// Has a task ask for the addresses and names that this core's slow log lacks, before their clients leave.
 pub(crate) fn name_later(core: &CoreRc) {
     let (core, counted) = (core.clone(), Counted::new(core));
-    let unnamed = core.state.borrow_mut().logs.slow.take_unnamed();
+    let unnamed = std::mem::take(&mut core.state.borrow_mut().logs.slow.unnamed);
     executor::spawn_later(async move {
         let _counted = counted;
-        for connection in unnamed {
+        for (connection, first) in unnamed {
             let client = who(&core, connection).await;
-            core.state.borrow_mut().logs.slow.name(connection, &client);
+            core.state.borrow_mut().logs.slow.name(connection, first, &client);
         }
     });
 }

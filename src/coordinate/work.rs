@@ -18,6 +18,7 @@ use crate::data::atomic::questions::NodeAnswer;
 use crate::data::atomic::sources::{ScriptSource, UNKNOWN_SCRIPT};
 use crate::data::atomic::{AtomicWork, in_database, script};
 use crate::data::replies::error_reply;
+use crate::metrics::Watch;
 
 /// The keys that work is known to use.
 #[derive(Clone, Debug, Default)]
@@ -87,9 +88,10 @@ impl PlacedWork {
                 }
             };
             let (args, database) = in_database(spec, &args).expect(sound);
+            let watch = (spec.atomic_role() == AtomicRole::Script).then(Watch::each);
             if let Err(text) = placed.add(core, (spec, args, database), &mut packer) {
                 let end = CallEnd::Failed(text.as_bytes());
-                core.state.borrow_mut().accounts().end(caller.sender(), spec, args, None, end);
+                core.state.borrow_mut().accounts().end(caller.sender(), spec, args, watch, end);
                 packer.raw(&error_reply(&text));
             }
         }

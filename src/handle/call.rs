@@ -120,6 +120,11 @@ pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply,
     }))
 }
 
+/// Has a core account what has ended on a thread of the application.
+fn accounting(account: impl FnOnce(CoreAccounts<'_>) + Send + 'static) -> CoreMessage {
+    CoreMessage::Run(Box::new(|core| account(core.state.borrow_mut().accounts())))
+}
+
 /// A command under construction; made by [`GridKv::command`]. It runs when it is awaited, or by [`CommandCall::wait`].
 #[derive(Clone, Debug)]
 #[must_use = "a command runs when it is awaited"]
@@ -155,11 +160,8 @@ impl GridKv {
     }
 
     /// Admits a command of the application.
-    pub(super) async fn admit<'a>(&self, words: &'a [&'a [u8]]) -> Result<(&'static Spec, AdmittedCall<'a>), Error> {
-        let spec = match command::resolve(words) {
-            Ok(spec) => spec,
-            Err(refusal) => return Err(self.refuse(refusal.command(), refusal.to_string()).await),
-        };
+    pub(super) fn admit<'a>(&self, words: &'a [&'a [u8]]) -> Result<(&'static Spec, AdmittedCall<'a>), Error> {
+        let spec = command::resolve(words).map_err(|refusal| self.refuse(refusal.command(), refusal.to_string()))?;
         spec.keys(words).try_for_each(|at| check_key(words[at]))?;
         words.iter().try_for_each(|word| check_value(word))?;
         let names_database =
@@ -174,22 +176,15 @@ impl GridKv {
             }
             None => who.admit(&rules, spec, words),
         };
-        match admitted {
-            Ok(call) => Ok((spec, call)),
-            Err(refusal) => Err(self.refuse(Some(spec.id), refusal.text().to_owned()).await),
-        }
+        Ok((spec, admitted.map_err(|refusal| self.refuse(Some(spec.id), refusal.text().to_owned()))?))
     }
 
-    /// Accounts a command that does not run, and returns its error.
-    async fn refuse(&self, command: Option<CommandId>, text: String) -> Error {
+    /// Returns the error of a command that does not run. A core accounts it, unless its inbox is full.
+    fn refuse(&self, command: Option<CommandId>, text: String) -> Error {
         let error = Error::Reply(text.clone());
-        self.account(0, move |mut accounts| accounts.refuse(command, text.as_bytes())).await;
+        let _ = self.topology().inboxes[0]
+            .try_send(accounting(move |mut accounts| accounts.refuse(command, text.as_bytes())));
         error
-    }
-
-    /// Has a core account what has ended on this thread. A node that has closed has no accounts.
-    async fn account(&self, core: usize, account: impl FnOnce(CoreAccounts<'_>) + Send + 'static) {
-        let _ = self.tell(core, CoreMessage::Run(Box::new(|core| account(core.state.borrow_mut().accounts())))).await;
     }
 
     /// For planning. An application awaits each request, so their order does not matter.
@@ -239,7 +234,7 @@ impl<'a> CommandCall<'a> {
 
     async fn run(self) -> Result<CommandReply, Error> {
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
-        let (db, (spec, call), mut list) = (self.db, self.db.admit(&words).await?, Vec::new());
+        let (db, (spec, call), mut list) = (self.db, self.db.admit(&words)?, Vec::new());
         let (words, owners, level) = (call.args(&mut list), &db.topology().owners, level_word(self.level));
         let reply = match owners.plan(db.sharing(), spec, words, true) {
             Ok(RequestPlan::Owner(hash)) => {
@@ -254,7 +249,7 @@ impl<'a> CommandCall<'a> {
             }
             Ok(RequestPlan::Every(merge)) if !self.is_for_cluster(spec).await? => {
                 if empties(spec) && !db.topology().flushes.begin(db.cores()) {
-                    return Err(db.refuse(Some(spec.id), NO_FLUSH.into()).await);
+                    return Err(db.refuse(Some(spec.id), NO_FLUSH.into()));
                 }
                 let part = |place| CommandPart { place, hash: KeyHash::MIN, args: words.to_vec() };
                 let gathering = Gathering::new(merge, db.cores(), Vec::new(), spec.flags.contains(Flags::WRITE));
@@ -270,7 +265,7 @@ impl<'a> CommandCall<'a> {
                 let name = spec.name.replace('|', " ");
                 return Err(Error::Reply(format!("ERR '{name}' is about a connection, and an application has none")));
             }
-            Err(text) => return Err(db.refuse(Some(spec.id), text).await),
+            Err(text) => return Err(db.refuse(Some(spec.id), text)),
         };
         CommandReply::read(reply)
     }
@@ -315,7 +310,8 @@ impl<'a> CommandCall<'a> {
         let end = move |mut accounts: CoreAccounts<'_>| {
             accounts.end_parts(CallSender::APPLICATION, &call, CallEnd::of_reply(&error))
         };
-        self.db.account(parts[0].place.into(), end).await;
+        // A node that has closed meanwhile has no accounts.
+        let _ = self.db.tell(parts[0].place.into(), accounting(end)).await;
         Ok(reply)
     }
 }

@@ -156,7 +156,7 @@ impl TransactionBuilder {
         CollectionCall::of(async move {
             let (mut queue, mut packer) = (Vec::with_capacity(commands.len()), Packer::new(&watched));
             for words in commands {
-                let step = queued(&db, words?).await?;
+                let step = queued(&db, words?)?;
                 packer.command_in(Database::FIRST, step.spec, &step.args);
                 queue.push(step);
             }
@@ -178,9 +178,9 @@ impl TransactionBuilder {
 }
 
 /// A command with inner keys, if a transaction may have it.
-async fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
+fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
     let args: Vec<&[u8]> = if words.is_empty() { vec![b""] } else { words.iter().map(Vec::as_slice).collect() };
-    let (spec, call) = db.admit(&args).await?;
+    let (spec, call) = db.admit(&args)?;
     if matches!(spec.atomic_role(), AtomicRole::Session | AtomicRole::Apart) {
         return Err(Error::Reply(format!("ERR a transaction cannot have '{}'; nothing was done", spec.name)));
     }

@@ -4,7 +4,7 @@
 //! Passwords are never stored. Ids are unique in the node: each core counts in steps of the number of cores.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use gridkv_engine::Millis;
@@ -62,14 +62,14 @@ pub(crate) struct Slowlog {
     entries: VecDeque<Slow>,
     next_id: u64,
     step: u64,
-    /// Whether entries have come that [`Slowlog::take_unnamed`] has not seen.
-    pub(crate) has_unnamed: bool,
+    /// The connections that nobody has asked about yet, each with the id of its first entry.
+    pub(crate) unnamed: BTreeMap<(CoreId, u64), u64>,
 }
 
 impl Slowlog {
     /// Creates the slow log of core `core` of `cores`.
     pub(crate) fn new(core: usize, cores: usize) -> Slowlog {
-        Slowlog { entries: VecDeque::new(), next_id: core as u64, step: cores as u64, has_unnamed: false }
+        Slowlog { entries: VecDeque::new(), next_id: core as u64, step: cores as u64, unnamed: BTreeMap::new() }
     }
 
     /// Records a command in the form of [`shown`]. Removes the oldest entries beyond `most`. `client` is its
@@ -86,22 +86,17 @@ impl Slowlog {
         self.next_id += self.step;
         let unnamed = client.as_ref().err().copied();
         let ((client_addr, client_name), recorded) = (client.unwrap_or_default(), Instant::now());
-        self.has_unnamed |= unnamed.is_some();
+        unnamed.into_iter().for_each(|connection| _ = self.unnamed.entry(connection).or_insert(id));
         self.entries.push_back(Slow { id, at: now, recorded, took, args: shown, client_addr, client_name, unnamed });
         while self.entries.len() > most {
             self.entries.pop_front();
         }
     }
 
-    /// The connections whose addresses and names are missing.
-    pub(crate) fn take_unnamed(&mut self) -> BTreeSet<(CoreId, u64)> {
-        self.has_unnamed = false;
-        self.entries.iter().filter_map(|entry| entry.unnamed).collect()
-    }
-
-    /// Takes the address and the name of such a connection.
-    pub(crate) fn name(&mut self, connection: (CoreId, u64), client: &(String, String)) {
-        for entry in self.entries.iter_mut().filter(|entry| entry.unnamed == Some(connection)) {
+    /// Takes the address and the name of a connection, for its entries from the id `first` on.
+    pub(crate) fn name(&mut self, connection: (CoreId, u64), first: u64, client: &(String, String)) {
+        let recent = self.entries.iter_mut().rev().take_while(|entry| entry.id >= first);
+        for entry in recent.filter(|entry| entry.unnamed == Some(connection)) {
             ((entry.client_addr, entry.client_name), entry.unnamed) = (client.clone(), None);
         }
     }

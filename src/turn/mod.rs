@@ -86,7 +86,7 @@ impl Core {
         if self.state.borrow().may_hold_requests() {
             work |= self.serve_cold();
         }
-        if self.state.borrow().logs.slow.has_unnamed {
+        if !self.state.borrow().logs.slow.unnamed.is_empty() {
             commands::slow::name_later(self);
         }
         if self.clustered {

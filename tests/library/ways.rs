@@ -264,6 +264,10 @@ fn the_commands_of_a_script_that_runs_twice_are_accounted_once() {
     assert_eq!(client.call(&["EVAL", script, "1", "k1"]), Reply::bulk("1"));
     let counts = ["incr", "get", "strlen", "eval", "exec"].map(|name| calls(client, name));
     assert_eq!(counts, ["calls=16", "calls=1", "calls=1", "calls=2", "calls=1"]);
+
+    let passes_on = "local failed = redis.pcall('LPUSH', 'k1', 1) redis.call('INFO') return failed";
+    assert!(client.call(&["EVAL", passes_on, "0"]).is_error());
+    assert!(text(&ask(client, "INFO errorstats")).contains("errorstat_WRONGTYPE:count=1\r"));
 }
 
 #[test]
@@ -281,6 +285,7 @@ fn the_logs_name_the_client_of_a_script_and_of_a_command_on_any_core() {
         client.call(&["STRLEN", key]);
     }
     in_multi(client, &[&["EVAL", CALL, "0", "GET", "secret"], &["EVAL", CALL, "0", "INCR", "a"]]);
+    assert!(in_multi(client, &[&["EVALSHA", "unknown", "0"]]).is_error());
     node.command("DECR").arg("a").wait().unwrap();
 
     let log = ask(admin, "SLOWLOG GET 128");
@@ -288,7 +293,7 @@ fn the_logs_name_the_client_of_a_script_and_of_a_command_on_any_core() {
         let entries = log.elements().iter().map(Reply::elements);
         entries.filter(|it| it[3].elements()[0] == Reply::bulk(command)).map(|it| text(&it[field])).collect()
     };
-    assert_eq!([of("STRLEN", 5), of("INCR", 5), of("EVAL", 5)].concat(), ["worker"; 9]);
+    assert_eq!([of("STRLEN", 5), of("INCR", 5), of("EVAL", 5), of("EVALSHA", 5)].concat(), ["worker"; 10]);
     assert_eq!(of("DECR", 4), ["application:0"]);
     assert!(log.elements().iter().any(|it| it.elements()[3].elements().get(1) == Some(&Reply::bulk(CALL))));
     let refused = ask(admin, "ACL LOG");
@@ -311,4 +316,32 @@ fn a_command_that_has_waited_is_accounted_once() {
         }
         assert_eq!(calls(client, "blmove"), "calls=4");
     }
+}
+
+#[test]
+fn a_wait_for_replicas_is_not_slow_and_a_monitor_sees_the_database_of_a_queued_command() {
+    let node = builder(1).start().unwrap();
+    let (monitor, client) = (&mut connect(&node), &mut connect(&node));
+    assert_eq!(ask(client, "CONFIG SET slowlog-log-slower-than 100000"), Reply::ok());
+    assert_eq!(ask(client, "WAIT 5 150"), Reply::Integer(0));
+    assert!(!format!("{:?}", ask(client, "SLOWLOG GET")).contains(&format!("{:?}", Reply::bulk("WAIT"))));
+
+    assert_eq!(ask(monitor, "MONITOR"), Reply::ok());
+    in_multi(client, &[&["SELECT", "4"], &["INCR", "a"]]);
+    let line = until("the command is shown", || Some(text(&monitor.receive())).filter(|line| line.contains("INCR")));
+    assert!(line.contains(" [4 "), "{line}");
+}
+
+/// GETs have a short path, which reads those of a pipeline, and those for another core, together.
+#[test]
+fn a_plain_get_that_fails_is_counted_on_any_core_and_in_a_pipeline() {
+    let node = builder(4).start().unwrap();
+    let (client, keys) = (&mut connect(&node), ('a'..='p').map(String::from));
+    keys.clone().for_each(|key| assert_eq!(client.call(&["RPUSH", &key, "item"]), Reply::Integer(1)));
+    let gets: Vec<Vec<Vec<u8>>> = keys.map(|key| vec![b"GET".into(), key.into()]).collect();
+    assert!(gets.iter().all(|get| client.call(get).is_error()) && client.pipeline(&gets).iter().all(Reply::is_error));
+    let page = text(&ask(client, "INFO commandstats errorstats"));
+    let line = page.lines().find(|line| line.starts_with("cmdstat_get:calls=32,"));
+    assert!(line.is_some_and(|line| line.ends_with("failed_calls=32")), "{page}");
+    assert!(page.contains("errorstat_WRONGTYPE:count=32\r"), "{page}");
 }

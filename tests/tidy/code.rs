@@ -167,8 +167,8 @@ const CIRCLES: &[(&str, &str)] = &[
         "admin advice backup_part cluster cluster_backup emptying following pages replication saving scans script_batch web",
     ),
     ("src/config", "hints settings table"),
-    ("src/data", "cold room run transaction work"),
-    ("src/data/atomic", "calls libraries reach script sources work"),
+    ("src/data", "cold room run work"),
+    ("src/data/atomic", "calls libraries script sources work"),
 ];
 
 /// For each file or folder directly in `folder`, the names that its code imports from `module`. Tests do not count.
@@ -261,7 +261,7 @@ fn one_place_admits_plans_and_accounts() {
         ("slow.record(", "src/data/run/account.rs"),
         ("refusals.record(", "src/data/run/account.rs"),
     ] {
-        let calls = |path: &PathBuf| read(&root().join(path)).split("\nmod tests {").next().unwrap().contains(call);
+        let calls = |path: &PathBuf| read(&root().join(path)).split("mod tests {").next().unwrap().contains(call);
         let files = ["net/src", "src"].into_iter().flat_map(|folder| files(&root().join(folder)));
         let files = files.filter(|path| path.extension().is_some_and(|end| end == "rs")).filter(calls);
         assert_eq!(files.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" "), place, "{call}");
@@ -375,7 +375,7 @@ fn a_name_stands_for_one_type() {
             .filter(|path| path != Path::new("src/http.rs"));
         for path in product {
             let text = read(&root().join(&path));
-            let code = text.split("\nmod tests {").next().expect("a split has a first part");
+            let code = text.split("mod tests {").next().expect("a split has a first part");
             for name in code.lines().filter_map(type_of) {
                 places.entry(name).or_default().push(path.display().to_string());
             }

@@ -136,7 +136,8 @@ pub enum Route {
     Session,
     /// On the owner of its one key.
     Key,
-    /// On the owner of the shard that all its keys share. Keys in several shards are refused with `CROSSSLOT`.
+    /// As one step on all its keys. A node that is alone coordinates their cores; in a cluster, keys in several shards
+    /// are refused with `CROSSSLOT`.
     Shard,
     /// Each owner runs it on its own keys, and the results are merged.
     Split(Merge),

@@ -98,7 +98,7 @@ impl Spec {
         match self.name {
             "restore" => args.get(2).is_some_and(|ttl| *ttl != b"0"),
             _ if self.has(Property::EXPIRY_OPTION) => {
-                let is_option = |arg: &&&[u8]| !arg.eq_ignore_ascii_case(b"fields");
+                let is_option = |arg: &&&[u8]| self.group != "hash" || !arg.eq_ignore_ascii_case(b"fields");
                 self.options(args).iter().take_while(is_option).any(|option| gives_expiry(option))
             }
             _ => self.has(Property::EXPIRES),

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use gridkv_engine::command::{CommandId, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::store::EventMark;
@@ -159,7 +160,7 @@ pub trait Listeners {
     /// Whether a client of the node has sent MONITOR.
     fn is_monitored(&self) -> bool;
     /// Shows a command to those clients.
-    fn show_to_monitors(&mut self, client: &Client, args: &[&[u8]]);
+    fn show_to_monitors(&mut self, database: Database, args: &[&[u8]]);
 }
 
 /// The users of the node.

@@ -165,7 +165,7 @@ impl Session {
             self.set_listening(Listening::default());
         }
         if back.is_monitored() && !spec.flags.contains(Flags::ADMIN) {
-            back.show_to_monitors(&self.client, args);
+            back.show_to_monitors(self.requester().database, args);
         }
         CommandOutcome::Done
     }

@@ -397,7 +397,7 @@ impl Listeners for Cores {
     fn is_monitored(&self) -> bool {
         false
     }
-    fn show_to_monitors(&mut self, _: &Client, _: &[&[u8]]) {}
+    fn show_to_monitors(&mut self, _: Database, _: &[&[u8]]) {}
 }
 
 impl NodeLogins for Cores {

@@ -350,6 +350,7 @@ mod tests {
         assert!(
             needs("HEXPIRE k 1 FIELDS 1 f") && needs("HGETEX k px 1 FIELDS 1 f") && !needs("HSETEX k FIELDS 1 ex 1")
         );
+        assert!(needs("SET k v IFEQ fields EX 10"));
         let with =
             ["SET k v NX ex 5", "SETEX k 5 v", "PEXPIREAT k 5", "GETEX k PX 5", "MSETEX 1 k v EX 5", "RESTORE k 5 v"];
         let without = ["SET k ex", "SET k v KEEPTTL", "GETEX k PERSIST", "PERSIST k", "INCR k", "RESTORE k 0 v"];

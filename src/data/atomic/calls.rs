@@ -116,10 +116,10 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
     #[cold]
     fn refuse(&mut self, command: Option<CommandId>, refusal: &CallRefusal, out: &mut dyn Reply) {
         out.error(refusal.text());
+        self.reach.last_error = Some(refusal.text().into());
         if !self.reach.are_new(1) {
             return;
         }
-        self.reach.last_error = Some(refusal.text().into());
         let (work, accounts) = (self.reach.work, &mut self.reach.own.runner.accounts);
         accounts.refuse(command, refusal.text().as_bytes());
         if let (CallRefusal::Denied(denial), Some(user)) = (refusal, &work.user) {

@@ -67,7 +67,7 @@ pub(crate) struct WorkReach<'a, 'h> {
     first_key: Option<Vec<u8>>,
     /// The commands that have ended in this try.
     ended: usize,
-    /// The last error that it has accounted.
+    /// The error of the last command that has failed.
     pub(super) last_error: Option<Vec<u8>>,
 }
 
@@ -110,12 +110,23 @@ impl<'a, 'h> WorkReach<'a, 'h> {
     /// Accounts a command of a transaction or a script, which has this reply.
     #[inline]
     pub(super) fn account(&mut self, spec: &Spec, args: &[&[u8]], watch: Option<Watch>, reply: &[u8]) {
+        let end = CallEnd::of_reply(reply);
+        if let CallEnd::Failed(text) = end {
+            self.last_error = Some(text.to_vec());
+        }
         if self.are_new(1) {
-            let end = CallEnd::of_reply(reply);
             self.own.runner.accounts.end(self.own.runner.sender, spec, args, watch, end);
-            if let CallEnd::Failed(text) = end {
-                self.last_error = Some(text.to_vec());
-            }
+        }
+    }
+
+    /// A script ends with this reply. If that passes on the error of its last call, only the script's error counts.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
+    pub(super) fn end_script(&mut self, reply: &[u8]) {
+        if let (Some(text), CallEnd::Failed(own)) = (self.last_error.take(), CallEnd::of_reply(reply))
+            && own.starts_with(&text)
+            && self.ended >= self.work.accounted.load(Ordering::Relaxed)
+        {
+            self.own.runner.accounts.pass_on(&text);
         }
     }
 

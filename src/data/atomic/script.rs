@@ -242,10 +242,6 @@ pub(super) fn run(
         }
         Ok(()) => {}
     }
-    if let Some(text) = reach.last_error.take()
-        && out[start..].strip_prefix(b"-").is_some_and(|reply| reply.starts_with(&text))
-    {
-        reach.own.runner.accounts.pass_on(&text);
-    }
+    reach.end_script(&out[start..]);
     Ok(())
 }

@@ -179,7 +179,6 @@ impl CoreAccounts<'_> {
     }
 
     /// Takes back the error of a script's call, because the script's own reply passes it on and counts it.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     pub(crate) fn pass_on(&mut self, text: &[u8]) {
         self.metrics.record_errors(text, -1);
     }

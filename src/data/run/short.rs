@@ -80,7 +80,7 @@ impl<'a> ShortRunner<'a> {
                     |key, value| {
                         more = match value {
                             Ok(value) => put(key, Ok(value)),
-                            Err(error) => put(key, Err(&error.to_string())),
+                            Err(error) => put(key, Err(&count_failed_get(self.metrics, &error))),
                         };
                         read += 1;
                         more
@@ -142,7 +142,7 @@ impl<'a> ShortRunner<'a> {
     #[inline(always)]
     pub(crate) fn get_in_place(self, hash: KeyHash, key: &[u8]) -> Result<Option<&'a [u8]>, StoreError> {
         self.store.heat().note_read_in_place(hash, key);
-        self.store.value(hash, key, self.now)
+        self.store.value(hash, key, self.now).inspect_err(|error| _ = count_failed_get(self.metrics, error))
     }
 
     /// Writes a key as a plain function call. Counts as a SET.
@@ -198,6 +198,14 @@ pub(super) fn guarded<A: ReplySink, T: Default>(
             (T::default(), true)
         }
     }
+}
+
+/// Returns the error's text.
+#[cold]
+fn count_failed_get(metrics: &mut CoreMetrics, error: &StoreError) -> String {
+    let text = error.to_string();
+    count_error(metrics, CommandId::GET, text.as_bytes());
+    text
 }
 
 #[cold]
