@@ -119,7 +119,7 @@ impl Requester<'_> {
     ///
     /// # Errors
     /// Why it must not run.
-    #[inline]
+    #[inline(always)]
     pub fn admit<'a>(
         &self,
         rules: &NodeRules<'_>,
@@ -130,13 +130,15 @@ impl Requester<'_> {
         if let Some(denial) = self.user.and_then(|user| user.denial(self.database, spec, args)) {
             return Err(self.denied(denial));
         }
+        if spec.first_key == 0 {
+            return Ok(AdmittedCall { sent: args, inner: None });
+        }
         let (mut has_keys, mut are_inner) = (false, !spec.has(Property::OTHER_DATABASE));
         for at in spec.keys(args) {
             has_keys = true;
             are_inner &= rules.together.mark(self.database, args[at]).is_none() && args[at].len() <= rules.max_key;
         }
-        let inner =
-            if spec.first_key == 0 || has_keys && are_inner { None } else { Some(self.inner(rules, spec, args)?) };
+        let inner = if has_keys && are_inner { None } else { Some(self.inner(rules, spec, args)?) };
         Ok(AdmittedCall { sent: args, inner })
     }
 

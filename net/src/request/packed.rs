@@ -15,9 +15,10 @@ use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::{Hlc, Version};
 
 const RAW: u16 = u16::MAX;
-/// Most transactions, and most of their commands, fit into these without growing.
+/// Most transactions fit into these without growing.
 const USUAL_BYTES: usize = 256;
-const USUAL_ARGUMENTS: usize = 16;
+/// So many arguments are rarely exceeded.
+pub const USUAL_ARGUMENTS: usize = 16;
 
 /// A key at the time of its WATCH.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,12 +153,12 @@ impl Packer {
     }
 
     fn command_with(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>], last: Option<&[u8]>) {
-        let all = args.iter().map(AsRef::as_ref).chain(last);
         self.steps.1 += 1;
-        self.bytes.reserve(6 + all.clone().map(|arg| 4 + arg.len()).sum::<usize>());
+        self.bytes.reserve(16 + args.iter().map(|arg| 4 + arg.as_ref().len()).sum::<usize>());
         self.bytes.extend_from_slice(&spec.id.0.to_le_bytes());
         self.bytes.extend_from_slice(&(args.len() as u32 + u32::from(last.is_some())).to_le_bytes());
-        all.for_each(|arg| push_field(&mut self.bytes, arg));
+        args.iter().for_each(|arg| push_field(&mut self.bytes, arg.as_ref()));
+        last.into_iter().for_each(|arg| push_field(&mut self.bytes, arg));
     }
 
     /// Adds a reply.
@@ -259,6 +260,7 @@ impl<'a> Transaction<'a> {
     ///
     /// # Errors
     /// [`MalformedTransaction`].
+    #[inline]
     pub fn next_step(&mut self, args: &mut Vec<&'a [u8]>) -> Result<Option<TransactionStep<'a>>, MalformedTransaction> {
         let Some(left) = self.steps_left.checked_sub(1) else { return Ok(None) };
         let (id, rest) = (u16::from_le_bytes(take(&mut self.rest)?), &mut self.rest);
@@ -268,7 +270,6 @@ impl<'a> Transaction<'a> {
             return Ok(Some(TransactionStep::Raw(take_bytes(rest)?)));
         }
         let spec = command::by_id(CommandId(id)).ok_or(MalformedTransaction)?;
-        args.reserve(USUAL_ARGUMENTS);
         for _ in 0..u32::from_le_bytes(take(rest)?) {
             args.push(take_bytes(rest)?);
         }
@@ -283,7 +284,7 @@ impl<'a> Transaction<'a> {
         mut self,
         mut each: impl FnMut(&'static Spec, &[&'a [u8]]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut args = Vec::new();
+        let mut args = Vec::with_capacity(USUAL_ARGUMENTS);
         while let Some(step) = self.next_step(&mut args)? {
             if let TransactionStep::Command(spec) = step {
                 each(spec, &args)?;
@@ -314,10 +315,12 @@ impl<'a> Transaction<'a> {
     }
 }
 
+#[inline]
 fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], MalformedTransaction> {
     rest.split_off(..N).and_then(|chunk| chunk.try_into().ok()).ok_or(MalformedTransaction)
 }
 
+#[inline]
 fn take_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], MalformedTransaction> {
     let len = u32::from_le_bytes(take(rest)?) as usize;
     rest.split_off(..len).ok_or(MalformedTransaction)

@@ -15,7 +15,7 @@ use super::route::touch_of;
 use super::{Backplane, Client, CommandOutcome, Multi, ReplyMode, Session, SessionNote, Watching, sentinel};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
-use crate::request::packed::{Packer, QueuedCommand, Watched, WatchedState, discarded};
+use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
 use crate::request::{CallEnd, CallRefusal, ClientAccess, Request, ShardSharing, TransactionPlan, numbered};
 
 /// Most bytes of replies to the session's own commands in a transaction.
@@ -134,7 +134,7 @@ impl Session {
 
     /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
     fn need_of_queue(&self, queue: &[QueuedCommand], owner: Option<CoreId>, back: &mut impl Backplane) -> MemoryNeed {
-        let (mut need, mut args) = (MemoryNeed::default(), Vec::new());
+        let (mut need, mut args) = (MemoryNeed::default(), Vec::with_capacity(USUAL_ARGUMENTS));
         for step in queue {
             args.clear();
             args.extend(step.args.iter().map(Vec::as_slice));

@@ -39,11 +39,14 @@ fn take_command<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 #[inline(never)]
 pub(super) fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usize {
     let (mut rest, mut hashes, mut count, mut last) = (input, [KeyHash::MIN; COMMANDS], 0, &[][..]);
-    while count < COMMANDS {
+    for at in 0..COMMANDS {
         let Some(key) = take_command(&mut rest) else { break };
-        if std::mem::replace(&mut last, key) == key && count == 1 {
+        let is_repeated = std::mem::replace(&mut last, key) == key;
+        if is_repeated && at == 1 {
             // Probably all have this key.
             return input.len();
+        } else if is_repeated || key.is_empty() {
+            continue;
         }
         hashes[count] = back.placement().keyspace().locate(&back.placement().together.inner(database, key));
         back.prefetch_place(hashes[count]);

@@ -7,7 +7,7 @@
 
 use gridkv_engine::command::Spec;
 use gridkv_engine::reply::Reply;
-use gridkv_net::request::packed::{MalformedTransaction, Transaction, TransactionStep};
+use gridkv_net::request::packed::{MalformedTransaction, Transaction, TransactionStep, USUAL_ARGUMENTS};
 use gridkv_net::resp::{Protocol, Writer};
 
 use super::WorkPart;
@@ -56,7 +56,7 @@ pub(crate) fn run_steps<R: KeyReach>(
     protocol: Protocol,
     out: &mut Vec<u8>,
 ) -> Result<(), R::Halt> {
-    let mut args = Vec::new();
+    let mut args = Vec::with_capacity(USUAL_ARGUMENTS);
     while let Some(step) = steps.next_step(&mut args)? {
         match step {
             TransactionStep::Command(spec) => reach.step(spec, &args, protocol, out)?,
