@@ -18,7 +18,7 @@
 //! | `Set` | key length | key, value; `aux` = expiry in unix ms, 0 = never |
 //! | `Delete` | - | key |
 //! | `Command` | number of arguments | each argument: u32 length, bytes; `spec` = command, `flag` = reply dialect |
-//! | `Exec` | - | a packed [`crate::session::transaction`]; `flag` = reply dialect |
+//! | `Exec` | - | a [`crate::request::packed`] transaction; `flag` = reply dialect |
 //! | `Version` | - | key |
 //! | `Group` | number of keys | each key to read: u64 hash, u32 index, u32 length, bytes, padding to 8; `flag` = [`OWN_SLOTS`] |
 //! | `Reply` | status | the reply's bytes; `aux` = the reply's number |
