@@ -39,7 +39,6 @@ pub(crate) struct AtomicWork {
     pub(crate) user: Option<Arc<SessionUser>>,
     pub(crate) sources: Vec<Arc<ScriptSource>>,
     /// For `SCRIPT KILL`; `None` on a primary.
-    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     pub(crate) known: Option<Arc<KnownScripts>>,
     pub(crate) client: Arc<ClientLabel>,
     /// How many of its commands earlier tries have accounted. The next try repeats them, and does not account them.
