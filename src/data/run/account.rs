@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use gridkv_engine::command::{self, CommandId, Flags, Route, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_net::frame::{FrameHead, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::{fields, push_field};
@@ -136,10 +136,7 @@ impl CoreAccounts<'_> {
         end: CallEnd<'_>,
     ) {
         match end {
-            // The commands of a connection, EXEC among them, have an effect whatever their error is.
-            CallEnd::Failed(text) if is_refusal(text) && spec.route != Route::Session => {
-                self.refuse(Some(spec.id), text)
-            }
+            CallEnd::Failed(text) if is_rejected(spec, text) => self.refuse(Some(spec.id), text),
             _ => {
                 self.metrics.record_command(spec, 1);
                 time.into_iter().for_each(|time| self.metrics.record_took(spec.id, time));
@@ -192,6 +189,16 @@ impl CoreAccounts<'_> {
     /// Counts calls that the caches of application threads have answered.
     pub(crate) fn count_cached(&mut self, spec: &Spec, calls: u64) {
         self.metrics.record_command(spec, calls);
+    }
+}
+
+/// Whether a command with this error counts as one that has not run.
+fn is_rejected(spec: &Spec, text: &[u8]) -> bool {
+    match spec.atomic_role() {
+        // A script runs until one of its calls lacks memory.
+        AtomicRole::Script if text.starts_with(b"OOM ") => false,
+        // The commands of a connection, EXEC among them, have an effect whatever their error is.
+        _ => is_refusal(text) && spec.route != Route::Session,
     }
 }
 
