@@ -123,18 +123,12 @@ choose_tests() {
     for need in "${!counts[@]}"; do skip_part "${counts[$need]} of its tests, for want of ${lacks[$need]}"; done
 }
 
-# run_tests CARGO_FLAGS...: all tests of these targets that can run here. Most of them wait much, so two run for each
-# CPU. Those of `limits` get a CPU each: otherwise a node may take a slow client of a test for one that has stalled.
+# run_tests CARGO_FLAGS...: all tests of these targets that can run here. With more at a time than there are CPUs, a
+# node may take a slow client of a test for one that has stalled.
 run_tests() {
-    local test=("$CARGO" test --workspace --no-fail-fast "$@" -- --include-ignored --exact)
-    local limits=() later=() name code=0
     choose_tests "$@"
-    mapfile -t limits < <("$CARGO" test --workspace --test limits -- --list 2>/dev/null | sed -n 's/: test$//p')
-    [ ${#limits[@]} -gt 0 ] || die "the test program limits lists no tests"
-    for name in "${limits[@]}"; do later+=(--skip "$name"); done
-    "${test[@]}" "${LEFT_OUT[@]}" "${later[@]}" --test-threads "${TEST_THREADS:-$((2 * $(nproc)))}" || code=$?
-    "${test[@]}" "${LEFT_OUT[@]}" "${limits[@]}" --test-threads "${TEST_THREADS:-$(nproc)}" || code=$?
-    return "$code"
+    "$CARGO" test --workspace --no-fail-fast "$@" -- --include-ignored --exact "${LEFT_OUT[@]}" \
+        --test-threads "${TEST_THREADS:-$(nproc)}"
 }
 
 # run_tests_that_need NEED CARGO_FLAGS...
