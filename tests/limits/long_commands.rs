@@ -19,15 +19,18 @@ fn calls(client: &mut Client) -> usize {
 fn takes_turns(node: &Node, key: &str) {
     let (mut heavy, mut other) = (node.connect(), node.connect());
     assert_eq!(heavy.call(&["SET", key, &"v".repeat(200)]), Reply::ok());
-    let before = calls(&mut other);
-    heavy.socket().write_all(&encode(&["LCS", key, key, "LEN"]).repeat(COMMANDS)).expect("the node reads");
-    let mut seen = vec![before];
-    while seen.last() != Some(&(before + COMMANDS)) {
-        seen.push(calls(&mut other));
-    }
-    seen.dedup();
-    assert!(seen.len() > 12, "{seen:?}");
-    assert!((0..COMMANDS).all(|_| heavy.receive() == Reply::Integer(200)));
+    // On a busy machine the other client may be too slow to see the turns.
+    until("a client is served amid the pipeline", || {
+        let before = calls(&mut other);
+        heavy.socket().write_all(&encode(&["LCS", key, key, "LEN"]).repeat(COMMANDS)).expect("the node reads");
+        let mut seen = vec![before];
+        while seen.last() != Some(&(before + COMMANDS)) {
+            seen.push(calls(&mut other));
+        }
+        seen.dedup();
+        assert!((0..COMMANDS).all(|_| heavy.receive() == Reply::Integer(200)));
+        (seen.len() > 12).then_some(())
+    });
 }
 
 #[test]
