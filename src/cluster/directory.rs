@@ -626,10 +626,10 @@ mod tests {
     fn a_directory_of_a_newer_cluster_version_is_refused_and_stays_as_it_is() {
         let place = Place::new();
         drop(place.open(1, 0xA1).unwrap());
-        let newer = format!("id = {:032x}\nboot = 1\nversion = 8\n", 0xA1);
+        let newer = format!("id = {:032x}\nboot = 1\nversion = 99\n", 0xA1);
         fs::write(place.file(IDENTITY), &newer).unwrap();
         let (problem, hint) = why(place.open(2, 0xA1));
-        assert!(problem.contains("cluster version 8") && hint.contains("the newer program"), "{problem}: {hint}");
+        assert!(problem.contains("cluster version 99") && hint.contains("the newer program"), "{problem}: {hint}");
         assert_eq!(fs::read_to_string(place.file(IDENTITY)).unwrap(), newer);
     }
 

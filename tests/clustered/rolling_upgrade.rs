@@ -1,7 +1,6 @@
 //! A running cluster of a release upgrades node by node, under writes, and loses none of them.
 //!
-//! One of a327891 can go back until `admin upgrade`; afterwards that release is refused. One of 1152e539 can go back at
-//! cluster version 7, too.
+//! It can go back until `admin upgrade`; afterwards the release is refused.
 //!
 //! `GRIDKV_RELEASES` names a folder with the `gridkv-node` of each release, under the release's name.
 //! `scripts/test-long` builds them.
@@ -17,7 +16,7 @@ use crate::support::{Node, Scratch, cpus, free_address, free_peer_address, node_
 use serde_json::Value;
 
 const KEYS: usize = 1000;
-const TOO_OLD: &str = "the cluster has version 7, and this node's program speaks only version 6";
+const TOO_OLD: &str = "the cluster has version 8, and this node's program speaks only version";
 
 /// The addresses and the directory that a node has with either program.
 struct Machine {
@@ -200,7 +199,7 @@ fn upgrade(size: usize, has_secret: bool) {
         assert!(nodes.iter().all(|node| status(node)["version"] == 6));
         admin(&nodes[size - 1], &["upgrade"]).unwrap();
         for node in &nodes {
-            until("each node has the version", || (status(node)["version"] == 7).then_some(()));
+            until("each node has the version", || (status(node)["version"] == 8).then_some(()));
             assert_eq!(status(node)["replication"], "leaderless");
         }
         assert_refused(machine(size).begin(&released), TOO_OLD);
@@ -285,7 +284,7 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
         }
         until_all(&nodes, "all nodes are back", &|_| true);
         admin(&nodes[0], &["upgrade"]).unwrap();
-        until_all(&nodes, "each node has the version", &|status| status["version"] == 7);
+        until_all(&nodes, "each node has the version", &|status| status["version"] == 8);
         admin(&nodes[1], &["replication", "log"]).unwrap();
         until_all(&nodes, "each node has the log", &|status| status["replication"] == "log");
         until_counted();
@@ -310,15 +309,27 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_bootstrap_with_the_release_gives_version_6() {
-    let released = program_of("a327891");
+    let nodes = bootstrap_with("a327891");
+    assert_eq!(status(&nodes[0])["version"], 6);
+    assert!(nodes[2].output().contains("this node's setting, log, has no effect"));
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_bootstrap_with_1152e539_gives_version_7() {
+    assert_eq!(status(&bootstrap_with("1152e539")[0])["version"], 7);
+}
+
+/// Three nodes that start together, of which the second runs a release.
+fn bootstrap_with(release: &str) -> [Node; 3] {
+    let released = program_of(release);
     let peers = [(); 3].map(|()| free_peer_address().to_string());
     let flags = ["--seed", &peers.join(","), "--expect-nodes", "3"];
     let programs = [node_binary(), &released, node_binary()];
     let mut nodes = [0, 1, 2].map(|n| Machine::new(&peers[n], 1, &flags).begin(programs[n]));
     nodes.iter_mut().for_each(Node::until_ready);
     until_whole(&nodes);
-    assert_eq!(status(&nodes[0])["version"], 6);
-    assert!(nodes[2].output().contains("this node's setting, log, has no effect"));
+    nodes
 }
 
 #[test]
@@ -335,7 +346,11 @@ fn a_node_that_is_alone_with_the_log_refuses_the_release() {
 #[test]
 #[ignore = "needs the programs of the releases"]
 fn a_node_of_the_release_that_was_removed_while_it_stood_still_ends_with_the_reason() {
-    let released = program_of("a327891");
+    ["a327891", "1152e539"].into_iter().for_each(remove_while_frozen);
+}
+
+fn remove_while_frozen(release: &str) {
+    let released = program_of(release);
     let peers = [(); 2].map(|()| free_peer_address().to_string());
     let founder = Machine::new(&peers[0], 1, &["--replication", "leaderless"]).start(node_binary());
     let nodes = [founder, Machine::new(&peers[1], 1, &["--seed", &peers[0]]).start(&released)];
@@ -449,15 +464,15 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
             scope.spawn(|| count(machine, if has_log { OF_HASH } else { OF_STRING }, counter, &is_over));
         }
         for (round, program) in [node_binary(), &released, node_binary()].into_iter().enumerate() {
-            // A leaderless cluster goes to this program at version 6, and back at version 7.
-            if round == 1 && !has_log {
-                admin(&nodes[0], &["upgrade"]).unwrap();
+            // A leaderless cluster goes to this program and back at version 6, and then again at version 7.
+            if round == 2 && !has_log {
+                assert_eq!(nodes[0].connect().call(&["CLUSTER", "GRIDKV", "UPGRADE"]), Reply::Integer(7));
             }
             for n in 0..3 {
                 stop(&mut nodes[n]);
                 nodes[n] = machines[n].start(program);
                 assert_nothing_lost(&nodes, &counters);
-                assert_eq!(status(&nodes[n])["version"], if has_log || round > 0 { 7 } else { 6 });
+                assert_eq!(status(&nodes[n])["version"], if has_log || round > 1 { 7 } else { 6 });
                 if has_log {
                     assert_all_agree(&nodes, &mut elements);
                 }
@@ -466,6 +481,18 @@ fn upgrade_from_1152e539(name: &str, flags: &[&str]) {
                 }
             }
         }
+        admin(&nodes[0], &["upgrade"]).unwrap();
+        for n in 0..3 {
+            until("each node has the version", || (status(&nodes[n])["version"] == 8).then_some(()));
+            stop(&mut nodes[n]);
+            nodes[n] = machines[n].start(node_binary());
+            assert_nothing_lost(&nodes, &counters);
+            if has_log {
+                assert_all_agree(&nodes, &mut elements);
+            }
+        }
+        let newcomer = Machine::new(&free_peer_address().to_string(), 1, &["--seed", &peers[0]]);
+        assert_refused(newcomer.begin(&released), TOO_OLD);
     });
 }
 

@@ -201,11 +201,11 @@ fn count(at: SocketAddr, acknowledged: &AtomicI64, is_over: &AtomicBool, has_fau
     }
 }
 
-/// A leaderless cluster at version 7, with data.
+/// A leaderless cluster that is upgraded, with data.
 fn prepare(nodes: &[Node]) {
     until_whole(nodes);
     fill(&nodes[0]);
-    until("the cluster has version 7", || admin(nodes[0].resp, &["upgrade"]).ok());
+    until("the cluster is upgraded", || admin(nodes[0].resp, &["upgrade"]).ok());
 }
 
 #[test]

@@ -33,8 +33,14 @@ impl MapSender {
     }
 
     /// The same for a former member whose program cannot read the map: [`Map::farewell`].
-    pub(super) fn send_farewell(&mut self, now: Now, life: &OwnLife, to: SocketAddr, out: &mut ControlOutput) {
-        self.send_as(now, life, to, Map::farewell, out);
+    pub(super) fn send_farewell(
+        &mut self,
+        now: Now,
+        life: &OwnLife,
+        (to, highest): (SocketAddr, u16),
+        out: &mut ControlOutput,
+    ) {
+        self.send_as(now, life, to, |map| map.farewell(highest), out);
     }
 
     fn send_as(
@@ -42,7 +48,7 @@ impl MapSender {
         now: Now,
         life: &OwnLife,
         to: SocketAddr,
-        encode: fn(&Map) -> Vec<u8>,
+        encode: impl Fn(&Map) -> Vec<u8>,
         out: &mut ControlOutput,
     ) {
         let Some(map) = life.map() else { return };

@@ -313,7 +313,7 @@ impl Control {
                     self.life.send(sender.peer, Body::Refused { boot: sender.boot, why }, out)
                 }
                 // Its life ended before the upgrade. Once it knows that, it asks to join, and gets the reason.
-                _ => self.maps.send_farewell(now, &self.life, sender.peer, out),
+                _ => self.maps.send_farewell(now, &self.life, (sender.peer, highest), out),
             };
         }
         self.versions.on_heard(now, &self.life, &sender, highest);

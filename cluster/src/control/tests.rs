@@ -337,7 +337,7 @@ fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
     assert!(world.run_until(30_000, |world| world.at_rest(3, 3)));
     let begun = world.now;
     assert_eq!(world.upgrade(), Ok(()));
-    assert!(world.run_until(100, |world| world.has_version(7)) && world.now < begun + 100);
+    assert!(world.run_until(100, |world| world.has_version(HIGHEST_VERSION)) && world.now < begun + 100);
     assert_eq!(world.upgrade(), Ok(()), "once more");
 }
 
@@ -358,7 +358,11 @@ fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
         };
         assert!(world.run_until(10_000, |world| is_refused(world) || world.nodes[&at].me() != NodeNo(0)));
         let map = world.nodes[&candidate(2, 0).peer].map().unwrap();
-        assert_eq!((map.version == 7, map.life_of(NodeId(4)).is_none()), (is_upgraded, is_upgraded), "{lead_ms} ms");
+        assert_eq!(
+            (map.version == HIGHEST_VERSION, map.life_of(NodeId(4)).is_none()),
+            (is_upgraded, is_upgraded),
+            "{lead_ms} ms"
+        );
         upgraded.insert(is_upgraded);
     }
     assert_eq!(upgraded.len(), 2, "both orders occur: {upgraded:?}");
@@ -401,7 +405,7 @@ fn a_former_member_with_an_old_program_gets_a_map_that_it_can_read_and_that_no_m
 #[test]
 fn a_cluster_is_founded_with_the_log_unless_an_old_program_takes_part() {
     use crate::map::ReplicationMode::{Leaderless, Log};
-    for (has_old, expected) in [(false, (7, Log)), (true, (6, Leaderless))] {
+    for (has_old, expected) in [(false, (HIGHEST_VERSION, Log)), (true, (6, Leaderless))] {
         let mut world = World::default();
         world.old.extend(has_old.then_some(candidate(3, 0).peer));
         for n in 1..=3 {

@@ -3,12 +3,12 @@
 //! The greeting of a link names the highest version of its program, and the driver passes that on with each control
 //! message. So one message of a life, of any kind, proves what that life speaks.
 //!
-//! - A cluster is founded at version 6 if an instance with an older program has taken part.
+//! - A cluster is founded at the highest version that all instances speak which have taken part.
 //! - An upgrade asks every member anew, with a message that all programs answer, and is proposed when all have.
 //!
 //! Not here: the rules that the register enforces (`map/version.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
@@ -40,18 +40,18 @@ struct UpgradeRound {
 /// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct PeerVersions {
-    /// The instances without a cluster whose programs do not know the log.
-    old_instances: BTreeSet<SocketAddr>,
+    /// The instances without a cluster whose programs are older than this one, and the highest version of each.
+    old_instances: BTreeMap<SocketAddr, u16>,
     upgrade: Option<UpgradeRound>,
 }
 
 impl PeerVersions {
     /// Notes a message from a program that speaks versions up to `highest`.
     pub(super) fn on_heard(&mut self, now: Now, life: &OwnLife, sender: &Sender, highest: u16) {
-        if highest >= LOG_VERSION {
+        if highest >= HIGHEST_VERSION {
             self.old_instances.remove(&sender.peer);
         } else if life.map().is_none() && self.old_instances.len() < MAX_MEMBERS {
-            self.old_instances.insert(sender.peer);
+            self.old_instances.insert(sender.peer, highest);
         }
         let (Some(round), Some(map)) = (&mut self.upgrade, life.map()) else { return };
         if let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) {
@@ -65,8 +65,9 @@ impl PeerVersions {
     /// The first map of the cluster that this node founds.
     pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
         let map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
+        let version = self.old_instances.values().copied().min().unwrap_or(HIGHEST_VERSION);
         match new.replication {
-            ReplicationMode::Log if self.old_instances.is_empty() => map.with_log(),
+            ReplicationMode::Log if version >= LOG_VERSION => Map { version, ..map.with_log() },
             _ => map,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   version 6   archive of a ReleasedMap
-//!   version 7   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
+//!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in

@@ -12,8 +12,10 @@ use crate::ids::NodeNo;
 pub const LEADERLESS_VERSION: u16 = 6;
 /// The cluster version that adds the replicated log.
 pub const LOG_VERSION: u16 = 7;
+/// The cluster version that adds to the log's messages and files what 1152e539 cannot read.
+pub const LOG_2_VERSION: u16 = 8;
 /// The highest cluster version that this program speaks.
-pub const HIGHEST_VERSION: u16 = LOG_VERSION;
+pub const HIGHEST_VERSION: u16 = LOG_2_VERSION;
 
 impl Map {
     /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life
@@ -40,18 +42,18 @@ impl Map {
         ))
     }
 
-    /// The bytes of a map that tells a life with an older program that it has ended. That program cannot read this map,
-    /// and would take itself for a member for ever.
+    /// The bytes of a map that tells a life that it has ended, if its program speaks versions only up to `highest`.
+    /// That program cannot read this map, and would take itself for a member for ever.
     ///
     /// They lack what newer versions add, so they are no chosen map. They say so in a way that the older program keeps
     /// when it passes them on: all numbers for lives are used up.
-    pub(crate) fn farewell(&self) -> Vec<u8> {
-        Map { version: LEADERLESS_VERSION, next_no: u16::MAX, ..self.clone() }.encode()
+    pub(crate) fn farewell(&self, highest: u16) -> Vec<u8> {
+        Map { version: highest, next_no: u16::MAX, ..self.clone() }.encode()
     }
 
     /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`].
     pub(crate) fn is_farewell(&self, highest: u16) -> bool {
-        highest == LEADERLESS_VERSION && self.next_no == u16::MAX
+        highest < HIGHEST_VERSION && self.next_no == u16::MAX
     }
 
     /// The map with a new life, whose program speaks versions up to `highest`.
@@ -82,7 +84,7 @@ mod tests {
     #[test]
     fn an_upgrade_changes_only_the_version_and_the_epoch() {
         let (before, after) = (three(), three().after(&upgrade(&[1, 2, 3])).unwrap());
-        assert_eq!((before.version, after.version), (6, 7));
+        assert_eq!((before.version, after.version), (6, HIGHEST_VERSION));
         assert_eq!(Map { version: 6, epoch: after.epoch - 1, ..after.clone() }, before);
         assert_eq!(after.after(&upgrade(&[1, 2, 3])), Err(MapRefusal::Stale));
     }
@@ -107,8 +109,10 @@ mod tests {
         let admit = |highest| MapProposal::Admit { candidate: candidate(4, 1), highest };
         assert!(three().after(&admit(6)).is_ok());
         let upgraded = three().after(&upgrade(&[1, 2, 3])).unwrap();
-        assert!(upgraded.after(&admit(6)).unwrap_err().to_string().contains("the newer program"));
-        assert_eq!(upgraded.after(&admit(7)).unwrap().version, 7);
+        for highest in LEADERLESS_VERSION..HIGHEST_VERSION {
+            assert!(upgraded.after(&admit(highest)).unwrap_err().to_string().contains("the newer program"));
+        }
+        assert_eq!(upgraded.after(&admit(HIGHEST_VERSION)).unwrap().version, HIGHEST_VERSION);
     }
 
     #[test]
