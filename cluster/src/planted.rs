@@ -109,6 +109,16 @@ pub enum Bug {
     CacheMissesOwnWrite,
     /// It takes values from before a write of its own core that has ended.
     CacheFillOvertaken,
+    /// Replicas doubt a primary whose core is busy.
+    BusyCoreIsSilent,
+    /// Gossip takes a node for down whose first core is busy.
+    BusyNodeIsDown,
+    /// Requests time out while they wait for a busy core.
+    BusyTimeCounts,
+    /// A core is excused for ever.
+    StuckCoreStaysBusy,
+    /// Long work that a stuck primary has got goes to its successor, too.
+    StuckWorkRunsAgain,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -174,6 +184,15 @@ impl Bug {
     /// Those of the hot-key cache.
     pub const OF_CACHE: [Bug; 4] =
         [Bug::CacheForAllLevels, Bug::CacheMissesChanges, Bug::CacheMissesOwnWrite, Bug::CacheFillOvertaken];
+
+    /// Those about busy cores.
+    pub const OF_BUSY: [Bug; 5] = [
+        Bug::BusyCoreIsSilent,
+        Bug::BusyNodeIsDown,
+        Bug::BusyTimeCounts,
+        Bug::StuckCoreStaysBusy,
+        Bug::StuckWorkRunsAgain,
+    ];
 
     /// Those of the switch from leaderless replication to the log.
     pub const OF_SWITCH: [Bug; 1] = [Bug::SwitchesUnequal];

@@ -83,6 +83,16 @@ impl Gossip {
         }
     }
 
+    /// Lets another thread send from this socket, with the present secret.
+    ///
+    /// # Errors
+    /// The system has no further descriptor, or no random numbers.
+    pub fn sender(&self) -> io::Result<GossipSender> {
+        let seal = self.seal.as_ref().map(Seal::for_sending).transpose().map_err(io::Error::other)?;
+        let sends_plain = seal.is_none() || self.protection == LinkProtection::Either;
+        Ok(GossipSender { socket: self.socket.try_clone()?, seal, sends_plain })
+    }
+
     /// What seals the datagrams.
     pub fn seal(&self) -> Option<&Seal> {
         self.seal.as_ref()
@@ -164,6 +174,26 @@ impl Gossip {
     }
 }
 
+/// Sends datagrams from a [`Gossip`]'s socket, on any thread.
+#[derive(Debug)]
+pub struct GossipSender {
+    socket: UdpSocket,
+    seal: Option<Seal>,
+    sends_plain: bool,
+}
+
+impl GossipSender {
+    /// Sends a datagram to each address. One that cannot be sent is lost.
+    pub fn send(&mut self, to: &[SocketAddr], bytes: &[u8]) {
+        let mut sealed = Vec::new();
+        self.seal.iter_mut().for_each(|seal| seal.seal(bytes, &mut sealed));
+        for datagram in self.sends_plain.then_some(bytes).into_iter().chain(self.seal.is_some().then_some(&sealed[..]))
+        {
+            to.iter().for_each(|to| _ = self.socket.send_to(datagram, to));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,6 +237,25 @@ mod tests {
         assert!(got.iter().all(|(sender, _)| *sender == from));
         assert!((0..most).all(|n| got[n].1 == [n as u8; 100]) && got[most].1.len() == MAX_DATAGRAM);
         assert_eq!((here.counters().received, here.counters().too_long), (most as u64 + 1, 1));
+    }
+
+    #[test]
+    fn a_sender_for_another_thread_seals_like_its_socket() {
+        let (mut ring, secret) = (ring(), ClusterSecret::random().unwrap());
+        let mut open = || {
+            let seal = Some(Seal::new(&secret).unwrap());
+            Gossip::open(&mut ring, "127.0.0.1:0".parse().unwrap(), seal, LinkProtection::Secure).unwrap()
+        };
+        let (mut here, mut there) = (open(), open());
+        let (to, from) = (here.local_addr().unwrap(), there.local_addr().unwrap());
+        there.send(to, b"own");
+        there.sender().unwrap().send(&[to], b"other");
+        let (mut got, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(20));
+        while got.len() < 2 {
+            assert!(Instant::now() < deadline, "{:?}", here.counters());
+            here.receive(|sender, bytes| got.push((sender, bytes.to_vec())));
+        }
+        assert_eq!((got, here.counters().foreign), (vec![(from, b"own".to_vec()), (from, b"other".to_vec())], 0));
     }
 
     /// An open cluster gets a secret node by node.

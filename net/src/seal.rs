@@ -99,6 +99,12 @@ fn key(root: &KeyRoot, salt: &SenderSalt) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key).expect("a key of AES-128 has 16 bytes"))
 }
 
+fn random_salt() -> Result<SenderSalt, TrustError> {
+    let mut salt = [0; 16];
+    SystemRandom::new().fill(&mut salt[..RANDOM]).map_err(|_| TrustError::no_random_numbers())?;
+    Ok(salt)
+}
+
 fn nonce(number: u64) -> Nonce {
     let mut nonce = [0; NONCE_LEN];
     nonce[NONCE_LEN - 8..].copy_from_slice(&number.to_le_bytes());
@@ -111,9 +117,7 @@ impl Seal {
     /// # Errors
     /// The system has no random numbers.
     pub fn new(secret: &ClusterSecret) -> Result<Seal, TrustError> {
-        let mut salt = [0; 16];
-        SystemRandom::new().fill(&mut salt).map_err(|_| TrustError::no_random_numbers())?;
-        salt[RANDOM..].fill(0);
+        let salt = random_salt()?;
         let roots = secret.roots("gossip");
         Ok(Seal {
             own: key(&roots[0], &salt),
@@ -126,6 +130,16 @@ impl Seal {
             senders: BTreeMap::new(),
             opened: 0,
         })
+    }
+
+    /// A second seal for the same node, with a salt of its own, which only seals.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn for_sending(&self) -> Result<Seal, TrustError> {
+        let salt = random_salt()?;
+        let (roots, files, senders) = Default::default();
+        Ok(Seal { own: key(&self.roots[0], &salt), salt, roots, files, senders, number: 0, opened: 0, ..*self })
     }
 
     /// Replaces the secret. Datagrams under way that were sealed with an old line are lost, unless it is still there.

@@ -173,6 +173,11 @@ impl Rule {
     pub fn broken_by(bug: Bug) -> &'static [Rule] {
         use Rule::*;
         match bug {
+            Bug::BusyCoreIsSilent
+            | Bug::BusyNodeIsDown
+            | Bug::BusyTimeCounts
+            | Bug::StuckCoreStaysBusy
+            | Bug::StuckWorkRunsAgain => &[Served],
             Bug::FillingVotes
             | Bug::AnyEpoch
             | Bug::WriteNewOnly

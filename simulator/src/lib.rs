@@ -181,6 +181,14 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_busy_cores() {
+        for seed in 1..=3 {
+            let run = run(&Options::of_log(seed, 10).with_busy_cores(), Planted::default());
+            assert!(run.violation.is_none() && run.stats.faults["busy"] > 0, "seed {seed}: {:?}", run.violation);
+        }
+    }
+
+    #[test]
     fn the_same_seed_gives_the_same_run() {
         for seed in [7, 8] {
             let [first, second] = [0, 1].map(|_| run(&Options::draw(seed, 10).with_planes(), Planted::default()));

@@ -73,6 +73,9 @@ struct Args {
     /// Under the log: most keys have collections, which are longer than a page. Also with `--disks`.
     #[arg(long, conflicts_with = "week")]
     collections: bool,
+    /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
+    #[arg(long, conflicts_with = "week")]
+    busy: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -127,6 +130,7 @@ impl Args {
         match self.replication {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
+            Mode::Log if self.busy => Bug::OF_BUSY.to_vec(),
             Mode::Log if self.collections => Bug::OF_COLLECTIONS.to_vec(),
             Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
@@ -145,8 +149,8 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.cache || args.collections) && args.replication != Mode::Log {
-        eprintln!("--cache and --collections need --replication log");
+    if (args.busy || args.cache || args.collections) && args.replication != Mode::Log {
+        eprintln!("--busy, --cache and --collections need --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -244,6 +248,7 @@ fn draw(seed: u64, args: &Args) -> Options {
 
 fn draw_world(seed: u64, args: &Args) -> Options {
     let options = draw_world_of_strings(seed, args);
+    let options = if args.busy { options.with_busy_cores() } else { options };
     if args.collections { options.with_collections() } else { options }
 }
 

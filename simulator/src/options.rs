@@ -4,11 +4,13 @@
 //! first draws *which* kinds of trouble exist, and then how strong they are. A run with all kinds at once hides
 //! faults that a run with one kind shows (Groce et al., "Swarm Testing", ISSTA 2012).
 
+mod busy;
 mod disks;
 mod log;
 
 use gridkv_engine::Millis;
 
+pub use self::busy::BusyCompany;
 pub use self::disks::{DiskDamage, DiskOptions};
 pub use self::log::{LogOptions, MOST_KEYS};
 use crate::random::Random;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::busy::BusyNotice;
 use gridkv_cluster::control::{
     ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, Remembered, Start,
     SwitchEnd,
@@ -34,6 +35,7 @@ use serde::Serialize;
 
 use crate::clock::unix_ms;
 use crate::cluster::backup_calls::{BackupMail, CallEffect};
+use crate::cluster::busy::BusyBoard;
 use crate::cluster::directory::DiskThread;
 use crate::cluster::door::JoinDoor;
 use crate::cluster::history::{MapHistory, MapLine};
@@ -98,6 +100,8 @@ pub(crate) enum ControlNews {
     Clock { quarantined: bool, behind: Millis },
     /// This node is stopping: how long it still waits, if others need its copies.
     Stopping(Option<Duration>),
+    /// Cores of another node are late. This news may be lost.
+    Busy(Arc<BusyNotice>),
 }
 
 /// Input for the control plane from the rest of its node.
@@ -177,6 +181,7 @@ pub(crate) struct ControlDriver {
     switch: SwitchWatch,
     started: Instant,
     gossip: Gossip,
+    busy: Arc<BusyBoard>,
     disk: DiskThread,
     data: Option<PathBuf>,
     /// Messages from this node to itself.
@@ -234,7 +239,8 @@ pub(crate) fn no_map(store: &StoreConfig) -> Arc<Map> {
 
 impl ControlDriver {
     /// The control plane of a node with `cores` cores.
-    pub(crate) fn new(opening: Opening, gossip: Gossip, cores: usize) -> ControlDriver {
+    pub(crate) fn new(opening: Opening, gossip: Gossip, cores: usize, busy: Arc<BusyBoard>) -> ControlDriver {
+        busy.on_socket(&gossip);
         ControlDriver {
             cores,
             control: Control::new(opening.settings, opening.remembered, opening.seed)
@@ -247,6 +253,7 @@ impl ControlDriver {
             switch: SwitchWatch::default(),
             started: Instant::now(),
             gossip,
+            busy,
             disk: opening.disk,
             data: opening.data,
             own: VecDeque::new(),
@@ -291,6 +298,12 @@ impl ControlDriver {
     /// Seals datagrams with another secret.
     pub(crate) fn replace_secret(&mut self, secret: &ClusterSecret) {
         self.gossip.replace_secret(secret);
+        self.busy.on_socket(&self.gossip);
+    }
+
+    /// This core was busy for so much longer, and the other nodes were told.
+    pub(crate) fn on_own_stall(&mut self, ms: Millis) {
+        self.control.on_own_stall(ms);
     }
 
     /// Handles a control message of a peer whose program speaks cluster versions up to `highest`.
@@ -502,6 +515,7 @@ impl ControlDriver {
         }
         out.messages.into_iter().for_each(|(to, bytes)| self.say(to, bytes));
         orders.votes.extend(out.disk);
+        orders.news.extend(out.busy.into_iter().map(Arc::new).map(ControlNews::Busy));
         for (token, end) in out.proposed {
             if let Some(to) = self.proposals.remove(&token) {
                 let _ = to.send(end);
@@ -547,6 +561,7 @@ impl ControlDriver {
         }
         let is_new_map = out.adopt.is_some();
         if let Some((map, me)) = &out.adopt {
+            self.busy.on_map(map, *me);
             if *me != NodeNo(0) {
                 let holdings = self.data.clone().map(|data| (data, Holdings::of(map, self.control.about().id)));
                 self.disk.map(map.encode(), holdings);

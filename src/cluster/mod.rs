@@ -19,6 +19,7 @@
 //! | `requests` | how client requests on replicated data reach their replication mode, and their results become replies |
 //! | `paused` | requests that wait while the cluster switches to the replicated log |
 //! | `control` | input and output of the control plane |
+//! | `busy` | how other nodes are told that a core is busy |
 //! | `backup_calls` | what nodes say to each other during a backup |
 //! | `shutdown_calls` | the same when the whole cluster is shut down |
 //! | `start_stage` | what a node that is starting waits for |
@@ -39,6 +40,7 @@
 
 mod backlog;
 pub(crate) mod backup_calls;
+pub(crate) mod busy;
 pub(crate) mod control;
 pub(crate) mod directory;
 pub(crate) mod door;

@@ -167,7 +167,7 @@ pub struct Config {
     pub notify_keyspace_events: gridkv_engine::events::KeyspaceEvents,
     /// Most keys that each core remembers for `CLIENT TRACKING`; 0 = as many as fit.
     pub tracking_table_max_keys: usize,
-    /// The CPU time after which a script is undone; in a cluster 200 ms at most. Default: 5 s.
+    /// The CPU time after which a script is undone. Default: 5 s.
     pub script_time_limit: Duration,
     /// Limits on requests.
     pub limits: RequestLimits,

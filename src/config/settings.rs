@@ -108,6 +108,8 @@ pub(crate) struct Settings {
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
     pub(crate) has_log: bool,
+    /// Whether the other nodes are told of long work, and so wait for it.
+    pub(crate) may_be_busy: bool,
     /// Whether the cluster is leaderless. Until this core has a map, neither this nor `has_log` is set.
     pub(crate) is_leaderless: bool,
     /// Whether the cluster keeps several copies, as soon as it has the nodes.
@@ -134,6 +136,7 @@ impl Settings {
             active_expire: true,
             copies: 1,
             has_log: false,
+            may_be_busy: false,
             is_leaderless: false,
             is_replicated: false,
             follows: false,

@@ -557,7 +557,7 @@ pub static SETTINGS: &[Setting] = &[
         group: LIMITS,
         at: Running("script-time-limit", |c| Millis(&mut c.script_time_limit)),
         help: "A script that takes more CPU time is undone, and gets an error; 0 is a minute",
-        more: "In a cluster 200 ms at most. See [SCRIPTS](SCRIPTS.md).",
+        more: "See [SCRIPTS](SCRIPTS.md).",
     },
     Setting {
         name: "max_connections",

@@ -7,6 +7,7 @@ use gridkv_engine::hash::Keyspace;
 use gridkv_net::request::KeyPlacement;
 
 use crate::clients::http::shared::WebShared;
+use crate::cluster::busy::BusyBoard;
 use crate::cluster::control::ControlInput;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::permits::TaskPermits;
@@ -37,6 +38,7 @@ pub(crate) struct Topology {
     pub(crate) read_cache: Option<Arc<ReadCache>>,
     pub(crate) web: Box<WebShared>,
     pub(crate) post_office: Arc<PostOffice>,
+    pub(crate) busy: Arc<BusyBoard>,
 }
 
 impl Topology {
@@ -48,6 +50,7 @@ impl Topology {
             lifecycle: Lifecycle::new(signals, !clustered),
             web: Box::new(WebShared::new(inboxes.len())),
             post_office: Arc::new(post_office),
+            busy: Arc::new(BusyBoard::new(inboxes.len())),
             inboxes,
             flushes: Arc::new(Flushes::new(clustered)),
             following_orders: TaskPermits::new(1),

@@ -65,7 +65,12 @@ impl Gate {
     /// Whether the disk is so far behind that further requests should wait where they are.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {
-        self.noted.saturating_sub(self.safe) >= CONGESTED
+        self.awaited_bytes() >= CONGESTED
+    }
+
+    /// Bytes of the log that output waits for.
+    pub(crate) fn awaited_bytes(&self) -> u64 {
+        self.noted.saturating_sub(self.safe)
     }
 
     /// Whether this gate can ever shut.

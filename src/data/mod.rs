@@ -14,6 +14,7 @@ pub(crate) mod keep;
 pub(crate) mod lease;
 pub(crate) mod lifecycle;
 pub(crate) mod pace;
+pub(crate) mod progress;
 pub(crate) mod read_cache;
 pub(crate) mod replies;
 pub(crate) mod room;

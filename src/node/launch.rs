@@ -206,7 +206,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         let part = cluster_part.insert(part);
         recovery.into_iter().for_each(|recovery| part.set_disk(recovery));
         if let (Some(opening), Some((_, gossip))) = (place.opening, opened) {
-            control = Some(ControlDriver::new(opening, gossip, start.topology.cores()));
+            control = Some(ControlDriver::new(opening, gossip, start.topology.cores(), start.topology.busy.clone()));
         }
     }
     let clustered = cluster_part.is_some();

@@ -272,9 +272,10 @@ fn start_once(mut config: Config, read_cache: Option<u64>) -> Result<RunningNode
         running.threads.get_mut().unwrap_or_else(|e| e.into_inner()).push(thread);
     }
     drop((ready, alive));
-    let ended = running.ended.clone();
+    let (ended, busy) = (running.ended.clone(), running.topology.busy.clone());
     let watch = thread::Builder::new().name(format!("{}-watch", config.thread_name));
-    let watch = watch.spawn(move || watch::watch(&pulses, &ended)).map_err(|e| Error::os("starting a thread", e))?;
+    let watch =
+        watch.spawn(move || watch::watch(&pulses, &busy, &ended)).map_err(|e| Error::os("starting a thread", e))?;
     running.threads.get_mut().unwrap_or_else(PoisonError::into_inner).push(watch);
     if keys.has_files() {
         let (topology, ended) = (running.topology.clone(), running.ended.clone());

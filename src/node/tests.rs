@@ -21,7 +21,7 @@ fn on_each<F: Future<Output = ()> + 'static>(test: fn() -> F) {
         let thread = ExecutorThread::start("test", 0, None, io, None).expect("it starts");
         let (pulse, (alive, ended)) = (thread.pulse.clone(), flume::bounded::<()>(0));
         let watched = ended.clone();
-        thread::spawn(move || crate::turn::watch::watch(&[pulse], &watched));
+        thread::spawn(move || crate::turn::watch::watch(&[pulse], &crate::cluster::busy::BusyBoard::new(1), &watched));
         let thread = thread.run(move |executor, _| {
             let _alive = alive;
             executor.run(test());

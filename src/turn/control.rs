@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::control::ControlInput;
+use crate::cluster::control::{ControlInput, ControlNews};
 use crate::commands::{backup_part, shutdown};
 use crate::cores::gather::each_core;
 use crate::cores::inbox::CoreMessage;
@@ -46,7 +46,14 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         executor::spawn_later(shutdown::report(core.clone()));
     }
     for news in orders.news {
-        (0..topology.cores()).for_each(|to| topology.post(to, CoreMessage::News(news.clone())));
+        for (to, inbox) in topology.inboxes.iter().enumerate() {
+            let message = CoreMessage::News(news.clone());
+            match news {
+                // They must not fill the inbox of a core that is busy itself.
+                ControlNews::Busy(_) => inbox.offer(message),
+                _ => topology.post(to, message),
+            }
+        }
     }
     work
 }

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use gridkv_cluster::busy::CoreStall;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_net::peer::{HandOver, Hello, LinkEvent, LinkId, Links, PeerIdentity, Peers, Reason};
 use gridkv_net::ring::{RingEvent, RingPort};
@@ -150,6 +151,7 @@ fn apply_news(core: &Core, news: ControlNews) {
 /// The cluster's part of a turn, before output is sent. Deadlines are checked only when the turn reads the clock;
 /// a timer makes sure that it does.
 pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
+    attend_stalls(core, clock_due);
     let mut work = control::turn(core, clock_due);
     if clock_due {
         let due = core.cluster_part.borrow_mut().as_mut().and_then(|part| part.due_news(&mut core.state.borrow_mut()));
@@ -181,6 +183,29 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     core.give(&mut here);
     core.state.borrow_mut().mesh.recycle(here);
     true
+}
+
+/// Tells the log of the time in which this core, or the one that reads the notices of other nodes, was busy.
+#[inline]
+fn attend_stalls(core: &Core, clock_due: bool) {
+    let board = &core.topology.busy;
+    let (own, are_unread) =
+        (board.take_note(core.id.index()), clock_due && core.id.0 > 0 && board.is_first_core_busy());
+    if own.is_none() && !are_unread {
+        return;
+    }
+    if let (Some((CoreStall::Busy, ms)), Some(control)) = (own, &mut *core.control.borrow_mut()) {
+        control.on_own_stall(ms);
+    }
+    if are_unread && let Some((links, _)) = core.connections.borrow_mut().as_mut().and_then(Connections::links) {
+        links.excuse(|_| true);
+    }
+    if let Some(log) = core.cluster_part.borrow_mut().as_mut().and_then(|part| part.log_mut()) {
+        own.into_iter().for_each(|(stall, ms)| log.on_own_stall(stall, ms));
+        if are_unread {
+            log.on_unread_notices();
+        }
+    }
 }
 
 /// Passes the cluster's output to the links and the control plane. Call it when the log has got the turn's changes.

@@ -1,4 +1,5 @@
-//! Wakes an executor that went to sleep although it had work.
+//! Watches the cores from another thread: wakes one that went to sleep although it had work, and speaks for one that is
+//! busy.
 //!
 //! [`crate::executor`] explains how that happens. Each core has a [`Pulse`]: a task says when it will run again,
 //! and a thread of the node wakes the executor if that is overdue. A wake-up from another thread always counts as
@@ -8,17 +9,26 @@
 //!   core: beat, due in 5 ms (100 ms while the core sleeps) ── timer ──▶ beat …
 //!   thread of the node: sleeps until the first beat is overdue ──▶ wake that executor, again after 5, 10, 20 … ms
 //! ```
+//!
+//! In a cluster, a core that stays late is announced to the other nodes ([`crate::cluster::busy`]). So is a core whose
+//! output waits for a long write to its disk.
 
+use std::fs::File;
 use std::future::{pending, poll_fn};
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::yield_now;
+use gridkv_cluster::busy::{CoreSigns, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
 
 use crate::clock::unix_ms;
+use crate::cluster::busy::BusyBoard;
 use crate::cores::CoreRc;
+use crate::data::gate::Gate;
+use crate::data::progress::{PROGRESS, note_progress};
 use crate::executor;
 
 /// Time between two beats while a core has work. A core that stalls does so for little longer.
@@ -31,6 +41,8 @@ const GRACE_MS: u64 = 5;
 const MOST_DOUBLINGS: u32 = 8;
 /// No beat is expected.
 const NEVER: u64 = u64::MAX;
+/// Bytes that a disk writes in a millisecond, at least. One that is slower hangs.
+const WRITTEN_PER_MS: u64 = 10_000;
 
 /// When an executor will run tasks again, and how another thread can wake it.
 #[derive(Debug)]
@@ -41,12 +53,17 @@ pub(crate) struct Pulse {
     /// Waker of the executor's first task, which does nothing. The node's thread locks it regularly, the core only at
     /// its start and end.
     waker: Mutex<Option<Waker>>,
+    /// How long one step of its work may take, in milliseconds.
+    longest_ms: AtomicU64,
+    /// Its thread's [`PROGRESS`], and the file in which the kernel counts that thread's wait for a CPU.
+    thread: OnceLock<(Arc<AtomicU64>, Option<File>)>,
 }
 
 impl Pulse {
     /// The pulse of an executor that is not expected to run yet.
     pub(crate) fn new() -> Pulse {
-        Pulse { epoch: Instant::now(), due: AtomicU64::new(NEVER), waker: Mutex::new(None) }
+        let (due, longest_ms) = (AtomicU64::new(NEVER), AtomicU64::new(LONGEST_WORK_MS));
+        Pulse { epoch: Instant::now(), due, waker: Mutex::new(None), longest_ms, thread: OnceLock::new() }
     }
 
     fn now(&self) -> u64 {
@@ -73,6 +90,14 @@ impl Pulse {
         self.beat(BUSY);
     }
 
+    /// What can be seen of an executor whose beat was `due` then.
+    fn signs(&self, due: u64) -> Option<CoreSigns> {
+        let (progress, statistics) = self.thread.get()?;
+        let queued_ms = statistics.as_ref().and_then(queued_ms).unwrap_or(0);
+        let [progress, longest_ms] = [progress, &self.longest_ms].map(|number| number.load(Ordering::Relaxed));
+        Some(CoreSigns { due, progress, queued_ms, longest_ms })
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<Waker>> {
         self.waker.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -81,6 +106,28 @@ impl Pulse {
         if let Some(waker) = &*self.lock() {
             waker.wake_by_ref();
         }
+    }
+}
+
+/// The second number of a thread's `schedstat`, in milliseconds.
+fn queued_ms(statistics: &File) -> Option<u64> {
+    let mut text = [0; 80];
+    let len = statistics.read_at(&mut text, 0).ok()?;
+    Some(str::from_utf8(&text[..len]).ok()?.split(' ').nth(1)?.parse::<u64>().ok()? / 1_000_000)
+}
+
+/// Sees whether the output of a core waits for a long write, for no longer than its bytes explain.
+#[derive(Default)]
+struct LongWrite {
+    /// How far the log was on disk when the wait began, and when that was.
+    began: Option<(u64, u64)>,
+}
+
+impl LongWrite {
+    fn is_under_way(&mut self, now: u64, gate: &Gate) -> bool {
+        let allowed = (gate.awaited_bytes() / WRITTEN_PER_MS).min(LONGEST_WORK_MS);
+        self.began.take_if(|(safe, _)| *safe != gate.safe() || allowed < LATE_MS);
+        allowed >= LATE_MS && now < self.began.get_or_insert((gate.safe(), now)).1 + allowed
     }
 }
 
@@ -96,7 +143,10 @@ impl Drop for PulseEnd {
 
 /// Has a core say when it will run again, until it stops.
 pub(crate) fn start(core: &CoreRc, pulse: Arc<Pulse>) {
-    let core = std::rc::Rc::downgrade(core);
+    if core.clustered {
+        pulse.thread.get_or_init(|| (PROGRESS.with(Arc::clone), File::open("/proc/thread-self/schedstat").ok()));
+    }
+    let (core, mut write) = (std::rc::Rc::downgrade(core), LongWrite::default());
     executor::spawn(async move {
         loop {
             let Some(awake) = core.upgrade() else { return };
@@ -107,19 +157,48 @@ pub(crate) fn start(core: &CoreRc, pulse: Arc<Pulse>) {
             awake.state.borrow_mut().now = unix_ms();
             awake.state.borrow_mut().attend_heat();
             let wait = if awake.asleep.get() && awake.tasks.get() == 0 { IDLE } else { BUSY };
+            let (script_time, gate) = (awake.state.borrow().settings.script_time(), awake.state.borrow().gate);
             drop(awake);
-            pulse.beat(wait);
+            pulse.longest_ms.store((script_time.as_millis() as u64).max(LONGEST_WORK_MS), Ordering::Relaxed);
+            match write.is_under_way(pulse.now(), &gate) {
+                // No heartbeat passes the gate, so the core stays late. The write counts as progress.
+                true => note_progress(),
+                false => pulse.beat(wait),
+            }
             executor::sleep(wait).await;
         }
     });
 }
 
+/// Announces the cores that are late, if there are any. Returns the milliseconds until it must look again.
+fn announce(pulses: &[Arc<Pulse>], stalls: &mut [StallWatch], board: &BusyBoard) -> u64 {
+    let (mut late, mut wait) = (Vec::new(), NOTICE_MS);
+    for (core, (pulse, stall)) in (0..).zip(pulses.iter().zip(stalls)) {
+        let (now, due) = (pulse.now(), pulse.due.load(Ordering::Relaxed));
+        let late_at = due.saturating_add(LATE_MS);
+        if now < late_at {
+            wait = wait.min(late_at - now);
+        } else if let Some(signs) = board.has_audience().then(|| pulse.signs(due)).flatten() {
+            let (stall, ms) = stall.look(now, signs);
+            late.push((core, stall, ms));
+        }
+    }
+    board.announce(&late);
+    if late.is_empty() { wait } else { NOTICE_MS }
+}
+
 /// Watches the pulses of a node, on a thread of its own, until `ended` is disconnected.
-pub(crate) fn watch(pulses: &[Arc<Pulse>], ended: &flume::Receiver<()>) {
+pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Receiver<()>) {
     // Per core: the missed beat, the number of wake-ups for it, and the time of the next one.
     let mut missed = vec![(NEVER, 0, 0); pulses.len()];
+    let (mut stalls, mut announce_at) = (vec![StallWatch::default(); pulses.len()], Instant::now());
     loop {
-        let mut wait = IDLE.as_millis() as u64;
+        let now = Instant::now();
+        // A look that comes a little early saves a wake-up.
+        if announce_at <= now + BUSY {
+            announce_at = now + Duration::from_millis(announce(pulses, &mut stalls, board));
+        }
+        let mut wait = (announce_at - now).as_millis() as u64;
         for (pulse, (beat, woken, again)) in pulses.iter().zip(&mut missed) {
             let (now, due) = (pulse.now(), pulse.due.load(Ordering::Relaxed));
             if due != *beat {
@@ -153,6 +232,25 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_write_is_long_for_as_long_as_its_bytes_may_take() {
+        let (mut write, mut gate) = (LongWrite::default(), Gate::default());
+        gate.note(100_000);
+        assert!(!write.is_under_way(0, &gate), "a short write gets no excuse, so a disk that hangs is noticed");
+        gate.note(20_000_000);
+        assert_eq!([10, 2009, 2010].map(|now| write.is_under_way(now, &gate)), [true, true, false]);
+        gate.release(10_000_000);
+        assert_eq!([3000, 3999, 4000].map(|now| write.is_under_way(now, &gate)), [true, true, false]);
+    }
+
+    #[test]
+    fn the_wait_for_a_cpu_is_the_second_number_of_the_statistics() {
+        let path = std::env::temp_dir().join(format!("gridkv-schedstat-{}", std::process::id()));
+        std::fs::write(&path, "9000000000 1234567890 42\n").unwrap();
+        assert_eq!(queued_ms(&File::open(&path).unwrap()), Some(1234));
+        std::fs::remove_file(path).unwrap();
+    }
+
     /// The real stall cannot be caused on purpose: an executor whose preemption timer is short enough for it may
     /// not even start.
     #[test]
@@ -167,7 +265,7 @@ mod tests {
         pulses[1].beat(Duration::from_secs(3600));
         let (alive, ended) = flume::bounded::<()>(0);
         std::thread::scope(|threads| {
-            threads.spawn(|| watch(&pulses, &ended));
+            threads.spawn(|| watch(&pulses, &BusyBoard::new(2), &ended));
             while woken[0].0.load(Ordering::Acquire) < 3 {
                 std::thread::yield_now();
             }

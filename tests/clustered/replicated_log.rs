@@ -3,6 +3,8 @@
 //!
 //! Longer, and with a linearizability check: `gridkv-bench chaos`.
 
+mod busy;
+
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;

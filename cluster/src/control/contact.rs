@@ -241,11 +241,14 @@ impl Contact {
         }
     }
 
-    /// This process stood still, and was not there to see whether the others were.
-    pub(super) fn on_standstill(&mut self, now: Now) {
+    /// This control plane stood still, and was not there to see whether the others were. Unless the process
+    /// `was_silent`, they were told that it was only busy.
+    pub(super) fn on_standstill(&mut self, now: Now, was_silent: bool) {
         self.away_since.values_mut().for_each(|since| *since = now.mono);
-        // They may have given it up. Gossip would be slow to miss them, because it doubts itself now.
-        self.voters = VoterContact::Lost;
+        if was_silent {
+            // They may have given it up. Gossip would be slow to miss them, because it doubts itself now.
+            self.voters = VoterContact::Lost;
+        }
     }
 
     /// Stops gossiping, and tells the cores that the next life reaches nobody yet.

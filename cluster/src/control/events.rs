@@ -11,6 +11,7 @@ use gridkv_engine::Millis;
 #[cfg(doc)]
 use super::Control;
 use super::watch::{self, Moved};
+use crate::busy::BusyNotice;
 use crate::ids::{NodeId, NodeNo};
 use crate::map::Map;
 #[cfg(doc)]
@@ -100,6 +101,8 @@ pub struct ControlOutput {
     /// Whether this node's clock is wrong, so that all cores must let other nodes make versions; and by how much
     /// the clock is behind. A right clock is reported every few seconds.
     pub quarantined: Option<(bool, Millis)>,
+    /// For all cores: what other members say of their late cores. They may be lost.
+    pub busy: Vec<BusyNotice>,
     /// Events.
     pub events: Vec<ClusterEvent>,
     /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.

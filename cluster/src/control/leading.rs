@@ -251,8 +251,8 @@ impl Leading {
     }
 
     /// Whether planning is so late that the process must have been paused.
-    pub(super) fn stood_still(&self, now: Now) -> bool {
-        now.mono.saturating_sub(self.plan_at) >= STILL_MS
+    pub(super) fn stood_still(&self, now: Millis) -> bool {
+        now.saturating_sub(self.plan_at) >= STILL_MS
     }
 
     /// Plans the next change, if this node is the leader and its proposer is not busy.

@@ -36,6 +36,7 @@
 
 mod abstention;
 mod admission;
+mod busy;
 mod calls;
 mod clock_rounds;
 pub mod clocks;
@@ -66,6 +67,7 @@ use std::sync::Arc;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
+use crate::busy::BusyNotice;
 use crate::founding::DoubtfulSeeds;
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
@@ -75,6 +77,7 @@ use crate::planted::Planted;
 use crate::register::ProposerOutput;
 use abstention::Abstention;
 use admission::{Admission, JoinAnswer};
+use busy::BusyMembers;
 use clock_rounds::ClockRounds;
 use contact::Contact;
 use events::ClusterWarnings;
@@ -106,6 +109,7 @@ pub struct Control {
     proposals: Proposals,
     abstention: Abstention,
     contact: Contact,
+    busy: BusyMembers,
     clock_rounds: ClockRounds,
     status: StatusReporter,
     leading: Leading,
@@ -147,6 +151,7 @@ impl Control {
             proposals: Proposals::new(&life, remembered.voter),
             abstention,
             contact: Contact::new(settings.membership),
+            busy: BusyMembers::default(),
             clock_rounds: ClockRounds::default(),
             status: StatusReporter::new(),
             leading: Leading::new(settings.planner),
@@ -166,6 +171,7 @@ impl Control {
 
     /// Breaks one rule on purpose, for tests with the feature `planted`.
     pub fn plant(&mut self, planted: Planted) {
+        self.busy.planted = planted;
         self.leading.plant(planted);
         self.proposals.plant(planted);
         self.abstention.plant(planted);
@@ -285,7 +291,14 @@ impl Control {
 impl Control {
     /// Handles a datagram.
     pub fn on_datagram(&mut self, now: Now, from: SocketAddr, bytes: &[u8], out: &mut ControlOutput) {
-        self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
+        let Some(notice) = BusyNotice::decode(bytes) else {
+            return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
+        };
+        let sender = notice.life;
+        if let Some(id) = self.busy.on_notice(&self.life, notice, out) {
+            self.leading.on_heard(now, sender);
+            self.contact.gossip(|membership, _| membership.on_busy(now, id));
+        }
     }
 
     /// Handles a control message from this node, or from another one with the same program.
@@ -438,6 +451,11 @@ impl Control {
         }
     }
 
+    /// Call this when the core of the control plane was [late](crate::busy) by so much more, and its process ran.
+    pub fn on_own_stall(&mut self, ms: Millis) {
+        self.busy.own_ms += ms;
+    }
+
     /// Call this when a core has no room for further entries. Returns whether that is news.
     pub fn on_full(&mut self, now: Now) -> bool {
         self.status.on_full(now)
@@ -588,8 +606,9 @@ impl Control {
     }
 
     fn plan(&mut self, now: Now, out: &mut ControlOutput) {
-        if self.leading.stood_still(now) {
-            self.contact.on_standstill(now);
+        let busy_ms = std::mem::take(&mut self.busy.own_ms);
+        if self.leading.stood_still(now.mono) {
+            self.contact.on_standstill(now, self.leading.stood_still(now.mono.saturating_sub(busy_ms)));
             self.after_gossip(now, out);
         }
         if let Some(map) = self.life.map_as_member() {

@@ -692,6 +692,21 @@ fn who_stood_still_is_isolated_until_it_knows_the_newest_map() {
     assert!(world.run_until(10, |world| world.nodes[&at].contact.cores_are_isolated()));
 }
 
+#[test]
+fn a_node_that_was_only_busy_does_not_take_itself_for_cut_off() {
+    for (busy_ms, is_cut_off) in [(0, true), (4000, false)] {
+        let mut world = World::default();
+        world.three();
+        let at = candidate(3, 0).peer;
+        let mut late = world.nodes.remove(&at).unwrap();
+        world.run_until(4000, |_| false);
+        late.on_own_stall(busy_ms);
+        let mut out = ControlOutput::default();
+        late.on_deadline(world.clock(), &mut out);
+        assert_eq!(out.events.contains(&ClusterEvent::Isolated(true)), is_cut_off);
+    }
+}
+
 /// An instance was admitted, was cut off before it heard of that, and was given up. It asked for ever under a life that
 /// was over: until it is a member, an instance ignores maps that do not name it.
 #[test]

@@ -117,6 +117,16 @@ pub trait RequestRunner {
         false
     }
 
+    /// Whether a request may keep a core busy for long, as a script or a transaction may.
+    fn may_take_long(&mut self, _request: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether this turn may begin further requests. If not, they get the next one, after its output has left.
+    fn has_time(&self) -> bool {
+        true
+    }
+
     /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
 

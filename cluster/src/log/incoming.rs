@@ -84,6 +84,11 @@ impl IncomingRequests {
         self.queue.push_back(request);
     }
 
+    /// Keeps all requests for so much longer.
+    pub(super) fn postpone(&mut self, ms: Millis) {
+        self.queue.iter_mut().for_each(|request| request.expires_at += ms);
+    }
+
     /// Whether a read repeats one that has waited here. Each copy would get its own reply, and long replies would then
     /// make further reads wait for the window, and be repeated.
     fn has_read(&self, cx: &ShardContext<'_>, from: NodeNo, term: u64, read: &Forward<'_>) -> bool {
@@ -129,6 +134,9 @@ impl IncomingRequests {
             let request = self.queue.remove(held).expect("seen just now");
             self.bytes -= request.size();
             cx.core.recycle(request.bytes);
+            if !runner.has_time() {
+                return;
+            }
         }
         self.queue.shrink_to(64);
     }

@@ -45,6 +45,15 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.may_be_prepared(request)
     }
 
+    fn may_take_long(&mut self, request: &[u8]) -> bool {
+        self.runner.may_take_long(request)
+    }
+
+    #[inline]
+    fn has_time(&self) -> bool {
+        self.runner.has_time()
+    }
+
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         self.runner.refuse_as_too_large(reply);
     }

@@ -4,7 +4,8 @@
 //!
 //! - **Confirming reads.** A peer that echoes a round has, after that round began, adopted no term above the head's.
 //! - **The window.** Bytes that the peer has not echoed are bounded, so a slow peer fills no queue.
-//! - **The heartbeat** of primaries, whose absence makes replicas doubt them.
+//! - **The heartbeat** of primaries, whose absence makes replicas doubt them. While a core is
+//!   [busy](crate::busy), the notices of its node take that place.
 //!
 //! Not here: connections. The driver may drop any message.
 
@@ -12,6 +13,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
 use super::wire::{BatchHead, LogSection};
+use crate::busy::NOTICE_MS;
 use crate::ids::NodeNo;
 use crate::outbox::{Class, Outbox};
 use crate::view::View;
@@ -61,6 +63,8 @@ pub(super) struct CoreLink {
     pub(super) is_alive: bool,
     /// For how much longer a part of a message means that the rest is on its way.
     receiving_ms: Millis,
+    /// For how much longer the last notice means that the peer is busy.
+    busy_ms: Millis,
     /// This core is the primary of a shard that the peer holds, and the other way round.
     pub(super) leads: bool,
     pub(super) follows: bool,
@@ -89,6 +93,23 @@ impl CoreLink {
 
     pub(super) fn on_activity(&mut self) {
         (self.silent_ms, self.receiving_ms) = (0, 3 * HEARTBEAT_MS);
+    }
+
+    /// Its node has said that it is busy. That holds until three further notices are missing.
+    pub(super) fn on_busy(&mut self, ends_silence: bool) {
+        self.busy_ms = 4 * NOTICE_MS;
+        if ends_silence {
+            self.silent_ms = 0;
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.busy_ms > 0
+    }
+
+    /// Whether it leads to that core.
+    pub(super) fn ends_at(&self, node: NodeNo, core: u16) -> bool {
+        (self.node, self.core.0) == (node, core)
     }
 
     /// Whether a long message is arriving.
@@ -278,6 +299,7 @@ impl CoreLinks {
         for link in &mut self.links {
             link.silent_ms = if link.follows { link.silent_ms + ran_ms } else { 0 };
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
+            link.busy_ms = link.busy_ms.saturating_sub(ran_ms);
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads;
                 // The last message may have been lost, and with it the echo that opens the window.

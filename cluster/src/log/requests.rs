@@ -10,6 +10,8 @@
 //! After a silence, and in a new term, a request is new again. That is safe for writes, too: the primary runs each only
 //! once. Writes are sent in their order, and each names the one before it that has not ended.
 //!
+//! Only long work that a stuck primary has got is not sent to the next one: it may be what has stopped that core.
+//!
 //! A write that never left fails for certain. Of one that has, nothing is known until a primary answers.
 
 use std::collections::VecDeque;
@@ -29,7 +31,7 @@ use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::ids::LogPosition;
 use crate::map::majority;
 use crate::outbox::Failure;
-use crate::planted::Bug;
+use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
 use crate::view::View;
 
@@ -67,6 +69,10 @@ struct OwnRequest {
     deadline: Millis,
     /// Whether the deadline has been put off for long records and messages.
     is_extended: bool,
+    /// The term in which its primary was stuck, with this request under way.
+    stuck_in: Option<NonZeroU64>,
+    /// The term in which it last left.
+    term: u64,
     /// Its reply has come, and holds when the copy has committed this index. Only a new term takes that back.
     holds_at: Option<NonZeroU64>,
     /// The round in which it last left, and when it is sent again.
@@ -97,6 +103,8 @@ struct RequestPass {
     holds_writes: bool,
     repeats_writes: bool,
     has_asked: bool,
+    /// A request has run here. The first one does so even if the turn's time is used up, or it might wait for ever.
+    has_run: bool,
     /// An earlier write is late, and may be waiting for its computation.
     is_preparing: bool,
 }
@@ -152,6 +160,8 @@ impl OwnRequests {
             forwards: false,
             deadline,
             is_extended: false,
+            stuck_in: None,
+            term: 0,
             holds_at: None,
             round: 0,
             retry_at: 0,
@@ -165,6 +175,20 @@ impl OwnRequests {
     pub(super) fn on_term(&mut self) {
         for request in self.queue.iter_mut().filter(|request| !matches!(request.progress, RequestProgress::Ended(_))) {
             (request.progress, request.forwards, request.holds_at) = (RequestProgress::New, false, None);
+        }
+    }
+
+    /// Gives all requests so much more time.
+    pub(super) fn postpone(&mut self, ms: Millis) {
+        self.queue.iter_mut().for_each(|request| request.deadline += ms);
+    }
+
+    /// The primary's core is stuck, perhaps in one of the requests that it has got.
+    pub(super) fn on_stuck_primary(&mut self, planted: Planted) {
+        let is_there =
+            |request: &&mut OwnRequest| [RequestProgress::Sent, RequestProgress::Running].contains(&request.progress);
+        for request in self.queue.iter_mut().filter(is_there).filter(|_| !planted.has(Bug::StuckWorkRunsAgain)) {
+            request.stuck_in = NonZeroU64::new(request.term);
         }
     }
 
@@ -326,10 +350,12 @@ impl OwnRequest {
             _ if self.holds_at.is_some_and(|index| route.copy.log.commit() >= index.get()) => {
                 return self.progress = Ended(Ok(()));
             }
+            Cleared(_) if pass.has_run && !runner.has_time() => return,
             Cleared(index) if route.copy.applied >= index || planted.has(Bug::HastyReplicaRead) => {
                 if route.copy.is_whole()
                     && (planted.has(Bug::ReplicaExpires) || !meets_expired(cx, runner, &self.bytes))
                 {
+                    pass.has_run = true;
                     self.read_here(cx, route.copy, runner);
                     if !is_overdue || self.progress != Cleared(index) {
                         return;
@@ -360,7 +386,10 @@ impl OwnRequest {
             Sent | Asked | Cleared(_) => {}
         }
         if self.progress == New && !(is_write && pass.holds_writes) {
-            self.start(cx, route, runner, pass, seen);
+            if !pass.has_run || runner.has_time() {
+                self.start(cx, route, runner, pass, seen);
+                pass.has_run |= matches!(self.progress, Running | Ended(_));
+            }
             pass.holds_writes |= is_write && self.progress == New;
         }
     }
@@ -443,6 +472,9 @@ impl OwnRequest {
         pass: &mut RequestPass,
         seen: LogPosition,
     ) {
+        if self.stuck_in.is_some_and(|term| term.get() != cx.term) && runner.may_take_long(&self.bytes) {
+            return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
+        }
         let ((demand, need), is_read) = (self.demand(cx), self.kind == RequestKind::Read);
         let may_be_old = is_read && demand != Demand::Commit;
         if may_be_old && can_read_alone(cx.view, cx.shard, route.copy, seen) && !meets_tail(cx, runner, &self.bytes) {
@@ -488,7 +520,7 @@ impl OwnRequest {
         // A long request takes a while to be copied to the replicas, too.
         let pause = (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis;
         (self.progress, self.attempts) = (progress, self.attempts.saturating_add(1));
-        (self.round, self.retry_at) = (cx.core.links.round(), cx.now.mono + pause);
+        (self.term, self.round, self.retry_at) = (cx.term, cx.core.links.round(), cx.now.mono + pause);
     }
 }
 

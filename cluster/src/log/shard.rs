@@ -120,6 +120,19 @@ impl LoggedShard {
             || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty())
     }
 
+    /// Gives all that waits here so much more time.
+    pub(super) fn postpone(&mut self, ms: Millis) {
+        self.requests.postpone(ms);
+        self.incoming.postpone(ms);
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.waiters.postpone(ms);
+        }
+    }
+
+    pub(super) fn link_to_primary(&self) -> Option<LinkIndex> {
+        self.link
+    }
+
     /// Whether the store will show each change of the shard, soon after its commit.
     pub(super) fn shows_changes(&self, view: &View) -> bool {
         self.primary == view.me || self.copy.is_whole() && view.map.placement(self.id).is_readable(view.me)
@@ -352,6 +365,10 @@ impl LoggedShard {
                 let route = &mut RequestRoute { copy: &mut self.copy, primary, link, follows, reachable };
                 let (requests, bytes) = self.requests.turn(cx, route, runner);
                 ended = (ended.0 + requests, ended.1 + bytes);
+            }
+            if !runner.has_time() {
+                cx.core.unfinished.push(self.id);
+                break;
             }
             if !is_primary || !has_requests {
                 break;

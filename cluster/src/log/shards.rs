@@ -3,6 +3,8 @@
 //! An input marks the shards that it concerns. A turn works on those only, so an idle shard costs nothing but a look
 //! at each tick.
 
+mod stalls;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -357,6 +359,7 @@ impl LogShards {
         }
         // While this core stood still, it could not hear anybody.
         let ran_ms = (now.mono - std::mem::replace(&mut self.ticked_at, now.mono)).min(HEARTBEAT_MS * 3 / 2);
+        self.wait_for_busy_peers(ran_ms);
         self.core.links.on_tick(now.mono, ran_ms);
         self.is_busy = self.core.links.iter().any(|link| link.follows && !link.is_alive);
         self.limit_memory(now, store);
@@ -407,7 +410,7 @@ impl LogShards {
                 shard.on_upkeep(&mut cx);
                 self.mark(at);
             }
-            let Some(at) = self.due.pop_front() else { break };
+            let Some(at) = runner.has_time().then(|| self.due.pop_front()).flatten() else { break };
             self.prefetch_next(store);
             let runner = &mut InternalRunner { runner, check: &mut self.check, refreshed: None };
             let (shard, mut cx) = lend!(self, usize::from(at), now, store, out);

@@ -27,6 +27,8 @@ pub(super) struct KeySetter {
     pub(super) queued: usize,
     /// Whether its requests may be computed in slices.
     pub(super) computes: bool,
+    /// If set: how many further requests a turn has time for.
+    pub(super) time_for: Option<usize>,
     /// The length of the last reply, or why there was none.
     pub(super) last: Option<Result<usize, RequestError>>,
 }
@@ -38,6 +40,7 @@ impl RequestRunner for KeySetter {
 
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>) {
         let key = &run.request[..8];
+        self.time_for = self.time_for.map(|left| left.saturating_sub(1));
         if self.queued > 0 {
             let mut list = run.store.write_collection(key, CollectionKind::List, Growth::NONE, run.wall).unwrap();
             let len = list.view().len();
@@ -51,6 +54,10 @@ impl RequestRunner for KeySetter {
 
     fn may_be_prepared(&mut self, _: &[u8]) -> bool {
         self.computes
+    }
+
+    fn has_time(&self) -> bool {
+        self.time_for != Some(0)
     }
 
     fn refuse_as_too_large(&mut self, _: &mut Vec<u8>) {
@@ -111,7 +118,7 @@ impl TrioWorld {
         }
     }
 
-    fn turn(&mut self, at: usize) {
+    pub(super) fn turn(&mut self, at: usize) {
         let ((log, store), now, out) = (&mut self.nodes[at], self.now, &mut Outbox::new());
         for (.., from, bytes) in self.messages.extract_if(.., |(due, to, ..)| *to == at && *due <= now.mono) {
             log.on_message(now, store, from, &bytes, out).unwrap();

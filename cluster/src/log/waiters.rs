@@ -167,6 +167,12 @@ impl WaitingReplies {
         }
     }
 
+    /// Keeps all replies for so much longer.
+    pub(super) fn postpone(&mut self, ms: Millis) {
+        self.committing.iter_mut().for_each(|(_, reply)| reply.expires_at += ms);
+        self.others.iter_mut().for_each(|(_, reply)| reply.expires_at += ms);
+    }
+
     /// Drops the replies that expire up to that time.
     pub(super) fn expire(&mut self, cx: &mut ShardContext<'_>, until: Millis) {
         let mut stays = |reply: &WaitingReply| {

@@ -400,6 +400,11 @@ impl Membership {
         self.check();
     }
 
+    /// A member is too [busy](crate::busy) to answer. If it is a suspect, its time to object begins again.
+    pub(crate) fn on_busy(&mut self, now: Now, id: NodeId) {
+        self.timers.extend_suspicion(id, now.mono + self.settings.suspect);
+    }
+
     /// When to call `on_deadline`, at the latest.
     pub fn next_deadline(&self) -> Option<Millis> {
         if !self.joined || self.left {

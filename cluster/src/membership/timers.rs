@@ -57,6 +57,15 @@ impl Timers {
         self.slots.insert(slot, (at, timer));
     }
 
+    /// Lets the suspicion of a member, if there is one, end no sooner than at that time.
+    pub(super) fn extend_suspicion(&mut self, id: NodeId, until: Millis) {
+        let slot = TimerKey::Suspect(id);
+        if let Some((at, _)) = self.slots.get_mut(&slot).filter(|(at, _)| *at < until) {
+            self.order.remove(&(std::mem::replace(at, until), slot));
+            self.order.insert((until, slot));
+        }
+    }
+
     /// When the first timer is due.
     pub(super) fn next(&self) -> Option<Millis> {
         self.order.first().map(|(at, _)| *at)

@@ -220,6 +220,10 @@ impl RequestRunner for CommandRunner<'_> {
         self.history.runs.push(notes);
     }
 
+    fn may_take_long(&mut self, request: &[u8]) -> bool {
+        self.op_of(request).1.command == LogCommand::Transaction
+    }
+
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         self.history.runs.last_mut().into_iter().for_each(|run| run.may_be_refused = true);
         reply.push(b'-');

@@ -8,7 +8,7 @@ use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
-use super::{Control, DiskOptions, Fault, Gossip, Kind, Options, node, partition};
+use super::{BusyCompany, Control, DiskOptions, Fault, Gossip, Kind, Options, node, partition};
 use crate::random::Random;
 
 /// Most keys of a shard.
@@ -46,6 +46,8 @@ pub struct LogOptions {
     pub closes_links: bool,
     /// How long the map must not change before the last checks. The planner's longest wait takes most time.
     pub calm_ms: Millis,
+    /// Set if cores are busy for seconds.
+    pub busy: Option<BusyCompany>,
     /// The share of reads.
     pub reads: u64,
     /// The share of requests that give a key an expiry.
@@ -185,6 +187,7 @@ impl LogOptions {
             is_reckless: r.chance(150),
             goes_solo: r.chance(700),
             closes_links: r.chance(700),
+            busy: None,
             reads: *r.pick(&[200, 450, 700, 900]),
             expiries: *r.pick(&[0, 30, 200]),
             clears: *r.pick(&[0, 0, 3, 30]),

@@ -323,6 +323,7 @@ impl World {
         }
         self.push(self.options.seconds * 1000 * MS, What::Heal);
         self.meddle();
+        self.begin_long_work();
         if self.options.switches {
             self.order_switch();
         }

@@ -270,6 +270,7 @@ impl World {
                 }
             }
         }
+        self.pass_notices(node, &out.busy);
         for (to, bytes) in out.messages {
             self.say(node, to, Rc::new(bytes));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
-use gridkv_cluster::map::{Map, ReplicationMode};
+use gridkv_cluster::map::{LOG_2_VERSION, Map, ReplicationMode};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
@@ -83,6 +83,10 @@ impl ClusterPart {
                 (self.alive, self.is_isolated) = (alive, isolated);
                 self.tell_alive(state);
             }
+            ControlNews::Busy(notice) => {
+                links.excuse(|node| node == notice.life.0 && notice.has_busy_core());
+                self.shards.log_mut().into_iter().for_each(|log| log.on_busy(&notice));
+            }
             ControlNews::Stopping(left) => {
                 self.shards.set_ends_at(left.map(|left| self.mono() + left.as_millis() as Millis));
             }
@@ -125,6 +129,7 @@ impl ClusterPart {
         }
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         (state.settings.has_log, state.settings.is_leaderless) = (map.has_log(), !map.has_log());
+        state.settings.may_be_busy = map.version >= LOG_2_VERSION;
         state.settings.is_replicated = map.quorums.n > 1;
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());

@@ -36,7 +36,7 @@ use super::encoding::{self, RequestPrefix};
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass, MAX_KEYS};
 use super::replies::{AskedRequest, RequestReplies};
-use super::runner::LogRunner;
+use super::runner::{LONGEST_TURN, LogRunner};
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
     own_uses,
@@ -443,7 +443,8 @@ impl DirectRequests {
         let (budget, here, keyspace) = (room.budget, room.here, store.keyspace());
         let ending =
             RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
-        let mut runner = LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started };
+        let until = *since + LONGEST_TURN;
+        let mut runner = LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started, until };
         log.turn(*now, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);

@@ -7,7 +7,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use gridkv_cluster::log::{RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
@@ -42,6 +42,10 @@ const TOO_LARGE: &str = "ERR the reply or the changes of this command are too la
 const NO_KEYS: &str = "ERR a command without keys does not run in the log of a shard";
 const WRITING_READ: &str = "ERR another node has sent a write as a read";
 
+/// How long a turn begins further requests. Other nodes have been told by then that the core is busy, so the requests
+/// that wait for the next turn lose no time.
+pub(super) const LONGEST_TURN: Duration = Duration::from_millis(250);
+
 /// The driver's side of one turn of the log.
 pub(super) struct LogRunner<'a> {
     pub(super) requests: &'a mut DirectRequests,
@@ -53,6 +57,8 @@ pub(super) struct LogRunner<'a> {
     pub(super) is_quarantined: bool,
     /// The start of [`RequestEnding::since`].
     pub(super) started: Instant,
+    /// When the turn should end, counted from then.
+    pub(super) until: Duration,
 }
 
 impl RequestRunner for LogRunner<'_> {
@@ -116,6 +122,19 @@ impl RequestRunner for LogRunner<'_> {
             Ok(LoggedRequest::Keyed(Request::Command(spec, ..), _)) => spec.may_be_prepared(),
             _ => false,
         })
+    }
+
+    fn may_take_long(&mut self, request: &[u8]) -> bool {
+        encoding::with_request(request, |request| match request {
+            Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => may_take_long(spec, args),
+            Ok(LoggedRequest::Keyed(Request::Exec(..), _) | LoggedRequest::Work(_)) => true,
+            _ => false,
+        })
+    }
+
+    #[inline]
+    fn has_time(&self) -> bool {
+        self.ending.since < self.until
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {

@@ -35,15 +35,23 @@ pub(crate) enum KeySpan<'a, 'h> {
 pub(crate) struct WorkSettings {
     pub(super) together: TogetherRules,
     pub(super) time: Duration,
+    /// See [`Settings::may_be_busy`].
+    pub(super) may_be_busy: bool,
     pub(super) max_key: usize,
     pub(super) memory_for_clients: usize,
 }
 
 impl Settings {
+    /// How long a script may run.
+    pub(crate) fn script_time(&self) -> Duration {
+        Some(self.config.script_time_limit).filter(|time| !time.is_zero()).unwrap_or(Duration::from_secs(60))
+    }
+
     pub(crate) fn for_work(&self) -> WorkSettings {
         WorkSettings {
             together: self.together.clone(),
-            time: Some(self.config.script_time_limit).filter(|it| !it.is_zero()).unwrap_or(Duration::from_secs(60)),
+            time: self.script_time(),
+            may_be_busy: self.may_be_busy,
             max_key: self.config.limits.max_key,
             memory_for_clients: self.config.limits.maxmemory_clients,
         }

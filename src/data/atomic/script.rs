@@ -24,11 +24,12 @@ use super::libraries::StoredFunction;
 use super::reach::WorkSettings;
 use super::sources::{KnownScripts, ScriptName, ScriptSource};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult};
+use crate::data::progress::note_progress;
 
 /// An interpreter gets half of the memory for clients, within these bounds.
 const LEAST_MEMORY: usize = 8 << 20;
 const MOST_MEMORY: usize = 64 << 20;
-/// A core of a cluster that is silent for twice as long loses its primaries.
+/// Before cluster version 8, a core that is silent for twice as long loses its primaries.
 const TIME_IN_CLUSTER: Duration = Duration::from_millis(200);
 /// For a second after a script has used that up, each gets so much: many endless ones must not silence the core.
 const TIME_AFTER_RUNAWAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(10));
@@ -36,8 +37,11 @@ const TIME_AFTER_RUNAWAY: (Duration, Duration) = (Duration::from_secs(1), Durati
 const MOMENT: Duration = Duration::from_millis(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; nothing was done";
-const TOO_LONG: &str = "ERR the script has run for longer than script-time-limit, or in a cluster than 200 ms (10 ms \
-    just after such a script); nothing was done: work in several calls";
+const TOO_LONG: &str =
+    "ERR the script has run for longer than script-time-limit; nothing was done: work in several calls";
+const TOO_LONG_FOR_CLUSTER: &str = "ERR the script has run for longer than script-time-limit, or than the 200 ms that \
+    this cluster's version allows (10 ms just after such a script); nothing was done: work in several calls, or run \
+    `gridkv-node admin upgrade`";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
 const AFTER_WRITES: &str = "ERR after a transaction over several cores has written, its scripts cannot call a command \
@@ -64,6 +68,7 @@ struct ScriptWatch {
 impl ScriptWatch {
     fn look(&mut self) -> Option<&'static str> {
         let elapsed = Some(self.began.elapsed()).filter(|elapsed| *elapsed >= MOMENT)?;
+        note_progress();
         let kills = self.known.as_ref().map_or(0, |known| known.kills.load(Ordering::Relaxed));
         let (since, kills_before) = *self.slow_since.get_or_insert_with(|| {
             self.known.iter().for_each(|known| _ = known.slow.fetch_add(1, Ordering::Relaxed));
@@ -173,10 +178,11 @@ pub(super) fn run(
     result: &mut WorkResult,
     out: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
-    let (is_alone, memory) = (matches!(reach.span, KeySpan::Core | KeySpan::Node(_)), memory_of(&reach.settings));
-    let is_wary = LAST_RUNAWAY.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
+    let may_be_long = reach.settings.may_be_busy || matches!(reach.span, KeySpan::Core | KeySpan::Node(_));
+    let memory = memory_of(&reach.settings);
+    let is_wary = !may_be_long && LAST_RUNAWAY.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
     let in_cluster = if is_wary { TIME_AFTER_RUNAWAY.1 } else { TIME_IN_CLUSTER };
-    let allowed = if is_alone { reach.settings.time } else { reach.settings.time.min(in_cluster) };
+    let allowed = if may_be_long { reach.settings.time } else { reach.settings.time.min(in_cluster) };
     // The scripts of a transaction have one budget.
     let allowed = allowed.saturating_sub(reach.script_time);
     let (work, began, start) = (reach.work, Instant::now(), out.len());
@@ -188,7 +194,7 @@ pub(super) fn run(
         WATCH.set(Some(ScriptWatch {
             began,
             allowed,
-            has_peers: !is_alone && !is_wary,
+            has_peers: !may_be_long && !is_wary,
             known: work.known.clone(),
             slow_since: None,
         }));
@@ -233,9 +239,12 @@ pub(super) fn run(
             Writer::new(work.protocol, out).error(AFTER_WRITES)
         }
         Err(ScriptStop::Halted(halt)) => return Err(halt),
-        Err(ScriptStop::Refused(text)) => {
-            if text == TOO_LONG && !is_wary {
-                LAST_RUNAWAY.set(Some(Instant::now()));
+        Err(ScriptStop::Refused(mut text)) => {
+            if text == TOO_LONG && !may_be_long {
+                text = TOO_LONG_FOR_CLUSTER.to_owned();
+                if !is_wary {
+                    LAST_RUNAWAY.set(Some(Instant::now()));
+                }
             }
             out.truncate(start);
             Writer::new(work.protocol, out).error(&text);

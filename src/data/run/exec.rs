@@ -11,6 +11,7 @@ use gridkv_net::request::packed::{MalformedTransaction, Transaction, Transaction
 use gridkv_net::resp::{Protocol, Writer};
 
 use super::WorkPart;
+use crate::data::progress::note_progress;
 
 /// The stores that a transaction can use.
 pub(crate) trait KeyReach {
@@ -58,6 +59,7 @@ pub(crate) fn run_steps<R: KeyReach>(
 ) -> Result<(), R::Halt> {
     let mut args = Vec::with_capacity(USUAL_ARGUMENTS);
     while let Some(step) = steps.next_step(&mut args)? {
+        note_progress();
         match step {
             TransactionStep::Command(spec) => reach.step(spec, &args, protocol, out)?,
             TransactionStep::Raw(reply) => {

@@ -12,9 +12,8 @@ fn assert_runaways_are_undone(client: &mut Client, prefix: &str) {
     let mut tell = |line: &str| ask(client, &line.replace('#', prefix));
     assert_eq!((tell("SET #s v"), tell("RPUSH #l 1 2")), (Reply::ok(), Reply::Integer(2)));
     for end in ["while true do pcall(redis.call, 'INCR', p) end", "local s = 'x' while true do s = s .. s end"] {
-        // On a busy machine the others may have replaced the primary meanwhile.
         let Reply::Error(text) = eval(client, &format!("{CHANGES}{end}"), &[prefix]) else { panic!("{end} has ended") };
-        assert!(text.contains("nothing was") || text.starts_with("UNKNOWN"), "{text}");
+        assert!(text.contains("nothing was"), "{text}");
         let state = ["GET #s", "TTL #s", "LLEN #l", "EXISTS # #m #h"]
             .map(|line| until("a reply", || Some(ask(client, &line.replace('#', prefix))).filter(|it| !it.is_error())));
         assert_eq!(state, [Reply::bulk("v"), Reply::Integer(-1), Reply::Integer(2), Reply::Integer(0)]);
@@ -56,7 +55,7 @@ fn a_script_that_runs_twice_counts_once_and_its_own_error_keeps_its_writes() {
 
 #[test]
 fn in_a_cluster_work_stays_within_a_shard_and_outlives_its_primary() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of_three_with(&["--script-time-limit", "300ms"]);
     let (client, listener) = (&mut cluster.nodes[0].connect(), &mut cluster.nodes[1].connect());
     ask(listener, "SUBSCRIBE news");
     let hash = client.call(&["SCRIPT", "LOAD", "return redis.call('RPUSH', ARGV[1], 'job')"]);

@@ -47,8 +47,8 @@ const ACK_WITHIN: Duration = Duration::from_millis(1);
 const UNACKNOWLEDGED: u32 = 9;
 /// The longest datagram that is tried: a jumbo frame without the headers of IPv6 and UDP.
 const LONGEST_DATAGRAM: u16 = 9000 - 48;
-/// A connection ends after this much silence. Links give up much earlier.
-const IDLE: Duration = Duration::from_secs(30);
+/// A connection ends after this much silence. Links give up much earlier, unless the peer runs a long script.
+const IDLE: Duration = Duration::from_secs(120);
 
 /// QUIC, for networks that lose packets. It needs the cluster's secret, and a UDP port for each core.
 ///
@@ -82,7 +82,7 @@ impl Quic {
             .ack_frequency_config(Some(acks))
             .mtu_discovery_config(Some(sizes))
             .max_idle_timeout(Some(IDLE.try_into().expect("it is below 2^62 ms")))
-            .keep_alive_interval(Some(IDLE / 4))
+            .keep_alive_interval(Some(IDLE / 16))
             .congestion_controller_factory(match self.is_cubic {
                 true => Arc::new(CubicConfig::default()),
                 false => Arc::new(LossTolerance),

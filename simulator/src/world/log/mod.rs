@@ -6,6 +6,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `busy.rs` | cores that are busy for seconds |
 //! | `clients.rs` | which requests are begun, and what their ends mean |
 //! | `copies.rs` | the checks that look into the replicas |
 //! | `crashes.rs` | on disk: kills, power cuts, bad disks, and starts |
@@ -16,6 +17,7 @@
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.
 
+mod busy;
 mod clients;
 mod copies;
 mod crashes;
@@ -51,6 +53,8 @@ const SPINS: usize = 10_000;
 /// An event that only a world with the log has.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LogEvent {
+    /// Something happens to busy cores.
+    Busy(busy::BusyEvent),
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
@@ -69,6 +73,7 @@ pub(super) enum LogEvent {
 #[derive(Debug, Default)]
 pub(super) struct LogWorld {
     history: LogHistory,
+    busy: busy::BusyWorld,
     /// By shard.
     keys: Vec<ShardKeys>,
     clients: Vec<clients::LogClient>,
@@ -117,6 +122,7 @@ impl World {
     pub(super) fn on_log_event(&mut self, event: LogEvent) {
         let again = || What::Log(event);
         match event {
+            LogEvent::Busy(event) => self.on_busy_event(event),
             LogEvent::Turn { node, boot, core } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
                     self.nodes[node].cores[core].driver.is_turn_due = true;

@@ -1,0 +1,180 @@
+//! Tells a busy core from a dead node.
+//!
+//! A core that runs a long script or command sends no heartbeat. But its process lives, so another thread can speak for
+//! it. That thread watches each core with a [`StallWatch`], and sends all members a [`BusyNotice`] ten times a second
+//! while a core is late. A frozen or killed process sends none.
+//!
+//! ```text
+//!   core      ── beat ──┤ long work ····························· no progress for the longest work allowed ···
+//!   watcher               busy    busy    busy    busy    busy    stuck    stuck
+//!   others                no doubt, no suspicion, no timeout      doubt after the usual silence
+//! ```
+//!
+//! A notice only delays a failover or a timeout, so no rule of safety depends on it. It is a datagram, and may be lost.
+//!
+//! Not here: what the others do with a notice (`control/busy.rs`, `log/links.rs`), and the thread (the driver).
+
+use std::net::SocketAddr;
+
+use bytes::{Buf, BufMut};
+use gridkv_engine::Millis;
+
+use crate::ids::NodeNo;
+use crate::map::{LOG_2_VERSION, Map};
+use crate::planted::{Bug, Planted};
+
+/// A core that is late by so much is announced.
+pub const LATE_MS: Millis = 50;
+/// The time between two notices.
+pub const NOTICE_MS: Millis = 100;
+/// A core that shows no progress for so long is stuck, unless the operator allows longer work.
+pub const LONGEST_WORK_MS: Millis = 5000;
+/// If the watcher has not looked for longer, its process stood still. That time is not the core's work.
+const LONGEST_STEP_MS: Millis = 3 * NOTICE_MS;
+
+const MAGIC: [u8; 2] = *b"GB";
+/// The bit of a core's number that says [`CoreStall::Stuck`].
+const STUCK: u16 = 1 << 15;
+/// Most cores that fit into a datagram.
+const MOST_CORES: usize = 600;
+
+/// Why a core is late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CoreStall {
+    /// It works, or waits for a CPU.
+    Busy,
+    /// It has shown no progress for longer than any work may take.
+    Stuck,
+}
+
+/// What a watcher can see of a core that is late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CoreSigns {
+    /// When it should have been back.
+    pub due: Millis,
+    /// A number that long work changes between its steps.
+    pub progress: u64,
+    /// How long its thread has waited for a CPU, in all its life.
+    pub queued_ms: Millis,
+    /// How long one step may take.
+    pub longest_ms: Millis,
+}
+
+/// Decides whether a late core is busy or stuck.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StallWatch {
+    looked_at: Millis,
+    /// The signs at the last progress, and the time since then in which the process ran.
+    step: Option<(CoreSigns, Millis)>,
+    planted: Planted,
+}
+
+impl StallWatch {
+    /// A watch that breaks a rule on purpose.
+    pub fn with(planted: Planted) -> StallWatch {
+        StallWatch { planted, ..StallWatch::default() }
+    }
+
+    /// Looks at a core that is late. Returns why, and by how much it has become later since the last look.
+    pub fn look(&mut self, now: Millis, signs: CoreSigns) -> (CoreStall, Millis) {
+        let since = std::mem::replace(&mut self.looked_at, now).max(signs.due);
+        let passed = now.saturating_sub(since).min(LONGEST_STEP_MS);
+        self.step.take_if(|(first, _)| (first.due, first.progress) != (signs.due, signs.progress));
+        let (first, took) = self.step.get_or_insert((signs, 0));
+        *took += passed;
+        let worked = took.saturating_sub(signs.queued_ms.saturating_sub(first.queued_ms));
+        let is_stuck = worked > signs.longest_ms && !self.planted.has(Bug::StuckCoreStaysBusy);
+        (if is_stuck { CoreStall::Stuck } else { CoreStall::Busy }, passed)
+    }
+}
+
+/// A life's word about its cores that are late.
+///
+/// ```text
+///   "GB" | cluster: u64 | boot: u64 | life: u16 | for each core its number: u16, with the top bit if it is stuck
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BusyNotice {
+    pub(crate) cluster: u64,
+    pub(crate) boot: u64,
+    /// The sender.
+    pub life: NodeNo,
+    /// The numbers of the late cores.
+    pub cores: Vec<(u16, CoreStall)>,
+}
+
+impl BusyNotice {
+    /// The notice of a member, without cores so far, and the addresses of the others. `None` if the cluster's version
+    /// has no notices.
+    pub fn of_member(map: &Map, me: NodeNo) -> Option<(BusyNotice, Vec<SocketAddr>)> {
+        let boot = map.present().find(|member| member.no == me && map.version >= LOG_2_VERSION)?.about.boot;
+        let others = map.present().filter(|member| member.no != me).map(|member| member.about.peer).collect();
+        Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new() }, others))
+    }
+
+    /// Whether any core is busy, and not stuck.
+    pub fn has_busy_core(&self) -> bool {
+        self.cores.iter().any(|&(_, stall)| stall == CoreStall::Busy)
+    }
+
+    /// Its datagram.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.put_u64(self.cluster);
+        bytes.put_u64(self.boot);
+        bytes.put_u16(self.life.0);
+        for &(core, stall) in self.cores.iter().take(MOST_CORES) {
+            bytes.put_u16(if stall == CoreStall::Stuck { core | STUCK } else { core });
+        }
+        bytes
+    }
+
+    /// Reads a datagram, if it is a notice.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<BusyNotice> {
+        let mut bytes = bytes.strip_prefix(&MAGIC)?;
+        let (cluster, boot, life) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?, bytes.try_get_u16().ok()?);
+        let (cores, []) = bytes.as_chunks() else { return None };
+        let core = |number: u16| (number & !STUCK, if number < STUCK { CoreStall::Busy } else { CoreStall::Stuck });
+        let cores = cores.iter().copied().map(u16::from_be_bytes).map(core).collect();
+        Some(BusyNotice { cluster, boot, life: NodeNo(life), cores })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::map::testing::three;
+    use crate::recorded::assert_recorded;
+
+    /// When a core that is late from the time 0 on is first called stuck, with the signs for each time.
+    fn stuck_at(looks: impl Iterator<Item = Millis>, signs: impl Fn(Millis) -> (u64, Millis)) -> Option<Millis> {
+        let mut watch = StallWatch::default();
+        looks.take_while(|&now| now < 100_000).find(|&now| {
+            let (progress, queued_ms) = signs(now);
+            watch.look(now, CoreSigns { due: 0, progress, queued_ms, longest_ms: 5000 }).0 == CoreStall::Stuck
+        })
+    }
+
+    #[test]
+    fn a_core_is_stuck_after_the_longest_work_without_progress() {
+        let looks = || (100..).step_by(100);
+        assert_eq!(stuck_at(looks(), |_| (7, 0)), Some(5100));
+        assert_eq!(stuck_at(looks(), |now| (now / 4000, 0)), None, "each step is short enough");
+        assert_eq!(stuck_at(looks(), |now| (now.min(9000), 0)), Some(14_000));
+        assert_eq!(stuck_at(looks(), |now| (7, now * 3 / 4)), Some(19_800), "it has a quarter of a CPU");
+        assert_eq!(stuck_at(looks().filter(|now| !(1000..60_000).contains(now)), |_| (7, 0)), Some(63_900), "frozen");
+    }
+
+    #[test]
+    fn a_notice_has_its_recorded_bytes_and_needs_its_version() {
+        assert_eq!(BusyNotice::of_member(&three().with_log(), NodeNo(2)), None);
+        let map = Map { version: LOG_2_VERSION, ..three() };
+        let (own, others) = BusyNotice::of_member(&map, NodeNo(2)).unwrap();
+        assert_eq!(others, [1, 3].map(|no| map.member(NodeNo(no)).unwrap().about.peer));
+        let notice = BusyNotice { cores: vec![(0, CoreStall::Busy), (3, CoreStall::Stuck)], ..own };
+        assert_recorded("busy-8.txt", std::slice::from_ref(&notice), |notice, to| to.extend(notice.encode()));
+        let bytes = notice.encode();
+        assert_eq!(BusyNotice::decode(&bytes), Some(notice));
+        assert_eq!([0, 2, 19, 21].map(|len| BusyNotice::decode(&bytes[..len])), [const { None }; 4]);
+    }
+}

@@ -1,0 +1,90 @@
+//! What the logs of a core do when it, or a core of another node, is [late](crate::busy).
+//!
+//! The time in which a request waits for a busy core does not count against its deadline, as on a single node. Long
+//! work that a stuck primary has got may be the cause, so it never goes to that primary's successor.
+
+use gridkv_engine::Millis;
+
+use super::LogShards;
+use crate::busy::{BusyNotice, CoreStall};
+use crate::log::links::CoreLink;
+use crate::planted::Bug;
+
+impl LogShards {
+    /// This core has been late for so much longer. Call it before the next turn.
+    pub fn on_own_stall(&mut self, stall: CoreStall, ms: Millis) {
+        for shard in &mut self.shards {
+            if !self.core.planted.has(Bug::BusyTimeCounts) {
+                shard.postpone(ms);
+            }
+            if stall == CoreStall::Stuck && shard.as_primary().is_some() {
+                shard.requests.on_stuck_primary(self.core.planted);
+            }
+        }
+    }
+
+    /// Another node has named its late cores.
+    pub fn on_busy(&mut self, notice: &BusyNotice) {
+        for &(core, stall) in &notice.cores {
+            let is_meant = |link: &CoreLink| link.ends_at(notice.life, core);
+            if stall == CoreStall::Busy {
+                self.excuse(is_meant);
+                continue;
+            }
+            for shard in &mut self.shards {
+                if shard.link_to_primary().is_some_and(|link| is_meant(&self.core.links[link])) {
+                    shard.requests.on_stuck_primary(self.core.planted);
+                }
+            }
+        }
+    }
+
+    /// This node's first core is busy, and reads no notices. Meanwhile any silent peer may be busy.
+    pub fn on_unread_notices(&mut self) {
+        self.excuse(|link| link.is_alive);
+    }
+
+    fn excuse(&mut self, is_meant: impl Fn(&CoreLink) -> bool) {
+        let ends_silence = !self.core.planted.has(Bug::BusyCoreIsSilent);
+        self.core.links.iter_mut().filter(|link| is_meant(link)).for_each(|link| link.on_busy(ends_silence));
+    }
+
+    /// Takes the time since the last tick back from the shards that have a copy on a busy core.
+    pub(super) fn wait_for_busy_peers(&mut self, ms: Millis) {
+        let links = &self.core.links;
+        if !links.iter().any(CoreLink::is_busy) || self.core.planted.has(Bug::BusyTimeCounts) {
+            return;
+        }
+        for shard in self.shards.iter_mut().filter(|shard| shard.is_waiting()) {
+            let mut holders = self.view.map.placement(shard.id).written();
+            if holders.any(|node| links.find(node, shard.id).is_some_and(|link| links[link].is_busy())) {
+                shard.postpone(ms);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use gridkv_engine::evict::EvictionPolicy;
+
+    use crate::log::testing::TrioWorld;
+
+    /// Each request uses up the time of its turn. They come from this core and from peers, several for each shard.
+    #[test]
+    fn a_turn_without_time_leaves_its_requests_to_the_next_ones() {
+        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
+        world.runner.time_for = Some(0);
+        world.run(1, 300);
+        let keys = |world: &TrioWorld| world.nodes.iter().map(|(_, store)| store.len()).sum::<u64>();
+        let records = |world: &TrioWorld| world.nodes.iter().map(|(log, _)| log.stats().records).sum::<u64>();
+        assert_eq!(keys(&world), 0);
+        for turn in 0..1500 {
+            let before = records(&world);
+            (world.now.mono, world.runner.time_for) = (world.now.mono + u64::from(turn % 3 == 0), Some(1));
+            world.turn(turn % 3);
+            assert!(records(&world) <= before + 2, "one of its own, and one of a peer");
+        }
+        assert_eq!((keys(&world), world.nodes[0].0.under_way(), world.runner.refused), (900, 0, 0));
+    }
+}

@@ -1,0 +1,215 @@
+//! Nodes whose cores are busy for seconds, and what that may cost.
+//!
+//! A busy node is paused, but its watching thread runs and sends notices. Where that is the only fault:
+//!
+//! - no primary changes and no request fails, however many nodes are busy, and for however long;
+//! - a node that is frozen in its work loses its primaries within a second;
+//! - so does one that is stuck, counted from the end of the longest work allowed;
+//! - no transaction that a stuck primary has got runs on its successor.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use gridkv_cluster::busy::{BusyNotice, CoreSigns, CoreStall, LATE_MS, LONGEST_WORK_MS, NOTICE_MS, StallWatch};
+use gridkv_cluster::ids::NodeNo;
+use gridkv_engine::hash::ShardId;
+
+use super::LogEvent;
+use crate::authority::is_whole;
+use crate::history::Rule;
+use crate::log::history::{LogCommand, Told};
+use crate::options::BusyCompany;
+use crate::plane::{address, index_of};
+use crate::world::planes::Note;
+use crate::world::{MS, What, World};
+
+/// How long a failover may take.
+const FAILOVER: u64 = 1000 * MS;
+/// The map of a calm world has not changed for so long before the first work. The planner waits for less.
+const SETTLED: u64 = 11_000 * MS;
+/// The last work of a calm world begins so long before the healing, at the latest.
+const LAST_WORK: u64 = (LONGEST_WORK_MS + 1500) * MS;
+
+/// An event of this file.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::world) enum BusyEvent {
+    /// Some node begins long work.
+    Begin,
+    /// The thread of a node looks at the work that began then.
+    Look { node: usize, boot: u64, began: u64 },
+    /// This life must have no primaries any more.
+    Replaced(NodeNo),
+}
+
+/// The long work of one node.
+#[derive(Clone, Copy, Debug)]
+struct LongWork {
+    began: u64,
+    /// When the thread sees it for the last time: the work is over, or the process is frozen.
+    seen_until: u64,
+    shows_progress: bool,
+    watch: StallWatch,
+}
+
+/// What a world knows about its busy cores.
+#[derive(Debug, Default)]
+pub(super) struct BusyWorld {
+    work: BTreeMap<usize, LongWork>,
+    /// When any work began and ended.
+    times: Vec<(u64, u64)>,
+    /// While nothing may go wrong: the term of each shard, and the first request that is judged.
+    calm: Option<(Vec<u64>, usize)>,
+    /// The node that is stuck, when it was last excused, and the shards whose primary it was.
+    stuck: Option<(usize, u64, Vec<u16>)>,
+}
+
+impl World {
+    pub(in crate::world) fn begin_long_work(&mut self) {
+        if self.options.log.as_ref().is_some_and(|log| log.busy.is_some()) {
+            self.push_busy(1000 * MS, BusyEvent::Begin);
+        }
+    }
+
+    fn push_busy(&mut self, after: u64, event: BusyEvent) {
+        self.push(after, What::Log(LogEvent::Busy(event)));
+    }
+
+    /// The time since then that a request may have waited for busy cores, beyond its deadline.
+    pub(super) fn excused_since(&self, call: u64) -> u64 {
+        // The last notice holds for a while, and may be slow on its way.
+        let held = |&(began, end): &(u64, u64)| (end + 1000 * MS).min(self.time).saturating_sub(began.max(call));
+        self.log.busy.times.iter().map(held).sum()
+    }
+
+    pub(super) fn on_busy_event(&mut self, event: BusyEvent) {
+        self.judge_calm();
+        match event {
+            BusyEvent::Begin if self.healed => {}
+            BusyEvent::Begin => self.next_work(),
+            BusyEvent::Look { node, boot, began } if self.is_life(node, boot) => self.look_at_work(node, began),
+            BusyEvent::Look { .. } => {}
+            BusyEvent::Replaced(life) => self.judge_replacement(life),
+        }
+    }
+
+    fn next_work(&mut self) {
+        let left = (self.options.seconds * 1000 * MS).saturating_sub(self.time + MS);
+        let node = self.random.below(self.nodes.len() as u64) as usize;
+        let most = *self.random.pick(&[300, 1000, 4000, 7000]);
+        let length = self.random.within(100, most) * MS;
+        let is_free = |world: &World, node: usize| world.nodes[node].up && world.nodes[node].paused_until <= world.time;
+        if self.log_options().busy == Some(BusyCompany::Faults) {
+            // Notices may be lost, so it may be given up.
+            let is_long = 2 * length > self.options.replace_after_ms * MS;
+            if is_free(self, node) && (!is_long || self.may_lose(node)) {
+                let shows_progress = self.random.chance(500);
+                self.work(node, length.min(left), length.min(left), shows_progress);
+            }
+        } else if self.log.busy.calm.is_none() {
+            if self.changed_at + SETTLED < self.time && is_whole(&self.newest) && left > LAST_WORK {
+                let terms = self.newest.placements.iter().map(|placement| placement.primary_epoch).collect();
+                self.log.busy.calm = Some((terms, self.log.history.ops.len()));
+            }
+        } else if left > LAST_WORK + 1500 * MS {
+            let length = length.min(left - LAST_WORK - 1500 * MS);
+            let shows_progress = length > LONGEST_WORK_MS * MS || self.random.chance(500);
+            if is_free(self, node) {
+                self.work(node, length, length, shows_progress);
+            }
+        } else if left <= LAST_WORK + 500 * MS {
+            return self.last_work(node, left);
+        }
+        let after = if self.log_options().busy == Some(BusyCompany::Calm) { 500 } else { 3000 };
+        let after = self.random.within(1, after) * MS;
+        self.push_busy(after, BusyEvent::Begin);
+    }
+
+    /// The work of a node does not end: the node is stuck, or is frozen on the way.
+    fn last_work(&mut self, node: usize, left: u64) {
+        let (life, is_frozen) = (self.nodes[node].no, self.random.chance(300));
+        let excused = if is_frozen { self.random.within(0, 3000) } else { LONGEST_WORK_MS } * MS;
+        self.log.busy.calm = None;
+        if !is_frozen {
+            let shards = (0..).zip(&self.newest.placements).filter(|(_, placement)| placement.primary == life);
+            self.log.busy.stuck = Some((node, self.time + excused, shards.map(|(shard, _)| shard).collect()));
+        }
+        self.work(node, left, if is_frozen { excused } else { left }, false);
+        self.push_busy(excused + FAILOVER, BusyEvent::Replaced(life));
+    }
+
+    fn work(&mut self, node: usize, length: u64, seen: u64, shows_progress: bool) {
+        let (state, until) = (&mut self.nodes[node], self.time + length);
+        (state.paused_until, state.stood_until) = (until, until);
+        let (boot, watch) = (state.boot, StallWatch::with(self.planted));
+        let work = LongWork { began: self.time, seen_until: self.time + seen, shows_progress, watch };
+        self.log.busy.work.insert(node, work);
+        self.log.busy.times.push((self.time, work.seen_until));
+        *self.stats.faults.entry("busy").or_default() += 1;
+        self.trace.note(self.time, node, None, || format!("is busy for {} ms", length / MS));
+        self.push_busy(LATE_MS * MS, BusyEvent::Look { node, boot, began: self.time });
+    }
+
+    fn look_at_work(&mut self, node: usize, began: u64) {
+        let work = self.log.busy.work.get_mut(&node);
+        let Some(work) = work.filter(|work| work.began == began && self.time < work.seen_until) else { return };
+        let progress = if work.shows_progress { self.time } else { 0 };
+        let signs = CoreSigns { due: work.began / MS, progress, queued_ms: 0, longest_ms: LONGEST_WORK_MS };
+        let ((stall, ms), state) = (work.watch.look(self.time / MS, signs), &mut self.nodes[node]);
+        state.cores.iter_mut().filter_map(|core| core.shards.log_mut()).for_each(|log| log.on_own_stall(stall, ms));
+        state.plane.iter_mut().filter(|_| stall == CoreStall::Busy).for_each(|plane| plane.control.on_own_stall(ms));
+        let control = state.plane.as_ref().map(|plane| &plane.control);
+        let (boot, cores) = (state.boot, state.cores.len() as u16);
+        if let Some((mut notice, others)) = control.and_then(|it| BusyNotice::of_member(it.map()?, it.me())) {
+            notice.cores.extend((0..cores).map(|core| (core, stall)));
+            let bytes = Rc::new(notice.encode());
+            for to in others.into_iter().filter_map(index_of) {
+                for at in self.network.arrivals(self.time, node, to, false).into_iter().flatten() {
+                    self.note(to, at - self.time, Note::Datagram(address(node), bytes.clone()));
+                }
+            }
+        }
+        if stall == CoreStall::Stuck {
+            self.trace.note(self.time, node, None, || "is stuck".into());
+        }
+        self.push_busy(NOTICE_MS * MS, BusyEvent::Look { node, boot, began });
+    }
+
+    /// Passes the notices that a control plane has got to the cores of its node.
+    pub(in crate::world) fn pass_notices(&mut self, node: usize, notices: &[BusyNotice]) {
+        for log in self.nodes[node].cores.iter_mut().filter_map(|core| core.shards.log_mut()) {
+            notices.iter().for_each(|notice| log.on_busy(notice));
+        }
+    }
+
+    fn judge_calm(&mut self) {
+        let Some((terms, first)) = &mut self.log.busy.calm else { return };
+        let changed = self.newest.placements.iter().zip(&*terms).position(|(now, &term)| now.primary_epoch != term);
+        let ops = &self.log.history.ops;
+        let failed =
+            ops[*first..].iter().find(|op| op.end != u64::MAX && matches!(op.told, Told::Failed | Told::Nothing));
+        let what = match (changed, failed) {
+            (Some(shard), _) => format!("shard {shard} has another primary, though nodes were only busy"),
+            (_, Some(op)) => format!("nodes were only busy: {op}"),
+            _ => return *first += ops[*first..].iter().take_while(|op| op.end != u64::MAX).count(),
+        };
+        self.violate(Rule::Served, what);
+    }
+
+    fn judge_replacement(&mut self, life: NodeNo) {
+        if let Some(shard) = self.newest.placements.iter().position(|placement| placement.primary == life) {
+            return self
+                .violate(Rule::Served, format!("life {life} stands still, and is the primary of shard {shard}"));
+        }
+        let Some((stuck, at, shards)) = self.log.busy.stuck.take() else { return };
+        let history = &self.log.history;
+        let mut elsewhere = history.runs.iter().filter(|run| run.node != stuck).map(|run| (run, &history.ops[run.op]));
+        let again = elsewhere.find(|(run, op)| {
+            op.command == LogCommand::Transaction
+                && (op.call < at && op.end > at && shards.contains(&op.shard))
+                && run.term == self.newest.placement(ShardId(op.shard)).primary_epoch
+        });
+        if let Some((_, op)) = again {
+            self.violate(Rule::Served, format!("it ran on the successor of a stuck primary: {op}"));
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! What the node's watching thread shares with its cores, to tell other nodes that a core is
+//! [busy](gridkv_cluster::busy).
+//!
+//! The first core says whom to tell. The thread sends the notices, and leaves each late core a note of the time that it
+//! has lost. No core ever waits for the thread.
+//!
+//! Not here: the thread, and how it sees that a core is late (`turn/watch.rs`).
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use arc_swap::ArcSwapOption;
+use gridkv_cluster::busy::{BusyNotice, CoreStall};
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::map::Map;
+use gridkv_engine::Millis;
+use gridkv_net::gossip::{Gossip, GossipSender};
+
+/// The bit of a core's note that says [`CoreStall::Stuck`].
+const STUCK: u64 = 1 << 63;
+
+/// See the file's head.
+#[derive(Debug)]
+pub(crate) struct BusyBoard {
+    /// By core: the milliseconds for which it was late, and has not taken note of that.
+    notes: Box<[AtomicU64]>,
+    is_first_core_busy: AtomicBool,
+    /// Only the thread locks it.
+    sender: ArcSwapOption<Mutex<GossipSender>>,
+    audience: ArcSwapOption<(BusyNotice, Vec<SocketAddr>)>,
+}
+
+impl BusyBoard {
+    pub(crate) fn new(cores: usize) -> BusyBoard {
+        let (is_first_core_busy, sender, audience) = Default::default();
+        BusyBoard { notes: (0..cores).map(|_| AtomicU64::new(0)).collect(), is_first_core_busy, sender, audience }
+    }
+
+    /// Has notices leave from this socket, with its present secret.
+    pub(crate) fn on_socket(&self, gossip: &Gossip) {
+        match gossip.sender() {
+            Ok(sender) => self.sender.store(Some(Arc::new(Mutex::new(sender)))),
+            Err(error) => {
+                tracing::warn!(%error, "this node cannot say that it is busy: long work may cause a failover")
+            }
+        }
+    }
+
+    /// Has notices go to the other members of this map.
+    pub(crate) fn on_map(&self, map: &Map, me: NodeNo) {
+        self.audience.store(BusyNotice::of_member(map, me).map(Arc::new));
+    }
+
+    /// Whether anybody is told of late cores.
+    pub(crate) fn has_audience(&self) -> bool {
+        self.audience.load().as_ref().is_some_and(|audience| !audience.1.is_empty())
+    }
+
+    /// Tells the other nodes, and later the cores themselves, which cores are late, and by how much more than before.
+    pub(crate) fn announce(&self, late: &[(u16, CoreStall, Millis)]) {
+        self.is_first_core_busy.store(matches!(late, [(0, CoreStall::Busy, _), ..]), Ordering::Relaxed);
+        for &(core, stall, ms) in late {
+            let note = &self.notes[usize::from(core)];
+            note.fetch_add(ms, Ordering::Relaxed);
+            note.fetch_or(if stall == CoreStall::Stuck { STUCK } else { 0 }, Ordering::Relaxed);
+        }
+        if let ([_, ..], Some(sender), Some(audience)) = (late, &*self.sender.load(), &*self.audience.load()) {
+            let mut notice = audience.0.clone();
+            notice.cores.extend(late.iter().map(|&(core, stall, _)| (core, stall)));
+            sender.lock().unwrap_or_else(PoisonError::into_inner).send(&audience.1, &notice.encode());
+        }
+    }
+
+    /// Why this core was late since the last call, and for how long.
+    #[inline]
+    pub(crate) fn take_note(&self, core: usize) -> Option<(CoreStall, Millis)> {
+        let note = Some(&self.notes[core]).filter(|note| note.load(Ordering::Relaxed) > 0)?.swap(0, Ordering::Relaxed);
+        Some((if note < STUCK { CoreStall::Busy } else { CoreStall::Stuck }, note & !STUCK))
+    }
+
+    /// Whether the notices of other nodes lie unread, because the core that reads them is busy.
+    pub(crate) fn is_first_core_busy(&self) -> bool {
+        self.is_first_core_busy.load(Ordering::Relaxed)
+    }
+}
