@@ -34,12 +34,15 @@ const REPLICAS: &str = "replicas";
 const SHUTDOWN: &str = "shutdown";
 /// Orders that may cost copies or data. The node is asked for that first.
 const COSTLY: [&str; 6] = ["drain", "remove", "accept-loss", TAKEOVER, REPLICAS, SHUTDOWN];
+/// Words that change nothing, and how long the tool waits for their reply. Whoever asks is often looking for a fault.
+const QUESTIONS: [&str; 4] = ["status", "members", "shards", HOTKEYS];
+const QUESTION_PATIENCE: Duration = Duration::from_secs(4);
 const DRY_RUN: &str = "dry-run";
 const LOCAL: &str = "local";
 
 /// The orders: name, argument if any, and help text.
 const WORDS: [(&str, Option<&str>, &str); 16] = [
-    ("status", None, "Show the state of the cluster, as this node sees it"),
+    ("status", None, "Show the state of the cluster; the node asks all members for it"),
     ("members", None, "List the nodes and their shards"),
     ("shards", None, "List the shards and the nodes that hold them"),
     (HOTKEYS, None, "List the keys that get most of this node's requests now, with estimated rates"),
@@ -150,7 +153,8 @@ pub(crate) fn request(matches: &ArgMatches) -> Request {
 /// Why it failed: the node's error, or a connection error.
 pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
     let access = &request.access;
-    let mut node = access.connect()?;
+    let is_question = QUESTIONS.contains(&request.word.as_str());
+    let mut node = access.connect_with(if is_question { QUESTION_PATIENCE } else { client::ANSWER_PATIENCE })?;
     let mut ask = |words: &[&str]| client::ask(&mut node, words).map_err(|error| access.unreachable(error));
     let refused = |text: String| {
         let refusal = client::refused(&text);

@@ -22,7 +22,7 @@ use crate::refusal::Refusal;
 
 /// How long connecting to a node may take, and how long its reply may take.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
-const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Longest file with certificates or a key.
 const MAX_PEM: u64 = 16 << 20;
@@ -123,14 +123,19 @@ impl NodeAccess {
     /// # Errors
     /// The node cannot be reached, is not trusted, or refuses the login.
     pub(crate) fn connect(&self) -> Result<BufReader<NodeStream>, Refusal> {
+        self.connect_with(ANSWER_PATIENCE)
+    }
+
+    /// The same, if each reply may take only so long.
+    pub(crate) fn connect_with(&self, patience: Duration) -> Result<BufReader<NodeStream>, Refusal> {
         let password = self.password()?;
         let unreachable = |error| self.unreachable(error);
         let mut node = BufReader::new(match (&self.tls, self.node.contains('/')) {
-            (None, true) => NodeStream::Local(connect_locally(&self.node).map_err(unreachable)?),
+            (None, true) => NodeStream::Local(connect_locally(&self.node, patience).map_err(unreachable)?),
             (Some(_), true) => return Err(Refusal::new("a Unix socket speaks no TLS").with_hint("leave --tls out")),
-            (None, false) => NodeStream::Plain(connect(&self.node).map_err(unreachable)?),
+            (None, false) => NodeStream::Plain(connect(&self.node, patience).map_err(unreachable)?),
             (Some(authority), false) => {
-                NodeStream::Tls(Box::new(self.encrypt(authority, connect(&self.node).map_err(unreachable)?)?))
+                NodeStream::Tls(Box::new(self.encrypt(authority, connect(&self.node, patience).map_err(unreachable)?)?))
             }
         });
         if let Some(password) = password {
@@ -154,6 +159,9 @@ impl NodeAccess {
     fn encrypt(&self, authority: &Path, stream: TcpStream) -> Result<TlsStream, Refusal> {
         let host = self.node.rsplit_once(':').map_or(self.node.as_str(), |(host, _)| host);
         self.trusted(authority)?.connect(host, stream).map_err(|error| {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                return self.unreachable(error);
+            }
             let (problem, hint) = match TrustedServers::fault_of_node(&error) {
                 Some(fault) => (fault.problem, fault.hint),
                 None => (
@@ -182,6 +190,11 @@ impl NodeAccess {
 
     /// The refusal after an error of the connection.
     pub(crate) fn unreachable(&self, error: io::Error) -> Refusal {
+        if error.kind() == io::ErrorKind::WouldBlock {
+            let hint = "it may be frozen, or busy with a long command; `gridkv-node admin status` at another node says";
+            return Refusal::new(format!("no answer from {}: it takes connections, but is silent", self.node))
+                .with_hint(format!("{hint} whether the cluster serves"));
+        }
         let hint = match () {
             () if error.to_string().contains("fatal alert") => {
                 "the node refuses this TLS client, and its log says why: give --cert and --key of a certificate that \
@@ -200,13 +213,13 @@ pub(crate) fn refused(text: &str) -> Refusal {
 }
 
 /// Connects to a node within a few seconds.
-fn connect(node: &str) -> io::Result<TcpStream> {
+fn connect(node: &str, patience: Duration) -> io::Result<TcpStream> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "it has no address");
     for addr in node.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&addr, CONNECT_PATIENCE) {
+        match TcpStream::connect_timeout(&addr, CONNECT_PATIENCE.min(patience)) {
             Ok(stream) => {
-                stream.set_read_timeout(Some(ANSWER_PATIENCE))?;
-                stream.set_write_timeout(Some(ANSWER_PATIENCE))?;
+                stream.set_read_timeout(Some(patience))?;
+                stream.set_write_timeout(Some(patience))?;
                 return Ok(stream);
             }
             Err(error) => last = error,
@@ -215,10 +228,10 @@ fn connect(node: &str) -> io::Result<TcpStream> {
     Err(last)
 }
 
-fn connect_locally(path: &str) -> io::Result<UnixStream> {
+fn connect_locally(path: &str, patience: Duration) -> io::Result<UnixStream> {
     let stream = UnixStream::connect(path)?;
-    stream.set_read_timeout(Some(ANSWER_PATIENCE))?;
-    stream.set_write_timeout(Some(ANSWER_PATIENCE))?;
+    stream.set_read_timeout(Some(patience))?;
+    stream.set_write_timeout(Some(patience))?;
     Ok(stream)
 }
 

@@ -17,6 +17,7 @@
 //! | [`log`] | one mode: a replicated log per shard, with its primary, promotion, full sync and retries |
 //! | [`leaderless`] | the other: coordinators, replicas, hints, filling, repair, purging |
 //! | `switch` | when a core is ready for a step of the switch between the modes, and what the log starts from |
+//! | [`health`] | whether the cluster is well, from what all its members report |
 //! | [`quorum`] | when enough replicas have answered, for every level; hints and filling replicas never count |
 //!
 //! # Purity
@@ -43,6 +44,7 @@
 pub mod busy;
 pub mod control;
 pub mod founding;
+pub mod health;
 pub mod ids;
 pub mod leaderless;
 pub mod log;

@@ -87,6 +87,10 @@ pub enum Bug {
     TransferMissesEdits,
     /// In the last stage of a move, commits need only the old set.
     MoveCommitsOldOnly,
+    /// The status of a node rests on its own view and its own cores.
+    StatusAsksNobody,
+    /// A shard whose promotion waits does not count as blocked.
+    StatusMissesPromotions,
     /// The cluster switches to the log without comparing digests.
     SwitchesUnequal,
     /// A replica that may have lost its end counts in a promotion.
@@ -177,6 +181,9 @@ impl Bug {
         Bug::AnswersBeforeSync,
         Bug::OldVoterVotes,
     ];
+
+    /// Those of the status, under the replicated log.
+    pub const OF_STATUS: [Bug; 2] = [Bug::StatusAsksNobody, Bug::StatusMissesPromotions];
 
     /// Those of collections.
     pub const OF_COLLECTIONS: [Bug; 1] = [Bug::TransferMissesEdits];

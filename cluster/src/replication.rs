@@ -19,6 +19,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use crate::control::CoreReady;
+use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::leaderless::repair::SweepStats;
 use crate::leaderless::shards::{Limits, Operation, OrderRequest, ShardStats, Shards};
@@ -281,6 +282,15 @@ impl Replication {
             Replication::Leaderless(shards, ..) => shards.times_full(),
             Replication::Log(log) => log.stats().times_full,
         }
+    }
+
+    /// What this core has to report. `has_refused`: its node has lately refused a write for lack of memory.
+    pub fn health(&self, now: Now, store: &mut Store, has_refused: bool) -> HealthReport {
+        let me = self.view().me;
+        let fullest = self.log().and_then(LogShards::fullest_replica).unwrap_or(me);
+        let mut report = HealthReport::of_store(now.wall, me, store, has_refused.then_some(fullest));
+        self.log().inspect(|log| log.add_health(now, &mut report));
+        report
     }
 
     /// Whether writes of peers wait for the disk. Call [`Replication::on_disk`] in each turn then.

@@ -10,6 +10,7 @@ mod recorded;
 mod samples;
 
 use gridkv_cluster::control::message::{Body, Envelope, ShardDoubt, SwitchReport};
+use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault};
 use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
 use gridkv_cluster::map::{ClusterFollowing, LOG_VERSION, Map, NodeStorage, Stage, Standing, SwitchStage};
 use gridkv_cluster::register::RegisterMessage;
@@ -53,6 +54,21 @@ fn newer_messages() -> Vec<(&'static str, Body)> {
     ]
 }
 
+/// The messages of a survey, which are new in version 8.
+fn survey_messages() -> [Body; 2] {
+    use NodeFault::*;
+    let faults = vec![DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart];
+    assert_each_variant!(faults.clone(), DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart);
+    let (full_memory, behind) = (vec![NodeNo(4)], vec![CopyBehind { shard: 6, node: NodeNo(7), ms: 8 }]);
+    let report = HealthReport { faults, full_memory, stalled: vec![5], behind, is_settling: true };
+    [Body::HealthAsked { round: 3 }, Body::HealthTold { round: 3, report: Box::new(report) }]
+}
+
+#[test]
+fn a_survey_has_its_recorded_bytes() {
+    assert_recorded("survey-8.txt", &survey_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
+}
+
 #[test]
 fn version_6_has_the_bytes_that_the_release_wrote() {
     let written = samples::version_6();
@@ -80,7 +96,7 @@ fn version_7_has_its_recorded_bytes() {
 #[test]
 fn each_variant_of_a_message_or_a_map_has_a_sample() {
     assert_each_variant!(
-        samples::messages().into_iter().chain(newer_messages()).map(|(_, body)| body),
+        samples::messages().into_iter().chain(newer_messages()).map(|(_, body)| body).chain(survey_messages()),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -104,6 +120,8 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::Doubts { .. },
         Body::Syncing,
         Body::Call(_),
+        Body::HealthAsked { .. },
+        Body::HealthTold { .. },
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};
@@ -153,8 +171,8 @@ fn changes_have_their_recorded_bytes() {
 
 #[test]
 fn a_map_of_a_later_version_is_refused() {
-    let bytes = Map { version: 8, ..samples::map() }.encode();
-    assert!(Map::decode(&bytes).unwrap_err().contains("version 8"));
+    let bytes = Map { version: 99, ..samples::map() }.encode();
+    assert!(Map::decode(&bytes).unwrap_err().contains("version 99"));
 }
 
 #[test]

@@ -164,6 +164,8 @@ pub enum Rule {
     Committed,
     /// Replicas at one position of the log have the same contents.
     EqualCopies,
+    /// No status is `ok` while a member is away, full or behind, or a shard is not served; after healing it is.
+    TrueStatus,
 }
 
 impl Rule {
@@ -186,6 +188,7 @@ impl Rule {
             | Bug::OneSource
             | Bug::SameLife => &[Durability, Monotonic, Counters],
             Bug::SyncClears => &[Durability, Monotonic, Counters, Resurrection],
+            Bug::StatusAsksNobody | Bug::StatusMissesPromotions => &[TrueStatus],
             Bug::NoBlockingRepair => &[Monotonic],
             Bug::ExpiredDropped | Bug::PurgeWithoutFence | Bug::NoTombstones => &[Durability, Monotonic, Resurrection],
             Bug::AgainWithNewVersion => &[OneVersion],

@@ -134,7 +134,7 @@ impl Args {
             Mode::Log if self.collections => Bug::OF_COLLECTIONS.to_vec(),
             Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
-            Mode::Log => [&Bug::OF_LOG[..], &OF_CONTROL].concat(),
+            Mode::Log => [&Bug::OF_LOG[..], &Bug::OF_STATUS, &OF_CONTROL].concat(),
         }
     }
 

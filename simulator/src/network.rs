@@ -21,6 +21,8 @@ pub struct NetworkStats {
     pub lost: u64,
     /// Messages delivered twice.
     pub duplicated: u64,
+    /// How often cuts were removed.
+    pub mended: u64,
 }
 
 /// See the file's head.
@@ -67,6 +69,7 @@ impl Network {
 
     /// Removes cuts from links.
     pub fn mend(&mut self, links: &[(usize, usize)]) {
+        self.stats.mended += 1;
         for link in links {
             if let Some(cuts) = self.cut.get_mut(link) {
                 *cuts = cuts.saturating_sub(1);
@@ -87,6 +90,7 @@ impl Network {
 
     /// Ends all faults.
     pub fn heal(&mut self) {
+        self.stats.mended += 1;
         self.cut.clear();
         self.clogged.clear();
         self.slow.clear();

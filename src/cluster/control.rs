@@ -19,6 +19,7 @@ use gridkv_cluster::control::{
     ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, Remembered, Start,
     SwitchEnd,
 };
+use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::{Candidate, Map, MapProposal};
 use gridkv_cluster::outbox::PrimaryDoubt;
@@ -126,6 +127,10 @@ pub(crate) enum ControlInput {
     TakeOver(oneshot::Sender<Result<(), String>>),
     /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.
     Upgrade(oneshot::Sender<Result<(), String>>),
+    /// A wish to ask these members for their health.
+    Survey(BTreeSet<NodeNo>, oneshot::Sender<Arc<HealthSurvey>>),
+    /// What the cores report for [`ControlOrders::health_report`].
+    Health(HealthReport),
     /// The disk has what this message promises, so it may leave.
     Durable(SocketAddr, Vec<u8>),
     /// The node must stop.
@@ -147,6 +152,8 @@ pub(crate) struct ControlOrders {
     pub(crate) backup: Option<(NodeNo, u64)>,
     /// A member wants to know what a shutdown would end here.
     pub(crate) shutdown_report: bool,
+    /// A member wants to know whether this node is well.
+    pub(crate) health_report: bool,
 }
 
 /// State of a node that was told to stop while others still need it.
@@ -210,6 +217,8 @@ pub(crate) struct ControlDriver {
     events: flume::Sender<ClusterEvent>,
     proposals: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
     next_token: u64,
+    /// Who waits for each round of a survey.
+    surveys: BTreeMap<u64, Vec<oneshot::Sender<Arc<HealthSurvey>>>>,
     returns: bool,
     shutdown_timeout: Duration,
     stopping: Option<Stopping>,
@@ -272,6 +281,7 @@ impl ControlDriver {
             events: opening.events,
             proposals: BTreeMap::new(),
             next_token: 0,
+            surveys: BTreeMap::new(),
             returns: opening.returns,
             shutdown_timeout: opening.shutdown_timeout,
             stopping: None,
@@ -521,6 +531,11 @@ impl ControlDriver {
                 let _ = to.send(end);
             }
         }
+        for (round, survey) in out.surveys {
+            let survey = Arc::new(survey);
+            self.surveys.remove(&round).into_iter().flatten().for_each(|to| drop(to.send(survey.clone())));
+        }
+        orders.health_report |= out.wants_health;
         for (from, bytes) in out.calls {
             if let Ok(call) = serde_json::from_slice(&bytes) {
                 self.on_shutdown_call(from, call, lifecycle, orders);
@@ -709,6 +724,13 @@ impl ControlDriver {
             ControlInput::Upgrade(end) => {
                 let token = self.token_for(end);
                 self.control.upgrade(now, token, &mut self.out);
+            }
+            ControlInput::Survey(members, to) => {
+                self.surveys.entry(self.control.survey(&members)).or_default().push(to);
+            }
+            ControlInput::Health(mut report) => {
+                report.add_fault(NodeFault::CannotVote, self.disk.failed());
+                self.control.on_health(report, &mut self.out);
             }
             ControlInput::Durable(to, bytes) => self.say(to, bytes),
             ControlInput::Stop => self.stop(now, lifecycle),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use gridkv_cluster::health::{ClusterFacts, HealthSurvey, HealthVerdict, ShardCounts, ShardReach};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::map::{Map, Placement, Replica, Stage};
-use gridkv_cluster::quorum::{self, Level, Quorums, Tally};
+use gridkv_cluster::map::{Map, Placement};
 use gridkv_net::trust::SecretStage;
 
 /// The cluster as one node sees it. Applications get a [`super::ClusterView`] instead.
@@ -57,6 +57,20 @@ impl NodeView {
             cores: Vec::new(),
         }
     }
+
+    fn reach(&self) -> ShardReach<'_> {
+        ShardReach { map: &self.map, alive: &self.alive }
+    }
+
+    /// What a verdict on the cluster needs of it.
+    pub(crate) fn facts(&self) -> ClusterFacts<'_> {
+        ClusterFacts { me: self.me, reach: self.reach(), is_isolated: self.isolated, is_quarantined: self.quarantined }
+    }
+
+    /// The verdict if no member had anything to report.
+    pub(crate) fn verdict_by_map(&self) -> HealthVerdict {
+        HealthVerdict::of(self.facts(), &HealthSurvey::default())
+    }
 }
 
 /// How far a change of the cluster's secret is.
@@ -73,40 +87,12 @@ pub struct SecretView {
 
 /// Whether a quorum of reachable nodes can serve reads, and whether one can serve writes.
 pub(crate) fn quorums_of(placement: &Placement, view: &NodeView) -> (bool, bool) {
-    if view.map.has_log() {
-        return quorums_under_log(placement, view);
-    }
-    if serving(placement, view) == placement.replicas.len()
-        && placement.joining.is_none_or(|no| view.alive.contains(&no))
-    {
-        // The usual case. A status asks for every shard, and clients of core 0 wait meanwhile.
-        return (true, true);
-    }
-    let reached = |of: fn(&Placement, Quorums, Level) -> Tally| {
-        let mut tally = of(placement, view.map.quorums, Level::Quorum);
-        tally.counted().into_iter().filter(|node| !view.alive.contains(node)).for_each(|node| tally.fail(node));
-        tally.standing() != quorum::QuorumStanding::Impossible
-    };
-    (reached(Tally::of_read), reached(Tally::of_write))
-}
-
-/// The same under the replicated log. A new set counts only in the last stage of a move.
-fn quorums_under_log(placement: &Placement, view: &NodeView) -> (bool, bool) {
-    let map = &view.map;
-    let new_set = (placement.stage == Stage::ReadNew).then(|| placement.new_set());
-    let reached = |need: fn(&Map, usize) -> usize| {
-        let has = |set: &[Replica]| complete(set, view) >= need(map, set.len());
-        has(&placement.replicas) && new_set.as_deref().is_none_or(has)
-    };
-    // A missing primary is replaced within moments, but only by a majority of the voters.
-    let has_primary = view.alive.contains(&placement.primary) || spare_votes(view).is_some();
-    let reads_alone = map.to_read(placement.replicas.len()) == 1;
-    (reached(Map::to_read) && (has_primary || reads_alone), reached(Map::to_write) && has_primary)
+    view.reach().quorums(placement)
 }
 
 /// Whether a shard lacks a quorum for reads or for writes.
 pub(crate) fn is_blocked(placement: &Placement, view: &NodeView) -> bool {
-    quorums_of(placement, view) != (true, true)
+    view.reach().is_blocked(placement)
 }
 
 /// Whether no shard can be used through this node: it is cut off or no member, or no shard has its quorums.
@@ -116,58 +102,15 @@ pub(crate) fn serves_nothing(view: &NodeView) -> bool {
 
 /// Number of complete and reachable copies of a shard.
 pub(crate) fn serving(placement: &Placement, view: &NodeView) -> usize {
-    complete(&placement.replicas, view)
-}
-
-fn complete(set: &[Replica], view: &NodeView) -> usize {
-    set.iter().filter(|replica| !replica.filling && view.alive.contains(&replica.node)).count()
+    view.reach().serving(placement)
 }
 
 /// How many more voters may fail before the map cannot change. `None` if too few are in reach already.
 pub(crate) fn spare_votes(view: &NodeView) -> Option<usize> {
-    view.map.spare_votes(&view.map.voters, |no| view.alive.contains(&no))
+    view.reach().spare_votes()
 }
 
-/// Number of shards in each state, as a node sees them. All states but `normal` may overlap.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ShardCounts {
-    pub(crate) total: usize,
-    /// Not moving; all copies are complete and reachable.
-    pub(crate) normal: usize,
-    pub(crate) moving: usize,
-    pub(crate) filling: usize,
-    /// Fewer complete, reachable copies than the cluster has room for.
-    pub(crate) degraded: usize,
-    /// No quorum for reads, or none for writes.
-    pub(crate) blocked: usize,
-    /// Configured copies minus complete, reachable ones.
-    pub(crate) copies_missing: usize,
-    /// How many more nodes, whichever, may fail before some shard is unavailable, or the map cannot change.
-    pub(crate) failures_tolerated: usize,
-    /// How often data was accepted as lost.
-    pub(crate) losses: u64,
-}
-
-/// Counts the shards.
+/// Counts the shards, going by the map and by who is alive.
 pub(crate) fn shard_counts(view: &NodeView) -> ShardCounts {
-    let map = &view.map;
-    let copies = usize::from(map.quorums.n).min(map.present().count());
-    let count = |of: &dyn Fn(&Placement) -> bool| map.placements.iter().filter(|placement| of(placement)).count();
-    let is_filling = |placement: &Placement| placement.written().any(|node| placement.is_filling(node));
-    let is_degraded = |placement: &Placement| serving(placement, view) < copies;
-    let is_normal =
-        |p: &Placement| p.stage == Stage::Normal && !is_filling(p) && !is_degraded(p) && !is_blocked(p, view);
-    let missing = |placement: &Placement| usize::from(map.quorums.n).saturating_sub(serving(placement, view));
-    let to_spare = |p: &Placement| serving(p, view).saturating_sub(map.to_serve(p.replicas.len()));
-    ShardCounts {
-        copies_missing: map.placements.iter().map(missing).sum(),
-        failures_tolerated: map.placements.iter().map(to_spare).min().min(spare_votes(view)).unwrap_or(0),
-        total: map.placements.len(),
-        normal: count(&is_normal),
-        moving: count(&|placement| placement.stage != Stage::Normal),
-        filling: count(&is_filling),
-        degraded: count(&is_degraded),
-        blocked: count(&|placement| is_blocked(placement, view)),
-        losses: map.placements.iter().map(|placement| u64::from(placement.losses)).sum(),
-    }
+    view.verdict_by_map().shards
 }

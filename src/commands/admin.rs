@@ -2,7 +2,8 @@
 //!
 //! | | reply |
 //! |---|---|
-//! | `STATUS`, `MEMBERS`, `SHARDS` | one bulk string of JSON: this node's view |
+//! | `STATUS`, `SHARDS` | one bulk string of JSON: this node's view, and what all members report |
+//! | `MEMBERS` | JSON: this node's view |
 //! | `DRAIN id`, `UNDRAIN id` | `OK` when the map has the change; the moves follow |
 //! | `REMOVE id` | `OK`: the cluster goes on without that life of the node |
 //! | `REPAIR`, `REPAIR shard` | JSON: this node starts to compare its copies of the shards with all others |
@@ -27,6 +28,7 @@
 //! Each step for a shard names the shard epoch that it was planned for.
 
 use gridkv_cluster::control::watch::at_risk;
+use gridkv_cluster::health::HealthVerdict;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::leaderless::shards::ShardStats;
@@ -38,15 +40,14 @@ use gridkv_net::trust::SecretStage;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
-use crate::cluster::view::{is_blocked, quorums_of, serving, shard_counts};
+use crate::cluster::view::{is_blocked, quorums_of, serving};
 use crate::commands::advice::{
-    advice, besides, disk_full, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
+    besides, next_steps, of_following, possible_loss, takeover_elsewhere, with_damaged_files, with_full_members,
 };
 use crate::commands::cluster::node_id;
-use crate::commands::{Answered, Refused, cost, lag, shutdown, switch, view, word};
+use crate::commands::{Answered, Refused, cost, health, lag, shutdown, switch, troubles, view, word};
 use crate::config::LinkProtection;
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
 use crate::follow::LinkState;
 
 /// Most steps in one proposal.
@@ -90,7 +91,9 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
         [what, order] if word(what, "cost") && word(order, "shutdown") => reply_json(out, &shutdown::cost(core).await?),
         [what, consent @ ..] if word(what, "shutdown") => reply_json(out, &shutdown::order(core, consent).await?),
         [what, order @ ..] if word(what, "cost") => reply_json(out, &json!({ "cost": cost_of(view, order)? })),
-        [what] if word(what, "status") => reply_json(out, &whole_status(core, view).await),
+        [what] if word(what, "status") => {
+            reply_json(out, &whole_status(core, view, &health::verdict(core, view).await).await);
+        }
         [what, reset] if word(what, "links") && word(reset, "reset") => {
             if view.secret.as_ref().is_some_and(|secret| secret.stage != SecretStage::Only) {
                 return Err(
@@ -100,7 +103,7 @@ async fn run(core: &CoreRc, view: &NodeView, args: &[&[u8]], out: &mut dyn Reply
             out.integer(view::outdated_links(core, true).await as i64);
         }
         [what] if word(what, "members") => reply_json(out, &members(view)),
-        [what] if word(what, "shards") => reply_json(out, &shards(view)),
+        [what] if word(what, "shards") => reply_json(out, &shards(view, &health::verdict(core, view).await)),
         [what, rest @ ..] if word(what, "repair") && rest.len() <= 1 => {
             reply_json(out, &swept(&repair(core, view, rest.first().copied()).await?));
         }
@@ -147,13 +150,10 @@ fn reply_json(out: &mut dyn Reply, json: &Value) {
 }
 
 /// The JSON of `admin status`.
-pub(super) async fn whole_status(core: &CoreRc, view: &NodeView) -> Value {
-    let mut status = status(view);
+pub(super) async fn whole_status(core: &CoreRc, view: &NodeView, verdict: &HealthVerdict) -> Value {
+    let mut status = status(view, verdict);
+    status["troubles"] = troubles::as_json(view, verdict);
     lag::add_to_status(core, view, &mut status).await;
-    let is_disk_full = each_core(core, |core| core.state.borrow().store.budget().is_disk_full()).await.contains(&true);
-    if is_disk_full && matches!(status["state"].as_str(), Some("ok" | "full" | "too few nodes")) {
-        (status["state"], status["to_do"]) = ("full".into(), disk_full(&view.map).into());
-    }
     let full = view::full_members(core).await;
     status["to_do"] = with_full_members(status["to_do"].as_str(), view, &full).into();
     add_own_steps(core, view, &mut status);
@@ -352,31 +352,18 @@ fn accept_loss(view: &NodeView, which: &[u8]) -> Result<Vec<ShardStep>, Refused>
     Ok(blocked.into_iter().map(step).collect())
 }
 
-fn status(view: &NodeView) -> Value {
-    let map = &view.map;
-    let shards = shard_counts(view);
+fn status(view: &NodeView, verdict: &HealthVerdict) -> Value {
+    let (map, shards) = (&view.map, verdict.shards);
     let present = map.present().count();
     let fewest = map.placements.iter().map(|placement| placement.replicas.len()).min().unwrap_or(1);
-    let few = present < usize::from(map.quorums.n);
-    let state = match () {
-        () if view.me.0 == 0 => "joining",
-        () if view.isolated => "isolated",
-        () if view.quarantined => "wrong clock",
-        () if shards.blocked > 0 => "blocked",
-        () if shards.degraded > 0 => "degraded",
-        () if view.memory_full => "full",
-        // Nothing is wrong, but there are fewer nodes than configured copies.
-        () if few => "too few nodes",
-        () => "ok",
-    };
     let sum = |of: fn(&ShardStats) -> u64| view.cores.iter().map(of).sum::<u64>();
     // By the numbers that the list of members has. A seat without a life shows its own number.
     let voters = |seats: &[NodeNo]| -> Vec<u16> {
         seats.iter().map(|&seat| map.seated(seat).map_or(seat, |member| member.no).0).collect()
     };
     json!({
-        "state": state,
-        "to_do": advice(view),
+        "state": verdict.state.name(),
+        "to_do": next_steps(view, verdict),
         "cluster": format!("{:016x}", map.cluster),
         "epoch": map.epoch,
         "version": map.version,
@@ -485,9 +472,13 @@ pub(super) fn members(view: &NodeView) -> Value {
     map.members.iter().map(of).collect()
 }
 
-fn shards(view: &NodeView) -> Value {
+fn shards(view: &NodeView, verdict: &HealthVerdict) -> Value {
     let of = |(shard, placement): (usize, &Placement)| {
-        let (readable, writable) = quorums_of(placement, view);
+        let (readable, writable) = match quorums_of(placement, view) {
+            // The map shows no cause: its replicas are silent, or its primary stands still.
+            (true, true) if verdict.conditions[shard].is_blocked() => (false, false),
+            quorums => quorums,
+        };
         json!({
             "shard": shard,
             "epoch": placement.epoch,
@@ -516,6 +507,10 @@ mod tests {
 
     use super::*;
     use crate::commands::cluster::tests::{after, alive, three};
+
+    fn status(view: &NodeView) -> Value {
+        super::status(view, &view.verdict_by_map())
+    }
 
     fn refusal<T: std::fmt::Debug>(result: Result<T, Refused>) -> String {
         result.expect_err("refused").to_string()
@@ -602,8 +597,8 @@ mod tests {
         assert_eq!(state(&NodeView { isolated: true, ..view.clone() }), "isolated");
         assert_eq!(state(&NodeView { quarantined: true, ..view.clone() }), "wrong clock");
         assert_eq!(state(&NodeView { me: NodeNo(0), ..view.clone() }), "joining");
-        assert_eq!(super::status(&alive(&view, &[2]))["shards"]["at_risk"], 32);
-        let marked = super::status(&NodeView { quarantined: true, disk_failed: true, ..view.clone() });
+        assert_eq!(status(&alive(&view, &[2]))["shards"]["at_risk"], 32);
+        let marked = status(&NodeView { quarantined: true, disk_failed: true, ..view.clone() });
         assert_eq!((&marked["quarantined"], &marked["disk_failed"]), (&json!(true), &json!(true)));
         let status = status(&alive(&view, &[1, 2]));
         assert_eq!(status["members"], json!({"present": 3, "alive": 2, "draining": 0}));
@@ -625,7 +620,7 @@ mod tests {
         );
         assert_eq!(members[1]["zone"], "zone \"2\"");
         assert_eq!((&members[0]["orders"], &members[0]["leader"]), (&json!(32), &json!(true)));
-        let shards = shards(&view);
+        let shards = shards(&view, &view.verdict_by_map());
         assert_eq!(shards.as_array().unwrap().len(), 32);
         let shard = &shards[31];
         assert_eq!(

@@ -1,10 +1,9 @@
 //! What an operator should do in the present state of the cluster: the line `to do` of `gridkv-node admin status`.
 //!
-//! A pure function of this node's view. It names addresses and commands, the worst problem first. OPERATIONS explains
-//! the states.
+//! A pure function of this node's view. It names addresses and commands, the worst problem first. MONITORING explains
+//! the states. Not here: what only a survey of the members shows (`troubles`).
 
-use std::net::SocketAddr;
-
+use gridkv_cluster::health::{ClusterState, HealthVerdict};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{Map, Member, Placement, Standing};
 
@@ -12,14 +11,20 @@ use crate::cluster::NodeView;
 use crate::cluster::view::{is_blocked, serving, shard_counts, spare_votes};
 use crate::commands::cost::fewer_copies;
 use crate::commands::following::live_follower;
+use crate::commands::troubles::{self, list};
 
-/// Most addresses that one line names.
-const NAMED: usize = 5;
+/// The line `to do`, as far as the view and the verdict tell it.
+pub(super) fn next_steps(view: &NodeView, verdict: &HealthVerdict) -> Option<String> {
+    let by_view = view.verdict_by_map().state;
+    let mut steps = troubles::cures(view, verdict);
+    // Advice for a cluster that looks well, such as to add nodes, can wait.
+    let at = if matches!(by_view, ClusterState::Ok | ClusterState::TooFewNodes) { steps.len() } else { 0 };
+    steps.splice(at..at, advice(view));
+    steps.into_iter().reduce(|first, step| besides(Some(&first), step))
+}
 
-const FULL: &str = "this node's memory is full, and it refuses writes: raise maxmemory (in a container: its memory limit), delete keys, or add nodes";
-
-/// The next step; none if there is nothing to do but to wait.
-pub(crate) fn advice(view: &NodeView) -> Option<String> {
+/// The next step by the view alone; none if there is nothing to do but to wait.
+fn advice(view: &NodeView) -> Option<String> {
     let map = &view.map;
     let is_away = |member: &&Member| !view.alive.contains(&member.no);
     let away: Vec<&Member> = map.remembering().filter(is_away).collect();
@@ -93,7 +98,6 @@ pub(crate) fn advice(view: &NodeView) -> Option<String> {
             let (at, why) = view.refused_by.as_ref()?;
             format!("look at the seed {at}, which is not in this cluster and cannot talk to it: {why}")
         }
-        () if view.memory_full => FULL.to_owned(),
         () if drained.is_some() => {
             let (peer, no) = drained.map(|member| (member.about.peer, member.no))?;
             let fewer = fewer_copies(view, &[]).map(|fewer| format!("; without another node {fewer}"));
@@ -106,14 +110,6 @@ pub(crate) fn advice(view: &NodeView) -> Option<String> {
         }
         () => return None,
     })
-}
-
-/// What to do about this node's full disk.
-pub(super) fn disk_full(map: &Map) -> &'static str {
-    match map.repairs_disks() {
-        true => "this node's disk is nearly full, so the others take its writes if they can: free space on it",
-        false => "this node's disk is nearly full, and it refuses writes: free space on it, or add nodes",
-    }
 }
 
 /// Adds to the next step what to do about the files that this node has set aside.
@@ -194,14 +190,6 @@ pub(crate) fn other_secret(view: &NodeView) -> Option<String> {
     Some(format!("give all nodes the same secret file: {at} and this node differ, or UDP does not pass between them"))
 }
 
-fn list(addresses: impl Iterator<Item = SocketAddr>) -> String {
-    let all: Vec<String> = addresses.map(|address| address.to_string()).collect();
-    match all.len().checked_sub(NAMED) {
-        Some(more @ 1..) => format!("{} and {more} more", all[..NAMED].join(", ")),
-        _ => all.join(", "),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -222,8 +210,6 @@ mod tests {
             "start 10.0.0.2:7380, 10.0.0.3:7380 again; if its memory is gone for good: `gridkv-node admin remove 2`, \
              `gridkv-node admin remove 3`, then `gridkv-node admin accept-loss all` goes on with the data that is left"
         );
-        let full = NodeView { memory_full: true, ..whole.clone() };
-        assert!(advice(&full).unwrap().contains("raise maxmemory"), "{:?}", advice(&full));
         let split = NodeView { refused_by: Some((([10, 0, 0, 9], 7380).into(), "two clusters".into())), ..three() };
         let look = "look at the seed 10.0.0.9:7380, which is not in this cluster and cannot talk to it: two clusters";
         assert_eq!(advice(&split).unwrap(), look);

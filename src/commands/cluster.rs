@@ -361,6 +361,7 @@ pub(crate) mod tests {
     use std::net::SocketAddr;
     use std::sync::Arc;
 
+    use gridkv_cluster::health::{CopyBehind, HealthReport, HealthSurvey, HealthVerdict};
     use gridkv_cluster::ids::NodeNo;
     use gridkv_cluster::map::{Candidate, MapChange, Placement, ShardStep, Transition};
     use gridkv_cluster::quorum::Quorums;
@@ -412,6 +413,16 @@ pub(crate) mod tests {
     /// The view when only these members are in reach.
     pub(crate) fn alive(view: &NodeView, alive: &[u16]) -> NodeView {
         NodeView { alive: alive.iter().copied().map(NodeNo).collect(), ..view.clone() }
+    }
+
+    /// The verdict if the first node reports this.
+    pub(crate) fn reported(view: &NodeView, report: HealthReport) -> HealthVerdict {
+        HealthVerdict::of(view.facts(), &HealthSurvey { reports: [(NodeNo(1), report)].into(), ..Default::default() })
+    }
+
+    /// A report that one copy on the third node is so far behind.
+    pub(crate) fn behind(ms: u64) -> HealthReport {
+        HealthReport { behind: vec![CopyBehind { shard: 0, node: NodeNo(3), ms }], ..HealthReport::default() }
     }
 
     /// As [`three`], but each node orders a third of the shards.

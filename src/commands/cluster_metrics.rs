@@ -7,15 +7,18 @@
 //! A node that stands alone, or that no cluster has admitted yet, shows none of this: a zero would mean that all
 //! is well.
 
+use std::collections::BTreeSet;
+
 use gridkv_cluster::control::watch::at_risk;
+use gridkv_cluster::health::{HealthVerdict, MemberTrouble};
+use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::log::ReplicationStats;
 use gridkv_net::peer::{LinkCounters, Priority};
 
 use crate::cluster::NodeView;
 use crate::cluster::control::Gossiped;
-use crate::cluster::view::shard_counts;
-use crate::commands::{lag, process_metrics, saving, transports};
+use crate::commands::{health, lag, process_metrics, saving, transports};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::metrics::{MetricKind, MetricsPage, NodeMetrics, Number, number, page};
@@ -46,7 +49,7 @@ pub(crate) async fn render(core: &CoreRc, node: &NodeMetrics) -> String {
         let seen = |core: &CoreRc| Some((super::view::seen(core)?, core.control.borrow().as_ref()?.gossiped()?));
         let seen = on_core(core, 0, seen).await.flatten();
         if let Some((view, gossiped)) = seen {
-            write(&mut page, &view, &gossiped, &cores);
+            write(&mut page, &view, &health::verdict(core, &view).await, &gossiped, &cores);
             lag::write_metrics(&mut page, &view, &logs);
             transports::gather(core).await.iter().for_each(|used| used.write_metrics(&mut page));
         }
@@ -175,9 +178,13 @@ static NUMBERS: [Number<CoreNumbers>; 66] = [
     number!(Counter "cluster_links_full_total" "Messages not sent because a link was full.", links.full),
 ];
 
-fn write(page: &mut MetricsPage, view: &NodeView, gossiped: &Gossiped, cores: &[CoreNumbers]) {
+fn write(page: &mut MetricsPage, view: &NodeView, verdict: &HealthVerdict, gossiped: &Gossiped, cores: &[CoreNumbers]) {
     use MetricKind::{Counter, Gauge};
-    let shards = shard_counts(view);
+    let shards = verdict.shards;
+    let troubled = |test: fn(MemberTrouble) -> bool| {
+        let members: BTreeSet<NodeNo> = verdict.troubles.iter().filter(|it| test(it.0)).map(|it| it.1).collect();
+        members.len() as u64
+    };
     let present = view.map.present().count();
     let alive = view.map.present().filter(|member| view.alive.contains(&member.no)).count();
     let Gossiped { doubt, suspects, refused, datagrams } = *gossiped;
@@ -188,6 +195,13 @@ fn write(page: &mut MetricsPage, view: &NodeView, gossiped: &Gossiped, cores: &[
         ("members", Gauge, "Members of the cluster.", present as u64),
         ("members_alive", Gauge, "Members that can be reached, this one included.", alive as u64),
         ("members_suspected", Gauge, "Members that do not answer and are not yet declared dead.", suspects),
+        (
+            "members_silent",
+            Gauge,
+            "Members that count as alive, and did not answer this node within half a second.",
+            troubled(|trouble| trouble == MemberTrouble::Silent),
+        ),
+        ("members_full", Gauge, "Members whose memory or disk is full.", troubled(MemberTrouble::is_full)),
         ("isolated", Gauge, "1 while this node seems to be cut off from its cluster.", view.isolated.into()),
         (
             "quarantined",
@@ -207,7 +221,7 @@ fn write(page: &mut MetricsPage, view: &NodeView, gossiped: &Gossiped, cores: &[
         ("shards_normal", Gauge, "Shards that have all their copies and do not move.", shards.normal as u64),
         ("shards_moving", Gauge, "Shards that move to other nodes.", shards.moving as u64),
         ("shards_filling", Gauge, "Shards with an incomplete copy.", shards.filling as u64),
-        ("shards_degraded", Gauge, "Shards with too few copies in reach.", shards.degraded as u64),
+        ("shards_degraded", Gauge, "Shards with too few current copies in reach.", shards.degraded as u64),
         (
             "copies_missing",
             Gauge,
@@ -223,7 +237,7 @@ fn write(page: &mut MetricsPage, view: &NodeView, gossiped: &Gossiped, cores: &[
         (
             "shards_blocked",
             Gauge,
-            "Shards that cannot be read or written because too few copies are in reach.",
+            "Shards that cannot be read or written because too few copies are in reach, or follow.",
             shards.blocked as u64,
         ),
         (
@@ -303,7 +317,6 @@ fn leads(view: &NodeView) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use gridkv_cluster::ids::NodeNo;
     use gridkv_cluster::membership;
     use gridkv_net::gossip::GossipCounters;
 
@@ -332,7 +345,7 @@ mod tests {
             datagrams: GossipCounters { too_long: 1, received: 100, ..Default::default() },
         };
         let mut page = page(&node());
-        write(&mut page, &view, &gossiped, &[busy, CoreNumbers::default(), busy]);
+        write(&mut page, &view, &view.verdict_by_map(), &gossiped, &[busy, CoreNumbers::default(), busy]);
         let samples = parse_page(&page.text());
         let at = |name: &str| value(&samples, &format!("gridkv_cluster_{name}"), &[]);
         assert_eq!(at("map_epoch"), view.map.epoch as f64);
@@ -359,7 +372,7 @@ mod tests {
     fn all_is_well_where_all_copies_are() {
         let view = NodeView { isolated: true, disk_failed: true, quarantined: true, clock_offset_ms: 900, ..three() };
         let mut page = page(&node());
-        write(&mut page, &view, &Gossiped::default(), &[]);
+        write(&mut page, &view, &view.verdict_by_map(), &Gossiped::default(), &[]);
         let samples = parse_page(&page.text());
         let at = |name: &str| value(&samples, &format!("gridkv_cluster_{name}"), &[]);
         assert_eq!(at("shards_normal"), view.map.placements.len() as f64);

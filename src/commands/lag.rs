@@ -12,7 +12,6 @@ use std::net::SocketAddr;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{ReplicaLag, ReplicationStats};
 use gridkv_cluster::map::Member;
-use gridkv_engine::Millis;
 use gridkv_engine::disk::DataDirectory;
 use serde_json::{Value, json};
 
@@ -20,9 +19,6 @@ use crate::cluster::NodeView;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 use crate::metrics::{MetricKind, MetricsPage};
-
-/// From this lag on, an operator is told to look at the replica.
-const LONG_LAG_MS: Millis = 5000;
 
 /// What the replicated logs of one core report; all zero in a leaderless cluster.
 #[derive(Clone, Debug, Default)]
@@ -128,18 +124,6 @@ fn add(view: &NodeView, cores: &[CoreLogReport], status: &mut Value) {
     status["here"]["returning"] = sum(|stats| stats.returning);
     status["here"]["lost_commits"] = sum(|stats| stats.lost_commits);
     status["here"]["damaged_values"] = sum(|stats| stats.damaged_values);
-    if let Some(peer) = cores.iter().find_map(|core| core.fullest).filter(|_| status["state"] == "full") {
-        let cure = "raise maxmemory there, delete keys, or add nodes";
-        status["to_do"] =
-            format!("the memory of the replica {peer} is full, so this node refuses writes: {cure}").into();
-    }
-    // Other advice is about graver things, such as the same node being out of reach.
-    let slowest = lags.iter().max_by_key(|(_, lag)| lag.ms).filter(|(_, lag)| lag.ms >= LONG_LAG_MS);
-    if let Some((member, lag)) = slowest.filter(|_| status["to_do"].is_null()) {
-        let (peer, seconds) = (member.about.peer, lag.ms / 1000);
-        status["to_do"] =
-            format!("check the CPU and the network of {peer}: its replicas are {seconds} s behind").into();
-    }
 }
 
 /// Writes the lag of each replica. Its label is its address, which unlike its number outlasts a restart.
@@ -173,14 +157,14 @@ mod tests {
     }
 
     /// A core behind which the third node lags.
-    fn core(records: u64, ms: Millis) -> CoreLogReport {
+    fn core(records: u64, ms: u64) -> CoreLogReport {
         let mut lag = ReplicaLag::default();
         (lag.records, lag.ms) = (records, ms);
         CoreLogReport { lags: [(NodeNo(3), lag)].into(), ..CoreLogReport::default() }
     }
 
     fn status(view: &NodeView, cores: &[CoreLogReport]) -> Value {
-        let mut status = json!({ "to_do": null });
+        let mut status = json!({});
         add(view, cores, &mut status);
         status
     }
@@ -193,28 +177,9 @@ mod tests {
             { "no": 3, "peer": "10.0.0.3:7380", "records": 7, "seconds": 1.5, "syncing": 0 },
         ]);
         assert_eq!(seen["lag"], json!({ "primary_of": 32, "replicas": replicas }));
-        assert_eq!(seen["to_do"], Value::Null);
         let of_replica = NodeView { me: NodeNo(2), ..of_primary() };
         assert_eq!(status(&of_replica, &[])["lag"], json!({ "primary_of": 0, "replicas": [] }));
         assert_eq!(status(&three(), &[])["lag"], Value::Null, "a leaderless cluster has no lag");
-    }
-
-    #[test]
-    fn a_long_lag_is_the_next_step_unless_there_is_another() {
-        let to_do = status(&of_primary(), &[core(5, 7200)])["to_do"].clone();
-        assert_eq!(to_do, "check the CPU and the network of 10.0.0.3:7380: its replicas are 7 s behind");
-        let mut status = json!({ "to_do": "start it" });
-        add(&of_primary(), &[core(5, 7200)], &mut status);
-        assert_eq!(status["to_do"], "start it");
-    }
-
-    #[test]
-    fn a_node_that_refuses_writes_for_a_replica_names_it() {
-        let cores = [CoreLogReport { fullest: "10.0.0.3:7380".parse().ok(), ..CoreLogReport::default() }];
-        assert_eq!(status(&of_primary(), &cores)["to_do"], Value::Null);
-        let mut status = json!({ "state": "full", "to_do": "raise this node's limit" });
-        add(&of_primary(), &cores, &mut status);
-        assert!(status["to_do"].as_str().unwrap().starts_with("the memory of the replica 10.0.0.3:7380 is full"));
     }
 
     #[test]

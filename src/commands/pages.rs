@@ -9,7 +9,7 @@ use gridkv_net::ring::ConnId;
 
 use crate::clients::http::{self, Content, HttpRequest, Page};
 use crate::clients::{About, Question};
-use crate::commands::{self, readiness, restart, script_batch, web};
+use crate::commands::{self, health, readiness, restart, script_batch, web};
 use crate::cores::gather::each_core;
 use crate::cores::{CoreRc, Counted};
 use crate::executor;
@@ -57,7 +57,7 @@ async fn refused_login(text: &'static str) -> Vec<u8> {
 
 async fn page(core: CoreRc, request: HttpRequest) -> Vec<u8> {
     let (text, yes) = match request.page {
-        Page::Ready => (String::new(), readiness::look(&core).await),
+        Page::Ready => (String::new(), readiness::probe(&core).await),
         Page::SafeToRestart => match safe_to_restart(&core).await {
             Ok(()) => (String::new(), true),
             Err(why) => (format!("do not restart a node now: {why}\n"), false),
@@ -80,7 +80,7 @@ async fn safe_to_restart(core: &CoreRc) -> Result<(), String> {
         return Err("this node stands alone, so its clients have no other node".into());
     };
     restart::safe_to_restart(&view)?;
-    restart::replicas_keep_up(&each_core(core, restart::backlog_of).await)
+    restart::members_keep_up(&view, &health::verdict(core, &view).await)
 }
 
 async fn metrics_page(core: &CoreRc) -> String {

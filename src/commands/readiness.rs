@@ -2,7 +2,8 @@
 //!
 //! **Ready** helps tools that restart nodes one after the other and check `/readyz` in between: the next node may
 //! stop when this one holds all copies that it should. Once ready, a node stays ready, even if it must fill copies
-//! later. It is not ready while clients should go elsewhere: while it is cut off, has a wrong clock, or will stop.
+//! later. It is not ready while clients should go elsewhere: while it is cut off, has a wrong clock, or will stop,
+//! and while its disk hangs or no shard is served. Full memory and full disks leave it ready, for reads and removals.
 //! It must not wait for ever, so after a minute only copies that are still being filled delay it.
 
 use std::time::Duration;
@@ -11,7 +12,7 @@ use gridkv_cluster::map::Placement;
 
 use crate::cluster::NodeView;
 use crate::cluster::view::{serves_nothing, serving, shard_counts};
-use crate::commands::view;
+use crate::commands::{health, view};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::executor;
@@ -73,12 +74,16 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
     let going_on = each_core(core, filling).await.into_iter().flatten().map(|fill| fill.filling - fill.blocked).sum();
     let seen = |core: &CoreRc| Some((view::seen(core)?, core.control.borrow().as_ref()?.member_for()?));
     let seen = on_core(core, 0, seen).await.flatten();
-    let seen = seen.filter(|(view, _)| !serves_nothing(view));
-    let returning = |core: &CoreRc| Some(core.replicated_log()?.stats().returning as usize);
-    let returning: usize = each_core(core, returning).await.into_iter().flatten().sum();
+    let adopted = |core: &CoreRc| {
+        let part = core.cluster_part.borrow();
+        part.as_ref().map(|part| (part.me(), part.log().map_or(0, |log| log.stats().returning as usize)))
+    };
+    let (lives, returning): (Vec<_>, Vec<_>) = each_core(core, adopted).await.into_iter().flatten().unzip();
+    // A core knows what its copies are worth only when it has adopted this life.
+    let seen = seen.filter(|(view, _)| !serves_nothing(view) && lives.iter().all(|life| *life == view.me));
     let ready = seen.and_then(|(view, member_for)| {
         // A copy that is back from disk cannot stand in for another one until it has caught up.
-        let behind = if view.map.repairs_disks() { returning } else { 0 };
+        let behind = if view.map.repairs_disks() { returning.iter().sum() } else { 0 };
         readiness(&view, member_for, going_on).map(|facts| Readiness { filling: facts.filling + behind, ..facts })
     });
     let ready = ready.is_some_and(Readiness::is_ready);
@@ -86,6 +91,15 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
         tracing::info!("this node is ready for traffic");
     }
     core.topology.lifecycle.is_ready()
+}
+
+/// The answer of `/readyz`: whether this node is ready, and the members' reports do not speak against it.
+pub(crate) async fn probe(core: &CoreRc) -> bool {
+    if !look(core).await {
+        return false;
+    }
+    let Some(view) = on_core(core, 0, view::seen).await.flatten() else { return true };
+    !health::verdict(core, &view).await.turns_clients_away(view.me)
 }
 
 /// Starts the task that looks until this node is ready, so that the answer does not depend on when somebody asks.

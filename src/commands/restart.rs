@@ -1,60 +1,33 @@
 //! `/safe-to-restart`: whether any node of the cluster may be restarted now without losing data.
 //!
-//! This node's view decides. The answer is yes if every copy is complete and reachable and each shard
-//! has at least two: whichever node stops next, another one holds all of its data. A script that restarts nodes in
-//! turn asks any running node before each restart. On disk one copy is enough, but copies that are back
-//! from disk must have caught up: until then they may not count in a failover.
+//! The answer is yes if every copy is complete and reachable and each shard has at least two: whichever node stops
+//! next, another one holds all of its data. A script that restarts nodes in turn asks any running node before each
+//! restart. On disk one copy is enough.
 //!
-//! Under the replicated log a complete replica may be far behind. Writes would wait for it once another one stops. A
-//! node knows that of its own replicas, and of those that follow its primaries.
+//! The map does not show that a member is frozen, that its disk is full, or that its copies are behind. Writes would
+//! wait for it once another one stops. So a node whose own view has no objection also asks all members.
 
-use gridkv_engine::Millis;
+use gridkv_cluster::health::HealthVerdict;
 
 use crate::cluster::NodeView;
 use crate::cluster::view::shard_counts;
 use crate::commands::advice::{is_awaited, other_secret};
-use crate::commands::lag::{self, CoreLogReport};
-use crate::cores::CoreRc;
+use crate::commands::troubles;
 
-/// From this lag on, a replica cannot stand in for another one at once.
-const BEHIND_MS: Millis = 1000;
-
-/// How far the replicas are behind that one core knows of.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ReplicaBacklog {
-    /// Replicas in a full sync.
-    syncing: u64,
-    /// Copies of this node that are back from disk, and have not caught up.
-    returning: u64,
-    longest_lag_ms: Millis,
-}
-
-/// That of this core; nothing in a leaderless cluster.
-pub(crate) fn backlog_of(core: &CoreRc) -> ReplicaBacklog {
-    let CoreLogReport { stats, lags, .. } = lag::of_core(core);
-    ReplicaBacklog {
-        syncing: stats.syncing + lags.values().map(|lag| lag.syncing).sum::<u64>(),
-        returning: stats.returning,
-        longest_lag_ms: lags.values().map(|lag| lag.ms).max().unwrap_or(0),
-    }
-}
-
-/// Whether the replicas could go on without any one of them.
+/// Whether the members could go on without any one of them, by their own word.
 ///
 /// # Errors
 /// The reason against it, in one line.
-pub(crate) fn replicas_keep_up(cores: &[ReplicaBacklog]) -> Result<(), String> {
-    let syncing: u64 = cores.iter().map(|core| core.syncing).sum();
-    let returning: u64 = cores.iter().map(|core| core.returning).sum();
-    match cores.iter().map(|core| core.longest_lag_ms).max().unwrap_or(0) {
-        _ if returning > 0 => Err(format!("{returning} copies are back from disk, and have not caught up")),
-        _ if syncing > 0 => Err(format!("{syncing} replicas are in a full sync, or do not answer a new primary")),
-        lag_ms if lag_ms >= BEHIND_MS => Err(format!("a replica is {} s behind its primary", lag_ms / 1000)),
-        _ => Ok(()),
+pub(crate) fn members_keep_up(view: &NodeView, verdict: &HealthVerdict) -> Result<(), String> {
+    match verdict.troubles.iter().find(|(trouble, _)| trouble.forbids_restart()) {
+        _ if verdict.allows_restart() => Ok(()),
+        Some(&trouble) => Err(troubles::describe(view, trouble)),
+        None if verdict.shards.blocked > 0 => Err(format!("{} shards are not served", verdict.shards.blocked)),
+        None => Err("shards have a new primary, which not all replicas follow yet".into()),
     }
 }
 
-/// Whether the next node may stop.
+/// Whether the next node may stop, going by this node's view.
 ///
 /// # Errors
 /// The reason against it, in one line.
@@ -92,19 +65,21 @@ pub(crate) fn safe_to_restart(view: &NodeView) -> Result<(), String> {
 mod tests {
     use std::sync::Arc;
 
+    use gridkv_cluster::health::HealthReport;
     use gridkv_cluster::map::{MapChange, Standing};
 
     use super::*;
-    use crate::commands::cluster::tests::{candidate, three};
+    use crate::commands::cluster::tests::{behind, candidate, reported, three};
 
     #[test]
     fn no_node_may_be_restarted_while_a_replica_is_far_behind() {
-        let with = |syncing, longest_lag_ms| {
-            replicas_keep_up(&[ReplicaBacklog::default(), ReplicaBacklog { syncing, returning: 0, longest_lag_ms }])
-        };
-        assert_eq!(with(0, 999), Ok(()));
-        assert_eq!(with(0, 2500).unwrap_err(), "a replica is 2 s behind its primary");
-        assert_eq!(with(3, 2500).unwrap_err(), "3 replicas are in a full sync, or do not answer a new primary");
+        let with = |report| members_keep_up(&three(), &reported(&three(), report));
+        assert_eq!(with(HealthReport::default()), Ok(()));
+        assert_eq!(with(behind(2500)).unwrap_err(), "1 copies on 10.0.0.3:7380 are up to 2 s behind their primaries");
+        assert_eq!(with(behind(0)).unwrap_err(), "1 copies on 10.0.0.3:7380 have not caught up");
+        assert!(
+            with(HealthReport { is_settling: true, ..HealthReport::default() }).unwrap_err().contains("new primary")
+        );
     }
 
     #[test]

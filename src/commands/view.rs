@@ -10,6 +10,7 @@ use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
 use crate::cluster::control::ControlInput;
 use crate::cluster::{ClusterPart, NodeView};
+use crate::commands::health;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 
@@ -22,17 +23,10 @@ pub(crate) async fn gather(core: &CoreRc) -> Option<NodeView> {
     Some(NodeView { cores: stats.into_iter().flatten().collect(), memory_full, ..view })
 }
 
-/// Whether this node refuses writes for lack of memory.
-pub(super) async fn is_memory_full(core: &CoreRc) -> bool {
+/// Whether this node has refused writes for lack of memory, and still does.
+async fn is_memory_full(core: &CoreRc) -> bool {
     let has_refused = core.state.borrow().settings.facts.has_refused_writes(unix_ms());
-    has_refused && each_core(core, is_nearly_full).await.contains(&true)
-}
-
-/// False as soon as the limit was raised or keys were deleted. A core that hovers at its limit stays full.
-fn is_nearly_full(core: &CoreRc) -> bool {
-    let state = &mut *core.state.borrow_mut();
-    let (used, limit) = (state.store.memory_bytes() as u64, state.store.budget().limit_in_force());
-    limit != 0 && used >= limit - limit / 8 || state.store.is_full(state.now)
+    has_refused && !health::of_node(core).await.full_memory.is_empty()
 }
 
 /// The cluster as core 0 sees it. A node whose link is broken is not in reach, whatever gossip still says.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::control::{ControlInput, ControlNews};
-use crate::commands::{backup_part, shutdown};
+use crate::commands::{backup_part, health, shutdown};
 use crate::cores::gather::each_core;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::topology::Topology;
@@ -44,6 +44,9 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     }
     if orders.shutdown_report {
         executor::spawn_later(shutdown::report(core.clone()));
+    }
+    if orders.health_report {
+        executor::spawn_later(health::answer_survey(core.clone()));
     }
     for news in orders.news {
         for (to, inbox) in topology.inboxes.iter().enumerate() {

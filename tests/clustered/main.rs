@@ -11,6 +11,7 @@ mod replicated_log;
 mod rolling_upgrade;
 mod scans;
 mod shutdown;
+mod status;
 #[path = "../support/mod.rs"]
 mod support;
 mod switch;

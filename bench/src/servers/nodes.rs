@@ -34,7 +34,7 @@ const PEER_PORTS: u16 = 7110;
 const HTTP_OFFSET: u16 = 200;
 /// Time limits for a node to start, and for one question.
 const START_PATIENCE: Duration = Duration::from_secs(60);
-const ASK_PATIENCE: Duration = Duration::from_secs(1);
+const ASK_PATIENCE: Duration = Duration::from_secs(2);
 /// Time limit for a node to list its keys.
 const COUNT_PATIENCE: Duration = Duration::from_secs(30);
 const ASK_EVERY: Duration = Duration::from_millis(20);

@@ -10,8 +10,13 @@ use crate::ids::NodeNo;
 use crate::map::{MAX_MEMBERS, Member};
 
 /// The present life with that number, if this life is a member.
-fn partner(life: &OwnLife, no: NodeNo) -> Option<&Member> {
+pub(super) fn partner(life: &OwnLife, no: NodeNo) -> Option<&Member> {
     life.map_as_member()?.present().find(|member| member.no == no)
+}
+
+/// Whether a message is from a present life, if this life is a member.
+pub(super) fn is_member(life: &OwnLife, sender: &Sender) -> bool {
+    partner(life, sender.no).is_some_and(|member| (member.about.id, member.about.boot) == (sender.id, sender.boot))
 }
 
 pub(super) fn send(life: &OwnLife, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
@@ -21,8 +26,7 @@ pub(super) fn send(life: &OwnLife, to: NodeNo, bytes: Vec<u8>, out: &mut Control
 }
 
 pub(super) fn on_call(life: &OwnLife, sender: &Sender, bytes: Vec<u8>, out: &mut ControlOutput) {
-    let is_sender = |member: &Member| (member.about.id, member.about.boot) == (sender.id, sender.boot);
-    if partner(life, sender.no).is_some_and(is_sender) && out.calls.len() < MAX_MEMBERS {
+    if is_member(life, sender) && out.calls.len() < MAX_MEMBERS {
         out.calls.push((sender.no, bytes));
     }
 }

@@ -12,6 +12,7 @@ use gridkv_engine::Millis;
 use super::Control;
 use super::watch::{self, Moved};
 use crate::busy::BusyNotice;
+use crate::health::HealthSurvey;
 use crate::ids::{NodeId, NodeNo};
 use crate::map::Map;
 #[cfg(doc)]
@@ -111,6 +112,10 @@ pub struct ControlOutput {
     pub proposed: Vec<(u64, Result<(), String>)>,
     /// What members have sent with [`Control::call`].
     pub calls: Vec<(NodeNo, Vec<u8>)>,
+    /// Results of [`Control::survey`], by round.
+    pub surveys: Vec<(u64, HealthSurvey)>,
+    /// A member asks for this node's health: gather it from now on, and call [`Control::on_health`].
+    pub wants_health: bool,
 }
 
 /// A step of the voter: first write to disk, then send the answer.

@@ -18,6 +18,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::founding::FoundingHello;
+use crate::health::HealthReport;
 use crate::ids::{LogPosition, NodeId, NodeNo};
 use crate::map::Candidate;
 use crate::register::RegisterMessage;
@@ -111,6 +112,10 @@ pub enum Body {
     /// Bytes from one member's driver for another's. The control plane does not read them. Also sent at version 6,
     /// where the sender must bear that an older program drops them.
     Call(Vec<u8>),
+    /// Asks for the receiver's health, as it is from now on. Version 8.
+    HealthAsked { round: u64 },
+    /// The answer to that round. Version 8.
+    HealthTold { round: u64, report: Box<HealthReport> },
 }
 
 /// How far a member is in a stage of the switch to the replicated log.

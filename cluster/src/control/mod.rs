@@ -25,6 +25,7 @@
 //! | `proposals`, `takeover` | this node's votes and proposals; when an operator may replace the voters |
 //! | `abstention` | when a restarted voter casts no vote |
 //! | `calls` | whose drivers may send bytes to each other |
+//! | `survey` | whom this node asks for their health, and whom it answers |
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `clock_rounds`, [`clocks`] | when clocks are compared; which one is wrong |
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
@@ -53,6 +54,7 @@ mod proposals;
 mod settings;
 mod status;
 mod stopping;
+mod survey;
 mod switching;
 mod takeover;
 #[cfg(test)]
@@ -69,6 +71,7 @@ use gridkv_engine::hash::ShardId;
 
 use crate::busy::BusyNotice;
 use crate::founding::DoubtfulSeeds;
+use crate::health::{HealthReport, NodeFault};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
@@ -93,6 +96,8 @@ use proposals::{MapOutcome, ProposalWaiter, Proposals, ProposerWork};
 pub use settings::{ControlSettings, NewCluster, Remembered, Start};
 use status::{MemberStatus, StatusReporter};
 use stopping::Departure;
+pub use survey::ANSWER_MS as SURVEY_MS;
+use survey::{SurveyAnswers, Surveys};
 use switching::Switching;
 pub use switching::{CoreReady, SwitchEnd, SwitchFailure};
 use takeover::TakeoverStep;
@@ -116,6 +121,8 @@ pub struct Control {
     doubts: DoubtSender,
     failover: FailoverJudge,
     departure: Departure,
+    surveys: Surveys,
+    survey_answers: SurveyAnswers,
     warnings: ClusterWarnings,
 }
 
@@ -158,6 +165,8 @@ impl Control {
             doubts: DoubtSender::default(),
             failover: FailoverJudge::default(),
             departure: Departure::default(),
+            surveys: Surveys::default(),
+            survey_answers: SurveyAnswers::default(),
             warnings: ClusterWarnings::default(),
             life,
         }
@@ -175,6 +184,7 @@ impl Control {
         self.leading.plant(planted);
         self.proposals.plant(planted);
         self.abstention.plant(planted);
+        self.surveys.plant(planted);
     }
 
     /// Sets the current addresses of the seeds.
@@ -330,6 +340,7 @@ impl Control {
             };
         }
         self.versions.on_heard(now, &self.life, &sender, highest);
+        self.surveys.on_heard(&self.life, &sender, highest, out);
         if let Body::Hello(hello) = &body {
             return match admission::invites(&self.life) {
                 true => self.life.send_ticket(now, sender.peer, sender.boot, out),
@@ -394,6 +405,8 @@ impl Control {
             Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
             Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
             Body::Call(bytes) => calls::on_call(&self.life, &sender, bytes, out),
+            Body::HealthAsked { round } => self.survey_answers.on_asked(&self.life, &sender, round, out),
+            Body::HealthTold { round, report } => self.surveys.on_report(&self.life, &sender, round, &report, out),
         }
         self.maps.on_heard(now, &self.life, &sender, out);
     }
@@ -402,6 +415,19 @@ impl Control {
     /// if its program speaks only cluster version 6.
     pub fn call(&self, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
         calls::send(&self.life, to, bytes, out);
+    }
+
+    /// Asks these members for their health. Returns the round whose result comes in [`ControlOutput::surveys`].
+    pub fn survey(&mut self, members: &BTreeSet<NodeNo>) -> u64 {
+        self.surveys.begin(&self.life, members)
+    }
+
+    /// Call this once for each [`ControlOutput::wants_health`], with what the cores report.
+    pub fn on_health(&mut self, mut report: HealthReport, out: &mut ControlOutput) {
+        report.add_fault(NodeFault::WrongClock, self.clock().0);
+        report.add_fault(NodeFault::CutOff, self.is_isolated() || self.was_cut_off());
+        report.add_fault(NodeFault::Stopping, self.departure.leaving().is_some());
+        self.survey_answers.on_report(&self.life, &report, out);
     }
 
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
@@ -499,6 +525,7 @@ impl Control {
             self.leading.next_deadline(),
             self.doubts.next_deadline(),
             self.failover.next_deadline(),
+            self.surveys.next_deadline(),
         ];
         parts.into_iter().flatten().filter(|&at| at != Millis::MAX).min()
     }
@@ -530,6 +557,7 @@ impl Control {
         let is_unfit = quarantined || self.departure.leaving().is_some();
         self.doubts.on_deadline(now, &self.life, self.contact.alive(), is_unfit, out);
         self.fail_over(now, out);
+        self.surveys.on_deadline(now, &self.life, out);
         self.leading.ask_joiners(now, &self.life, out);
         if self.switching.next_deadline().is_some_and(|at| at <= now.mono) {
             self.switch(now, out);
@@ -714,6 +742,7 @@ impl Control {
         self.admission.on_map(&map);
         self.leading.on_map(&map);
         self.status.on_map(&map);
+        self.surveys.on_map(&map);
         self.switching.on_map(now, &map, self.life.me());
         self.gossip(now, out, |membership, swim| membership.on_map(now, map.present().map(|m| m.about.id), swim));
         if self.membership().is_some() {

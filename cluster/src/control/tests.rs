@@ -2,12 +2,14 @@
 
 mod abstention;
 mod failover;
+mod survey;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 
 use super::joining::JOIN_ALONE;
 use super::*;
+use crate::health::HealthSurvey;
 use crate::map::Stage;
 use crate::map::testing::candidate;
 use crate::quorum::Quorums;
@@ -60,6 +62,9 @@ struct World {
     old: BTreeSet<SocketAddr>,
     /// The results of operators' orders.
     results: Vec<Result<(), String>>,
+    /// The results of surveys, and the nodes whose drivers owe a report.
+    surveys: Vec<HealthSurvey>,
+    wants_health: Vec<SocketAddr>,
     /// By how much clocks are ahead.
     ahead: BTreeMap<SocketAddr, i64>,
     /// What the cores of each node were told about its clock.
@@ -136,6 +141,8 @@ impl World {
             }
         }
         self.results.extend(out.proposed.drain(..).map(|(_, result)| result));
+        self.surveys.extend(out.surveys.drain(..).map(|(_, survey)| survey));
+        self.wants_health.extend(out.wants_health.then_some(at));
         self.events.extend(out.events.drain(..).map(|event| (id, event)));
         if let Some(quarantined) = out.quarantined {
             self.quarantined.insert(at, quarantined);

@@ -88,6 +88,12 @@ impl LogFollower {
         self.counts[0] || self.counts[1]
     }
 
+    /// For how long it has lacked a record of a log that ends at `last`, to within a tick.
+    pub(super) fn lag_ms(&self, now: Millis, last: u64) -> Millis {
+        let lacks = self.lacks.filter(|_| self.confirmed < last);
+        lacks.map_or(0, |(_, since)| now.saturating_sub(since).max(self.took_ms))
+    }
+
     /// Whether it commits the records that it gets, and gets them at once.
     #[inline]
     pub(super) fn commits_alone(&self, cx: &ShardContext<'_>) -> bool {
@@ -295,11 +301,9 @@ impl Followers {
     /// Adds each follower's lag to that of its node.
     pub(super) fn add_lags(&self, now: Millis, last: u64, mut add: impl FnMut(NodeNo, ReplicaLag)) {
         for follower in &self.all {
-            let lacks = follower.lacks.filter(|&(index, _)| follower.confirmed < index);
             // How far a replica is that has not answered in this term is not known.
             let records = if follower.holds == 0 { 0 } else { last.saturating_sub(follower.holds) };
-            let lacks = lacks.filter(|_| follower.counts());
-            let ms = lacks.map_or(0, |(_, since)| now.saturating_sub(since).max(follower.took_ms));
+            let ms = if follower.counts() { follower.lag_ms(now, last) } else { 0 };
             add(follower.node, ReplicaLag { records, ms, syncing: u64::from(!follower.is_whole) });
         }
     }

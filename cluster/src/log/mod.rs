@@ -42,6 +42,7 @@ mod context;
 mod copy;
 mod feed;
 mod followers;
+mod health;
 mod hot;
 mod incoming;
 mod internal;

@@ -43,7 +43,7 @@ pub(super) struct LoggedShard {
     primary: NodeNo,
     losses: u32,
     /// When this life has adopted the term.
-    term_began: Millis,
+    pub(super) term_began: Millis,
     /// The link to the primary, if that is another node.
     link: Option<LinkIndex>,
     /// Complete replicas in reach.

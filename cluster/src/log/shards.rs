@@ -31,6 +31,7 @@ use super::requests::may_be_old;
 use super::shard::LoggedShard;
 use super::tombstones::TombstoneRemoval;
 use super::wire::{BatchHead, LogSection, LogWireError};
+use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, Replica, Stage};
 use crate::outbox::Outbox;
@@ -728,6 +729,11 @@ impl LogShards {
             let last = shard.copy.log.last().index;
             primary.followers.add_lags(now.mono, last, |node, lag| tell(shard.id, node, lag));
         }
+    }
+
+    /// Adds the shards that stand still, and the copies that are behind.
+    pub(crate) fn add_health(&self, now: Now, report: &mut HealthReport) {
+        self.shards.iter().for_each(|shard| super::health::add(now.mono, shard, &self.view, &self.core, report));
     }
 
     /// Checks the invariants.

@@ -324,6 +324,7 @@ impl World {
         self.push(self.options.seconds * 1000 * MS, What::Heal);
         self.meddle();
         self.begin_long_work();
+        self.ask_status();
         if self.options.switches {
             self.order_switch();
         }

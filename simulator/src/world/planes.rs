@@ -72,6 +72,8 @@ pub(super) enum Note {
     SwitchReady(CoreReady),
     /// A replica that is complete in the map is in a full sync.
     Syncing,
+    /// The cores report their health.
+    Health,
     /// A core doubts these primaries.
     Doubts(Vec<PrimaryDoubt>),
 }
@@ -209,6 +211,7 @@ impl World {
             Note::Filled(shard, epoch) => plane.control.on_filled(now, shard, epoch),
             Note::SwitchReady(ready) => plane.control.on_core_ready(now, ready),
             Note::Wanted(epoch) => plane.control.on_wanted(epoch, &mut plane.out),
+            Note::Health => self.report_health(node),
             Note::Syncing => plane.control.on_syncing(now),
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),
@@ -277,6 +280,11 @@ impl World {
         for job in out.disk {
             self.write(node, Job::Voter(job));
         }
+        if out.wants_health {
+            let after = self.random.within(1, MS);
+            self.note(node, after, Note::Health);
+        }
+        out.surveys.iter().for_each(|(round, survey)| self.judge_status(node, *round, survey));
         let adopt = out.adopt;
         if let Some((map, me)) = &adopt {
             if *me != NodeNo(0) {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::health::HealthReport;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::log::LogShards;
@@ -171,6 +172,16 @@ impl ClusterPart {
 
     pub(crate) fn now(&self) -> Now {
         Now { mono: self.mono(), wall: unix_ms() }
+    }
+
+    /// The life that this core has adopted.
+    pub(crate) fn me(&self) -> NodeNo {
+        self.shards.view().me
+    }
+
+    /// See [`Replication::health`].
+    pub(crate) fn health(&self, store: &mut Store, has_refused: bool) -> HealthReport {
+        self.shards.health(self.now(), store, has_refused)
     }
 
     fn mono(&self) -> Millis {

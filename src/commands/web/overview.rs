@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use gridkv_cluster::health::{HealthVerdict, NodeFault, ShardCondition};
 use gridkv_cluster::map::Placement;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
-use crate::cluster::view::{is_blocked, serving};
-use crate::commands::{admin, view};
+use crate::commands::{admin, health, view};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
@@ -30,9 +30,10 @@ pub(super) async fn gather(core: &CoreRc) -> String {
     });
     match view::gather(core).await {
         Some(view) => {
-            let mut status = admin::whole_status(core, &view).await;
+            let verdict = health::verdict(core, &view).await;
+            let mut status = admin::whole_status(core, &view, &verdict).await;
             overview["status"] = PUBLIC.into_iter().map(|field| (field, status[field].take())).collect();
-            overview["cluster"] = shards(&view);
+            overview["cluster"] = shards(&view, &verdict);
             overview["cluster"]["members"] = admin::members(&view);
             overview["cluster"]["behind"] = json!(each_core(core, behind).await.concat());
         }
@@ -43,12 +44,12 @@ pub(super) async fn gather(core: &CoreRc) -> String {
 
 /// The verdict on a node that has no view of a cluster.
 async fn status_alone(core: &CoreRc) -> Value {
-    let is_disk_full = each_core(core, |core| core.state.borrow().store.budget().is_disk_full()).await.contains(&true);
+    let report = health::of_node(core).await;
     let (state, to_do) = if core.clustered {
         ("joining", Some("wait, or see this node's log"))
-    } else if is_disk_full {
+    } else if report.faults.contains(&NodeFault::DiskFull) {
         ("full", Some("this node's disk is nearly full, and it refuses writes: free space on it"))
-    } else if view::is_memory_full(core).await {
+    } else if !report.full_memory.is_empty() {
         ("full", Some("this node refuses writes: raise `maxmemory`, delete keys, or set `maxmemory-policy`"))
     } else {
         ("ok", None)
@@ -68,17 +69,16 @@ struct ShardLayout {
 }
 
 /// Each layout once, and for each shard the index of its layout.
-fn shards(view: &NodeView) -> Value {
-    let wanted = usize::from(view.map.quorums.n).min(view.map.present().count());
-    let layout_of = |placement: &Placement| ShardLayout {
+fn shards(view: &NodeView, verdict: &HealthVerdict) -> Value {
+    let layout_of = |(placement, condition): (&Placement, &ShardCondition)| ShardLayout {
         primary: placement.orderer().map(|no| no.0),
         copies: placement.written().map(|no| no.0).collect(),
         filling: placement.written().filter(|&no| placement.is_filling(no)).map(|no| no.0).collect(),
         joining: placement.joining.map(|no| no.0),
         leaving: placement.leaving.map(|no| no.0),
         state: match () {
-            () if is_blocked(placement, view) => "blocked",
-            () if serving(placement, view) < wanted => "degraded",
+            () if condition.is_blocked() => "blocked",
+            () if *condition == ShardCondition::Degraded => "degraded",
             () if placement.joining.or(placement.leaving).is_some() => "moving",
             () => "ok",
         },
@@ -90,7 +90,7 @@ fn shards(view: &NodeView) -> Value {
             layouts.len() - 1
         })
     };
-    let shards: Vec<usize> = view.map.placements.iter().map(layout_of).map(index_of).collect();
+    let shards: Vec<usize> = view.map.placements.iter().zip(&verdict.conditions).map(layout_of).map(index_of).collect();
     json!({ "layouts": layouts, "shards": shards })
 }
 

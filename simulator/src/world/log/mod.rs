@@ -14,6 +14,7 @@
 //! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
 //! | `rest.rs` | the checks after healing |
+//! | `status.rs` | whether the status of each node is true |
 //!
 //! The mode is that of each core, not of the world: a core without a map has no log yet.
 
@@ -25,6 +26,7 @@ mod disks;
 mod losses;
 mod operator;
 mod rest;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -67,6 +69,8 @@ pub(super) enum LogEvent {
     Crash { node: usize, cuts_power: bool },
     /// The operator changes a placement.
     Meddle,
+    /// The operator asks for the status.
+    AskStatus,
 }
 
 /// What a world knows about its logs.
@@ -88,6 +92,7 @@ pub(super) struct LogWorld {
     rests: bool,
     /// The fault that waits for the answer to a write.
     awaits_answer: Option<usize>,
+    status: status::StatusWatch,
     flaws: losses::CopyFlaws,
     old_directories: BTreeMap<NodeId, crashes::OldDirectory>,
 }
@@ -154,6 +159,7 @@ impl World {
             }
             LogEvent::Crash { node, cuts_power } => self.crash(node, cuts_power),
             LogEvent::Meddle => self.meddle(),
+            LogEvent::AskStatus => self.ask_status(),
         }
     }
 

@@ -12,7 +12,7 @@ impl World {
     /// Waits for rest, asks every node about every shard, and waits for rest again.
     pub(in crate::world) fn look_at_logs(&mut self) {
         let waited = self.time - self.options.seconds * 1000 * MS;
-        match (self.unrest().or_else(|| self.log_unrest()), self.log.first_probe) {
+        match (self.unrest().or_else(|| self.log_unrest()).or_else(|| self.status_unrest()), self.log.first_probe) {
             (Some(why), _) if waited > PATIENCE => {
                 return self.violate(Rule::Liveness, format!("{} s after healing, {why}", PATIENCE / 1_000_000));
             }

@@ -1,0 +1,179 @@
+//! Surveys: this node asks the members for their [health](crate::health), and answers them about its own.
+//!
+//! ```text
+//!   driver        this node                     each member, this one too      its driver
+//!     │─ survey ─────▶│── HealthAsked{round} ────────────▶│── wants_health ───────▶│ asks its cores
+//!     │◀─ surveys ────┤◀─ HealthTold{round, report} ──────┤◀─ on_health ───────────┤
+//! ```
+//!
+//! An answer serves its round and all earlier ones, so each report is younger than the question that it answers. A
+//! survey ends when all have answered, or after [`ANSWER_MS`]. Nothing is sent while nobody asks.
+//!
+//! An older program is asked for its clock instead, and any message of it counts as an empty report.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use gridkv_engine::Millis;
+
+use super::calls::{is_member, partner};
+use super::events::ControlOutput;
+use super::life::OwnLife;
+use super::message::{Body, Sender};
+use crate::health::{HealthReport, HealthSurvey};
+use crate::ids::{NodeNo, Now};
+use crate::map::{LOG_2_VERSION, Map};
+use crate::planted::{Bug, Planted};
+
+/// How long a member has for its answer: as long as a primary may be silent.
+pub const ANSWER_MS: Millis = 500;
+/// How often a question is repeated.
+const AGAIN_MS: Millis = 100;
+/// The shortest time between two rounds. Those who ask meanwhile share the next one.
+const ROUND_MS: Millis = 10;
+
+/// A survey that has not ended. Those whom it still waits for are its silent members.
+#[derive(Debug)]
+struct OpenSurvey {
+    round: u64,
+    /// `None` until its questions have left.
+    ends_at: Option<Millis>,
+    result: HealthSurvey,
+}
+
+/// The side that asks.
+#[derive(Debug, Default)]
+pub(super) struct Surveys {
+    /// In the order of their rounds.
+    open: VecDeque<OpenSurvey>,
+    /// The last round whose questions have left, and when that was.
+    round: u64,
+    asked_at: Millis,
+    /// The members whose programs are known to answer.
+    answering: BTreeSet<NodeNo>,
+    planted: Planted,
+}
+
+impl Surveys {
+    pub(super) fn plant(&mut self, planted: Planted) {
+        self.planted = planted;
+    }
+
+    /// Adds these members to the next round, and returns its number.
+    pub(super) fn begin(&mut self, life: &OwnLife, members: &BTreeSet<NodeNo>) -> u64 {
+        let round = self.round + 1;
+        if self.open.back().is_none_or(|last| last.round != round) {
+            self.open.push_back(OpenSurvey { round, ends_at: None, result: HealthSurvey::default() });
+        }
+        let asks = |no: &NodeNo| *no == life.me() || !self.planted.has(Bug::StatusAsksNobody);
+        let asked: Vec<NodeNo> =
+            members.iter().copied().filter(|no| partner(life, *no).is_some() && asks(no)).collect();
+        self.open.back_mut().expect("it was added").result.silent.extend(asked);
+        round
+    }
+
+    pub(super) fn on_map(&mut self, map: &Map) {
+        self.answering.retain(|no| map.present().any(|member| member.no == *no));
+    }
+
+    /// Notes a message of a program that speaks versions up to `highest`.
+    pub(super) fn on_heard(&mut self, life: &OwnLife, sender: &Sender, highest: u16, out: &mut ControlOutput) {
+        if highest < LOG_2_VERSION {
+            self.on_report(life, sender, self.round, &HealthReport::default(), out);
+        } else if !self.answering.contains(&sender.no) && is_member(life, sender) {
+            self.answering.insert(sender.no);
+        }
+    }
+
+    pub(super) fn on_report(
+        &mut self,
+        life: &OwnLife,
+        sender: &Sender,
+        round: u64,
+        report: &HealthReport,
+        out: &mut ControlOutput,
+    ) {
+        let fits = |map: &Map| report.fits(map.placements.len());
+        if round > self.round || !is_member(life, sender) || !life.map().is_some_and(|map| fits(map)) {
+            return;
+        }
+        for OpenSurvey { result, .. } in self.open.iter_mut().filter(|survey| survey.round <= round) {
+            if result.silent.remove(&sender.no) {
+                result.reports.insert(sender.no, report.clone());
+            }
+        }
+        self.finish(0, out);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Millis> {
+        let due = |survey: &OpenSurvey| match survey.ends_at {
+            Some(ends_at) => ends_at.min(self.asked_at + AGAIN_MS),
+            None => self.asked_at + ROUND_MS,
+        };
+        self.open.iter().map(due).min()
+    }
+
+    pub(super) fn on_deadline(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) {
+        if self.next_deadline().is_none_or(|at| at > now.mono) {
+            return;
+        }
+        for survey in self.open.iter_mut().filter(|survey| survey.ends_at.is_none()) {
+            (self.round, survey.ends_at) = (survey.round, Some(now.mono + ANSWER_MS));
+        }
+        self.asked_at = now.mono;
+        self.finish(now.mono, out);
+        let awaited: BTreeSet<NodeNo> = self.open.iter().flat_map(|survey| &survey.result.silent).copied().collect();
+        let all_answer = life.map().is_some_and(|map| map.version >= LOG_2_VERSION);
+        for member in awaited.into_iter().filter_map(|no| partner(life, no)) {
+            let question = match all_answer || member.no == life.me() || self.answering.contains(&member.no) {
+                true => Body::HealthAsked { round: self.round },
+                false => Body::ClockAsked { sent: now.mono },
+            };
+            life.send(member.about.peer, question, out);
+        }
+    }
+
+    /// Ends the surveys that wait for nobody, or whose time is over.
+    fn finish(&mut self, now: Millis, out: &mut ControlOutput) {
+        self.open.retain_mut(|survey| {
+            let is_over = survey.ends_at.is_some_and(|at| at <= now || survey.result.silent.is_empty());
+            if is_over {
+                out.surveys.push((survey.round, std::mem::take(&mut survey.result)));
+            }
+            !is_over
+        });
+    }
+}
+
+/// The side that answers. Its driver gathers one report at a time.
+#[derive(Debug, Default)]
+pub(super) struct SurveyAnswers {
+    /// The members that get the report which is being gathered, with their rounds.
+    served: BTreeMap<NodeNo, u64>,
+    /// Those that have asked since that began.
+    next: BTreeMap<NodeNo, u64>,
+}
+
+impl SurveyAnswers {
+    pub(super) fn on_asked(&mut self, life: &OwnLife, sender: &Sender, round: u64, out: &mut ControlOutput) {
+        if is_member(life, sender) && self.served.get(&sender.no).is_none_or(|served| *served < round) {
+            self.next.retain(|no, _| partner(life, *no).is_some());
+            self.next.entry(sender.no).and_modify(|next| *next = round.max(*next)).or_insert(round);
+            self.gather(out);
+        }
+    }
+
+    pub(super) fn on_report(&mut self, life: &OwnLife, report: &HealthReport, out: &mut ControlOutput) {
+        for (no, round) in std::mem::take(&mut self.served) {
+            if let Some(member) = partner(life, no) {
+                life.send(member.about.peer, Body::HealthTold { round, report: Box::new(report.clone()) }, out);
+            }
+        }
+        self.gather(out);
+    }
+
+    fn gather(&mut self, out: &mut ControlOutput) {
+        if self.served.is_empty() && !self.next.is_empty() {
+            (self.served, out.wants_health) = (std::mem::take(&mut self.next), true);
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Whether a cluster is well: the verdict behind `admin status`, `/readyz`, `/safe-to-restart` and the metrics.
+//!
+//! The map and gossip do not show a full disk, a replica that is behind, or a node that froze a moment ago. So the node
+//! that is asked first asks all members, in a **survey**. Each answers with facts that it has gathered after the
+//! question. A verdict of `ok` therefore rests on no old news.
+//!
+//! ```text
+//!   cores of a member ──▶ HealthReport ──┐
+//!   cores of another  ──▶ HealthReport ──┼──▶ HealthSurvey ──┐
+//!   a third is silent ───────────────────┘                   ├──▶ HealthVerdict
+//!   this node's map, and who is alive ─────▶ ClusterFacts ───┘
+//! ```
+//!
+//! | file | decides |
+//! |---|---|
+//! | `report` | what a node says about itself, and about the replicas of its primaries |
+//! | `reach` | which shards have their quorums among some nodes |
+//! | `verdict` | the state of each shard and of the cluster, and what is wrong with which member |
+//!
+//! A verdict changes nothing in the cluster. Not here: the messages of a survey (`control/survey.rs`), and the words
+//! for an operator (the facade).
+
+mod reach;
+mod report;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub use reach::ShardReach;
+pub use report::{BEHIND_MS, CopyBehind, HealthReport, HealthSurvey, NodeFault, STALLED_MS};
+pub use verdict::{ClusterFacts, ClusterState, HealthVerdict, MemberTrouble, ShardCondition, ShardCounts};

@@ -1,0 +1,231 @@
+//! Whether the status of each node is true: an operator asks the nodes in turn, and the world knows better.
+//!
+//! A verdict takes time, so it is compared with the flaws that held from the question until the answer.
+//!
+//! | the world has | the verdict must |
+//! |---|---|
+//! | a member with a copy that is down, paused, or cut off from the asked node | not be `ok`, and forbid restarts |
+//! | a member whose disk is full, or a complete copy that has lacked a record for seconds | the same |
+//! | a primary that has not served for a second | call its shard blocked, if that node has answered |
+//! | been healed, and come to rest | be `ok` at every node |
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use gridkv_cluster::health::{
+    BEHIND_MS, ClusterFacts, ClusterState, HealthReport, HealthSurvey, HealthVerdict, STALLED_MS, ShardReach,
+};
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::{CopyState, LogShards};
+use gridkv_cluster::map::Map;
+use gridkv_engine::hash::ShardId;
+
+use super::LogEvent;
+use crate::history::Rule;
+use crate::node::Core;
+use crate::world::{MS, What, World};
+
+/// The time between two questions.
+const ASK_US: u64 = 300 * MS;
+/// A lag is measured in two overlapping parts, and each begins at a tick.
+const LAG_US: u64 = (2 * BEHIND_MS + 400) * MS;
+
+/// Something that no status may call `ok`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WorldFlaw {
+    /// The life has ended, or is paused until then.
+    Away(NodeNo, u64),
+    /// No message passes in one direction, and none has since so many cuts were mended.
+    Cut(NodeNo, u64),
+    /// The life's disk is full.
+    DiskFull(NodeNo),
+    /// The life's copy of the shard lacks an old record of its primary.
+    Behind(NodeNo, ShardId),
+    /// The life is the shard's primary in that term, and does not serve.
+    Unserved(NodeNo, ShardId, u64),
+}
+
+/// What a node knew when it was asked, and what was wrong then.
+#[derive(Debug)]
+struct StatusQuestion {
+    me: NodeNo,
+    map: Arc<Map>,
+    alive: BTreeSet<NodeNo>,
+    is_isolated: bool,
+    is_quarantined: bool,
+    asked_at: u64,
+    flaws: BTreeSet<WorldFlaw>,
+}
+
+/// A primary at one moment.
+#[derive(Clone, Copy, Debug)]
+struct PrimarySample {
+    at: u64,
+    life: NodeNo,
+    /// The shard epoch that its core had adopted.
+    epoch: u64,
+    copy: CopyState,
+}
+
+/// The operator's questions, and the world's memory for judging the answers.
+#[derive(Debug, Default)]
+pub(super) struct StatusWatch {
+    turn: usize,
+    /// By node, its start, and the round.
+    open: BTreeMap<(usize, u64, u64), StatusQuestion>,
+    /// The primaries of each shard at the last questions, the oldest first.
+    samples: BTreeMap<ShardId, VecDeque<PrimarySample>>,
+    /// For each node, what it has answered to its last question after the healing, unless that was `ok`.
+    complaints: BTreeMap<usize, Option<String>>,
+}
+
+impl World {
+    /// Asks the next node; after the healing, all.
+    pub(in crate::world) fn ask_status(&mut self) {
+        if self.options.log.is_none() {
+            return;
+        }
+        self.sample_primaries();
+        self.log.status.turn += 1;
+        let (count, turn) = (self.nodes.len(), self.log.status.turn);
+        for node in 0..count {
+            if (self.healed || node == turn % count) && self.nodes[node].paused_until <= self.time {
+                self.ask_status_at(node);
+            }
+        }
+        self.push(ASK_US, What::Log(LogEvent::AskStatus));
+    }
+
+    fn ask_status_at(&mut self, node: usize) {
+        let state = &self.nodes[node];
+        let Some(control) = state.plane.as_ref().map(|plane| &plane.control) else { return };
+        let Some(map) = control.map().cloned() else { return };
+        let mut alive = control.alive().clone();
+        alive.retain(|life| !state.cores[0].driver.closed.contains(life));
+        let (is_isolated, is_quarantined) = (control.is_isolated() || control.was_cut_off(), control.clock().0);
+        let (me, boot, asked_at, flaws) = (control.me(), state.boot, self.time, self.flaws(node, &map));
+        let Some(plane) = &mut self.nodes[node].plane else { return };
+        let round = plane.control.survey(&alive);
+        let question = StatusQuestion { me, map, alive, is_isolated, is_quarantined, asked_at, flaws };
+        self.log.status.open.insert((node, boot, round), question);
+        self.turn(node);
+    }
+
+    /// Gives a control plane the report of its cores.
+    pub(in crate::world) fn report_health(&mut self, node: usize) {
+        let now = self.nodes[node].now(self.time);
+        let of = |core: &mut Core| core.shards.health(now, &mut core.store, false);
+        let report = self.nodes[node].cores.iter_mut().map(of).fold(HealthReport::default(), HealthReport::merged);
+        if let Some(plane) = &mut self.nodes[node].plane {
+            plane.control.on_health(report, &mut plane.out);
+        }
+    }
+
+    /// Compares the verdict of a node with the world.
+    pub(in crate::world) fn judge_status(&mut self, node: usize, round: u64, survey: &HealthSurvey) {
+        let Some(question) = self.log.status.open.remove(&(node, self.nodes[node].boot, round)) else { return };
+        let StatusQuestion { me, is_isolated, is_quarantined, .. } = question;
+        let reach = ShardReach { map: &question.map, alive: &question.alive };
+        let verdict = HealthVerdict::of(ClusterFacts { me, reach, is_isolated, is_quarantined }, survey);
+        let is_ok = matches!(verdict.state, ClusterState::Ok | ClusterState::TooFewNodes);
+        let told = || format!("n{node} has the state `{}` with {:?}", verdict.state.name(), verdict.troubles);
+        let is_hidden = |flaw: &&WorldFlaw| match **flaw {
+            WorldFlaw::Unserved(primary, shard, _) if survey.reports.contains_key(&primary) => {
+                !verdict.conditions[shard.index()].is_blocked()
+            }
+            _ => is_ok || verdict.allows_restart(),
+        };
+        if let Some(flaw) = self.flaws(node, &question.map).intersection(&question.flaws).find(is_hidden) {
+            return self.violate(Rule::TrueStatus, format!("{}, in spite of {flaw:?}", told()));
+        }
+        if question.asked_at > self.options.seconds * 1000 * MS {
+            self.log.status.complaints.insert(node, (!is_ok || !verdict.allows_restart()).then(told));
+        }
+    }
+
+    /// The complaint of some node about a cluster that is at rest.
+    pub(super) fn status_unrest(&self) -> Option<String> {
+        let of =
+            |node| self.log.status.complaints.get(&node).cloned().unwrap_or(Some(format!("n{node} has no status")));
+        self.running_nodes().into_iter().find_map(of)
+    }
+
+    /// The node of a life that runs.
+    fn node_of(&self, life: NodeNo) -> Option<usize> {
+        let &(node, boot) = self.lives.get(&life)?;
+        (self.is_life(node, boot) && self.nodes[node].no == life).then_some(node)
+    }
+
+    /// The logs of the core on which a life that runs has a shard, unless that core works without them.
+    fn log_of(&self, life: NodeNo, shard: ShardId) -> Option<&LogShards> {
+        let node = &self.nodes[self.node_of(life)?];
+        let core = &node.cores[node.core_of(shard.0)?];
+        core.shards.log().filter(|log| log.view().me == life && !core.driver.is_solo)
+    }
+
+    fn sample_of(&self, map: &Map, shard: ShardId) -> Option<PrimarySample> {
+        let life = map.placement(shard).primary;
+        let log = self.log_of(life, shard)?;
+        let placement = Some(log.view().map.placement(shard)).filter(|placement| placement.primary == life)?;
+        Some(PrimarySample { at: self.time, life, epoch: placement.epoch, copy: log.copy(shard) })
+    }
+
+    fn sample_primaries(&mut self) {
+        for shard in self.log_options().shards.clone().into_iter().map(ShardId) {
+            let sample = self.sample_of(&self.newest, shard);
+            let samples = self.log.status.samples.entry(shard).or_default();
+            samples.retain(|old| old.at + 2 * LAG_US > self.time);
+            samples.extend(sample);
+        }
+    }
+
+    /// What is wrong now with the members and shards of a map, for a node that has it.
+    fn flaws(&self, asked: usize, map: &Map) -> BTreeSet<WorldFlaw> {
+        let mut flaws = BTreeSet::new();
+        // A set with a copy too many, or a member without copies, can spare a node.
+        let is_needed = |no| {
+            let copies = usize::from(map.quorums.n).min(map.present().count());
+            map.placements.iter().any(|p| p.replicas.len() <= copies && p.replicas.iter().any(|r| r.node == no))
+        };
+        for life in map.present().map(|member| member.no).filter(|&no| is_needed(no)) {
+            let Some(node) = self.node_of(life) else {
+                // A new life may be admitted before its node has heard of that.
+                flaws.extend(self.lives.contains_key(&life).then_some(WorldFlaw::Away(life, u64::MAX)));
+                continue;
+            };
+            let (state, network) = (&self.nodes[node], &self.network);
+            if state.paused_until > self.time {
+                flaws.insert(WorldFlaw::Away(life, state.paused_until));
+            }
+            if node != asked && !(network.is_open(asked, node) && network.is_open(node, asked)) {
+                flaws.insert(WorldFlaw::Cut(life, network.stats.mended));
+            }
+            if state.cores.iter().any(|core| core.store.budget().is_disk_full()) {
+                flaws.insert(WorldFlaw::DiskFull(life));
+            }
+        }
+        self.log.status.samples.keys().for_each(|&shard| self.add_flaws_of_shard(map, shard, &mut flaws));
+        flaws
+    }
+
+    fn add_flaws_of_shard(&self, map: &Map, shard: ShardId, flaws: &mut BTreeSet<WorldFlaw>) {
+        let placement = map.placement(shard);
+        let Some(now) = self.sample_of(map, shard).filter(|now| now.epoch == placement.epoch) else { return };
+        let older_than = |us: u64| {
+            let is_same = |old: &&PrimarySample| (old.life, old.epoch) == (now.life, now.epoch);
+            self.log.status.samples[&shard].iter().filter(is_same).rfind(|old| old.at + us <= self.time)
+        };
+        if !now.copy.is_serving && older_than((STALLED_MS + 1) * MS).is_some_and(|old| !old.copy.is_serving) {
+            flaws.insert(WorldFlaw::Unserved(now.life, shard, placement.primary_epoch));
+        }
+        // A primary that was paused has not seen the time pass.
+        let has_run =
+            |old: &&PrimarySample| self.node_of(old.life).is_some_and(|at| self.nodes[at].stood_until < old.at);
+        let Some(old) = older_than(LAG_US).filter(|old| old.copy.is_serving).filter(has_run) else { return };
+        for replica in placement.replicas.iter().filter(|replica| !replica.filling && now.copy.is_serving) {
+            if self.log_of(replica.node, shard).is_some_and(|log| log.copy(shard).last.index < old.copy.last.index) {
+                flaws.insert(WorldFlaw::Behind(replica.node, shard));
+            }
+        }
+    }
+}
