@@ -9,27 +9,26 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use rand::rngs::SmallRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use serde_json::{Value, json};
 
 use super::clients::ChaosClients;
 use super::collections::{CollectionWriters, WrittenCollections};
 use super::copies::MapSide;
-use super::fault::{ChaosFault, Damage, Scene};
+use super::fault::{ChaosFault, Damage};
 use super::fills::{FillRole, SecondKill};
+use super::findings::Findings;
 use super::histories::KeyHistories;
 use super::hot_keys::HotKeyReaders;
 use super::observations::{Observations, OperationCounts};
 use super::probes::{MOST_PROBES, ProbedShard, ShardProbes};
 use super::saturation::{self, Saturation};
+use super::scene::Scene;
 use super::schedule::PlannedFault;
 use super::{ChaosArgs, WHOLE, copies, mismatches};
 use crate::figures::failure::RunFailure;
 use crate::figures::{interrupt, units};
 use crate::servers::mode::ClusterMode;
-use crate::servers::network::SplitNetwork;
-use crate::servers::nodes::NodeProcesses;
 
 /// How long the clients are watched without faults: at the beginning, and after copies have moved.
 const REST: Duration = Duration::from_secs(4);
@@ -233,14 +232,16 @@ pub(super) struct ChaosRecord {
 pub(super) fn run(
     args: &ChaosArgs,
     planned: &[PlannedFault],
-    network: Option<&SplitNetwork>,
-    nodes: &mut NodeProcesses,
-    random: SmallRng,
+    scene: &mut Scene<'_>,
+    keeps_directories: bool,
 ) -> Result<ChaosRecord, RunFailure> {
+    let nodes = &mut *scene.nodes;
     nodes.found(args.nodes, WHOLE)?;
     let mode = nodes.mode()?;
     if mode == ClusterMode::Log {
         nodes.wait_until_settled(WHOLE)?;
+    } else if let Some(planned) = planned.iter().find(|planned| planned.fault.damage() == Damage::Pressure) {
+        return Err(RunFailure::Usage(format!("{} needs --replication log", planned.fault.name())));
     }
     eprintln!("{} nodes are up, and every shard has all its copies; replication: {}", args.nodes, mode.name());
     args.entries.write(nodes)?;
@@ -262,14 +263,7 @@ pub(super) fn run(
         histories: None,
         collections: None,
     };
-    let mut course = Course {
-        args,
-        mode,
-        mismatches: 0,
-        writers,
-        scene: Scene { nodes, network, clients, random },
-        drained: BTreeSet::new(),
-    };
+    let mut course = Course { args, mode, mismatches: 0, writers, clients, scene, drained: BTreeSet::new() };
     for (at, fault) in planned.iter().enumerate() {
         if interrupt::requested() {
             break;
@@ -278,6 +272,9 @@ pub(super) fn run(
             transport.wait_until_used(course.scene.nodes)?;
         }
         course.wait_for_writes(args.writes * (at as u64 + 1) / planned.len() as u64, &mut record.all)?;
+        if keeps_directories {
+            course.copy_a_directory(&mut record.all)?;
+        }
         let nth = record.incidents.iter().filter(|one| one.fault == fault.fault).count();
         let incident = course.strike(fault, nth)?;
         eprintln!("{:>2}: {incident}", at + 1);
@@ -293,8 +290,7 @@ pub(super) fn run(
             break;
         }
     }
-    let Scene { nodes, clients, .. } = course.scene;
-    let (rested, rest) = clients.stop();
+    let (nodes, (rested, rest)) = (&mut *course.scene.nodes, course.clients.stop());
     record.all.add(&rest);
     record.collections = course.writers.map(CollectionWriters::stop);
     nodes.wait_until_whole(WHOLE)?;
@@ -309,23 +305,37 @@ pub(super) fn run(
 }
 
 /// Clients at work while faults happen.
-struct Course<'a> {
+struct Course<'a, 'b> {
     args: &'a ChaosArgs,
     mode: ClusterMode,
     /// The most mismatches that the nodes have reported at a time.
     mismatches: u64,
     writers: Option<CollectionWriters>,
-    scene: Scene<'a>,
+    clients: ChaosClients,
+    scene: &'a mut Scene<'b>,
     /// Nodes that were drained.
     drained: BTreeSet<usize>,
 }
 
-impl Course<'_> {
+impl Course<'_, '_> {
+    /// Pauses a random node, and keeps its directory as a crash at this moment would leave it.
+    fn copy_a_directory(&mut self, all: &mut Observations) -> Result<(), RunFailure> {
+        let hit = [*self.scene.nodes.live().choose(&mut self.scene.random).expect("nodes run")];
+        ChaosFault::Pause.begin(&hit, self.scene, &self.clients)?;
+        // The signal takes a moment.
+        nap(GLANCE);
+        self.scene.directories.keep(self.scene.nodes, hit[0], &mut self.scene.random)?;
+        ChaosFault::Pause.end(&hit, self.scene, &self.clients)?;
+        self.scene.nodes.wait_until_whole(WHOLE)?;
+        all.add(&self.clients.take());
+        Ok(())
+    }
+
     /// Adds the clients' observations to `all` until that has so many acknowledged writes, or a contradiction.
     fn wait_for_writes(&self, writes: u64, all: &mut Observations) -> Result<(), RunFailure> {
         let (nodes, mut deadline) = (&*self.scene.nodes, Instant::now() + WHOLE);
         loop {
-            let seen = self.scene.clients.take();
+            let seen = self.clients.take();
             all.add(&seen);
             if all.total().written() >= writes || !all.is_clean() {
                 return Ok(());
@@ -359,38 +369,47 @@ impl Course<'_> {
             probes = self.probe(&others)?;
         }
 
-        let (mut all, mut during) = (self.scene.clients.take(), Stretch::default());
+        let (mut all, mut during) = (self.clients.take(), Stretch::default());
         let (mut noticed, mut second, mut ended) = (None, None, Instant::now());
         let mut victims = hit.clone();
-        self.scene.clients.insist(fault.spares_a_majority());
+        self.clients.insist(fault.spares_a_majority());
         for (at, &[lasts, rest]) in planned.beats.iter().enumerate() {
             if self.mode == ClusterMode::Log {
                 self.mismatches = self.mismatches.max(mismatches::counted(self.scene.nodes)?);
             }
-            fault.begin(&hit, &mut self.scene)?;
+            fault.begin(&hit, self.scene, &self.clients)?;
             let mut start = Instant::now();
             let end = start + lasts;
-            all.add(&self.scene.clients.take());
+            all.add(&self.clients.take());
             if fault.is_noticed() {
                 let patience = if damage == Damage::Death { NOTICED } else { lasts };
-                noticed = self.until_noticed(damage, &others, &hit, patience);
+                let nodes = &*self.scene.nodes;
+                let (times, status) = std::thread::scope(|threads| {
+                    let status = threads.spawn(|| (fault == ChaosFault::Pause).then(|| nodes.ask(others[0], "STATUS")));
+                    (self.until_noticed(damage, &others, &hit, patience), status.join().expect("asking does not panic"))
+                });
+                noticed = times;
+                if let Some(status) = status {
+                    check_first_status(&mut self.scene.findings, &hit, status);
+                }
                 if damage == Damage::Cut {
                     // Shards may have moved until the cut. Each side goes by its own map now.
                     shares = Some(self.shares(&others, &hit)?);
                 }
-                all.add(&self.scene.clients.take());
+                all.add(&self.clients.take());
                 start = Instant::now();
             }
             match damage {
                 Damage::Strain => saturation = Some(saturation::run(self.scene.nodes, lasts)?),
+                Damage::Pressure => fault.press(&hit, nth, lasts, self.scene)?,
                 _ => nap(end.saturating_duration_since(start)),
             }
-            during.add(Stretch { seconds: start.elapsed().as_secs_f64(), seen: self.scene.clients.take() });
+            during.add(Stretch { seconds: start.elapsed().as_secs_f64(), seen: self.clients.take() });
             ended = Instant::now();
-            second = fault.end(&hit, &mut self.scene)?;
+            second = fault.end(&hit, self.scene, &self.clients)?;
             if at + 1 < planned.beats.len() {
                 nap(rest);
-                all.add(&self.scene.clients.take());
+                all.add(&self.clients.take());
                 if damage == Damage::Handover {
                     hit = self.choose(planned, &live, nth + at + 1)?;
                     victims.extend(&hit);
@@ -404,9 +423,9 @@ impl Course<'_> {
             rejoined = Some(ended.elapsed().as_secs_f64());
         }
         self.scene.nodes.wait_until_whole(WHOLE)?;
-        self.scene.clients.insist(false);
+        self.clients.insist(false);
         let whole = ended.elapsed().as_secs_f64();
-        let healing = Stretch { seconds: whole, seen: self.scene.clients.take() };
+        let healing = Stretch { seconds: whole, seen: self.clients.take() };
         let probed = probes.map(ShardProbes::stop).unwrap_or_default();
         all.add(&during.seen);
         all.add(&healing.seen);
@@ -537,8 +556,15 @@ impl Course<'_> {
         let ideal = copies as u64 * stored / u64::from(self.args.each.shards());
         let per_node = nodes.wait(WHOLE, nodes.live()[0], "does not list its members", || copies::per_node(nodes))?;
         std::thread::sleep(REST);
-        Ok(MovedCopies { copies, bytes, ideal, per_node, rest: self.scene.clients.take() })
+        Ok(MovedCopies { copies, bytes, ideal, per_node, rest: self.clients.take() })
     }
+}
+
+/// Checks the status that another node has given right after the nodes `hit` were paused.
+fn check_first_status(findings: &mut Findings, hit: &[usize], status: Option<Value>) {
+    let state = status.as_ref().and_then(|status| status["state"].as_str());
+    let seen = format!("{hit:?} are paused; another node says {state:?}");
+    findings.check("status shows a pause", state.is_some_and(|state| state != "ok"), seen);
 }
 
 /// Sleeps, unless the run is interrupted.

@@ -2,6 +2,7 @@
 //!
 //! Not here: when, and to which node ([`super::fault`]).
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -12,11 +13,16 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::figures::failure::RunFailure;
+use crate::servers::nodes::NodeProcesses;
+
+/// Most copies that are kept of one directory.
+const COPIES: usize = 3;
 
 /// Removes the data, and every second time the node's identity and votes too.
 pub(super) fn wipe(dir: &Path, random: &mut SmallRng) -> Result<(), RunFailure> {
     let gone = if random.random() { dir.join("data") } else { dir.to_owned() };
-    fs::remove_dir_all(&gone).map_err(RunFailure::io(format!("removing {}", gone.display())))
+    let removed = if gone == dir { empty(dir) } else { fs::remove_dir_all(&gone) };
+    removed.map_err(RunFailure::io(format!("removing {}", gone.display())))
 }
 
 /// Flips one bit of a log or a snapshot.
@@ -24,23 +30,52 @@ pub(super) fn corrupt(dir: &Path, random: &mut SmallRng) -> Result<(), RunFailur
     flip_bit(&dir.join("data"), random).map_err(RunFailure::io(format!("damaging a file in {}", dir.display())))
 }
 
-/// Copies the directory, for [`rewind`].
-pub(super) fn keep_copy(dir: &Path) -> Result<(), RunFailure> {
-    copy(dir, &copy_of(dir)).map_err(RunFailure::io(format!("copying {}", dir.display())))
+/// Copies of the nodes' directories, from earlier moments of a run.
+#[derive(Debug, Default)]
+pub(super) struct EarlierDirectories {
+    /// By node, the oldest first.
+    copies: BTreeMap<usize, Vec<PathBuf>>,
+    made: usize,
 }
 
-/// Puts that copy in the directory's place.
-pub(super) fn rewind(dir: &Path) -> Result<(), RunFailure> {
-    let replaced = fs::remove_dir_all(dir).and_then(|()| fs::rename(copy_of(dir), dir));
-    replaced.map_err(RunFailure::io(format!("replacing {}", dir.display())))
+impl EarlierDirectories {
+    /// Copies the directory of a node that is paused or does not run. A random older copy may go for it.
+    pub(super) fn keep(&mut self, nodes: &NodeProcesses, at: usize, random: &mut SmallRng) -> Result<(), RunFailure> {
+        let (dir, copies) = (nodes.directory(at), self.copies.entry(at).or_default());
+        self.made += 1;
+        let target = dir.with_extension(format!("old-{}", self.made));
+        if copies.len() == COPIES {
+            let _ = fs::remove_dir_all(copies.remove(random.random_range(..COPIES)));
+        }
+        copy(&dir, &target).map_err(RunFailure::io(format!("copying {}", dir.display())))?;
+        copies.push(target);
+        Ok(())
+    }
+
+    /// Gives a node that does not run one of its copies: every second time the newest, otherwise any.
+    pub(super) fn put_back(&self, nodes: &NodeProcesses, at: usize, random: &mut SmallRng) -> Result<(), RunFailure> {
+        let (dir, copies) = (nodes.directory(at), &self.copies[&at]);
+        let old = if random.random() { copies.last() } else { copies.choose(random) }.expect("one was kept");
+        empty(&dir).and_then(|()| copy(old, &dir)).map_err(RunFailure::io(format!("replacing {}", dir.display())))
+    }
+
+    /// Drops the copies of a node that may return as another one.
+    pub(super) fn forget(&mut self, at: usize) {
+        self.copies.remove(&at).into_iter().flatten().for_each(|copy| _ = fs::remove_dir_all(copy));
+    }
 }
 
-fn copy_of(dir: &Path) -> PathBuf {
-    dir.with_extension("old")
+/// The directory itself stays, for it may be a file system.
+fn empty(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+    }
+    Ok(())
 }
 
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
-    fs::create_dir(target)?;
+    fs::create_dir_all(target)?;
     fs::set_permissions(target, fs::metadata(source)?.permissions())?;
     for entry in fs::read_dir(source)? {
         let entry = entry?;

@@ -11,15 +11,14 @@
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
-use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
 use super::clients::ChaosClients;
 use super::fills::{SecondKill, kill_in_fill};
-use super::{WHOLE, copies, disks};
+use super::scene::Scene;
+use super::{WHOLE, copies, disks, pressure};
 use crate::figures::failure::RunFailure;
 use crate::servers::link::ServerAnswer;
-use crate::servers::network::SplitNetwork;
 use crate::servers::nodes::NodeProcesses;
 
 /// The longest wait, before a node is stopped, for its last replies to the clients that avoid it.
@@ -53,8 +52,18 @@ pub(super) enum ChaosFault {
     Wipe,
     /// Like kill, and flip a bit in one of the node's files (needs --fsync)
     Corrupt,
-    /// Like kill, and give the node the directory that it had before its last start (needs --fsync)
+    /// Like kill, and give the node its directory from any earlier moment of the run (needs --fsync)
     Rewind,
+    /// Fill the disks of some nodes, or of all; then remove keys, and make room (needs --fsync and root)
+    FullDisk,
+    /// Fill some nodes, or all, with collections up to --maxmemory, and restart one; then remove them
+    FullMemory,
+    /// Hold the core of a primary for seconds, in turn with a transaction and with a script
+    Busy,
+    /// Keep all nodes at 95 % of --maxmemory, with big commands, a feed reader, restarts and eight busy loops
+    Squeeze,
+    /// After all other faults: an old directory returns with a node that was down (needs --fsync and --nodes 3)
+    OldMajority,
 }
 
 /// The effect of a fault on the cluster.
@@ -72,15 +81,8 @@ pub(super) enum Damage {
     Move,
     /// None: the nodes only compete for the CPUs.
     Strain,
-}
-
-/// Everything that a fault can use.
-pub(super) struct Scene<'a> {
-    pub(super) nodes: &'a mut NodeProcesses,
-    /// Only if the schedule has a partition.
-    pub(super) network: Option<&'a SplitNetwork>,
-    pub(super) clients: ChaosClients,
-    pub(super) random: SmallRng,
+    /// Nodes lack room or time. Such a fault has its own course and its own checks ([`super::pressure`]).
+    Pressure,
 }
 
 impl ChaosFault {
@@ -98,6 +100,8 @@ impl ChaosFault {
             ChaosFault::Partition => Damage::Cut,
             ChaosFault::Join | ChaosFault::Drain => Damage::Move,
             ChaosFault::Load => Damage::Strain,
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::Busy => Damage::Pressure,
+            ChaosFault::Squeeze | ChaosFault::OldMajority => Damage::Pressure,
         }
     }
 
@@ -105,6 +109,7 @@ impl ChaosFault {
     pub(super) fn check_storage(self, is_on_disk: bool) -> Result<(), RunFailure> {
         let why = match self {
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind if !is_on_disk => "needs --fsync",
+            ChaosFault::FullDisk | ChaosFault::OldMajority if !is_on_disk => "needs --fsync",
             ChaosFault::KillInFill | ChaosFault::Redeploy if is_on_disk => "needs nodes in memory: leave out --fsync",
             _ => return Ok(()),
         };
@@ -114,6 +119,23 @@ impl ChaosFault {
     /// Whether it takes nodes away without warning.
     pub(super) fn is_sudden(self) -> bool {
         matches!(self.damage(), Damage::Death | Damage::Stillness | Damage::Cut)
+    }
+
+    /// Whether the processes of the nodes that it affects may end.
+    pub(super) fn ends_processes(self) -> bool {
+        matches!(self.damage(), Damage::Death | Damage::Handover)
+            || matches!(self, ChaosFault::FullMemory | ChaosFault::Squeeze)
+    }
+
+    /// Whether it gives a node an earlier directory.
+    pub(super) fn goes_back(self) -> bool {
+        matches!(self, ChaosFault::Rewind | ChaosFault::OldMajority)
+    }
+
+    /// Whether `--for` sets its length.
+    pub(super) fn has_free_length(self) -> bool {
+        use ChaosFault::*;
+        matches!(self, Pause | Partition | Load | FullDisk | FullMemory | Squeeze)
     }
 
     /// Whether the other nodes must notice the fault before it ends.
@@ -137,7 +159,10 @@ impl ChaosFault {
             ChaosFault::Pause if hit * 2 > nodes => [2000, 8000],
             ChaosFault::Pause if hit > 1 => [9000, 15_000],
             ChaosFault::Pause => [6000, 15_000],
-            ChaosFault::Partition | ChaosFault::Load => [30_000, 30_000],
+            ChaosFault::Partition | ChaosFault::Load | ChaosFault::Squeeze => [30_000, 30_000],
+            ChaosFault::FullDisk | ChaosFault::FullMemory => [4000, 10_000],
+            ChaosFault::Busy => [2000, 3500],
+            ChaosFault::OldMajority => [0, 0],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => [0, 0],
@@ -151,11 +176,15 @@ impl ChaosFault {
 
     /// The default number of affected nodes.
     pub(super) fn usual_hit(self, nodes: usize) -> usize {
-        if self == ChaosFault::Partition { (nodes - 1) / 2 } else { 1 }
+        match self {
+            ChaosFault::Partition => (nodes - 1) / 2,
+            ChaosFault::Squeeze => nodes,
+            _ => 1,
+        }
     }
 
     /// Begins the fault on the nodes `hit`.
-    pub(super) fn begin(self, hit: &[usize], scene: &mut Scene<'_>) -> Result<(), RunFailure> {
+    pub(super) fn begin(self, hit: &[usize], scene: &mut Scene<'_>, clients: &ChaosClients) -> Result<(), RunFailure> {
         match self {
             ChaosFault::Kill | ChaosFault::KillInFill => {
                 hit.iter().for_each(|&node| scene.nodes.kill(node));
@@ -166,8 +195,8 @@ impl ChaosFault {
                 hit.iter().try_for_each(|&node| scene.nodes.tell_to_stop(node))
             }
             ChaosFault::Blink | ChaosFault::Pause => {
-                hit.iter().for_each(|&node| scene.clients.set_aside(node));
-                scene.clients.wait_until_turned_away(Instant::now() + TURN_AWAY);
+                hit.iter().for_each(|&node| clients.set_aside(node));
+                clients.wait_until_turned_away(Instant::now() + TURN_AWAY);
                 hit.iter().try_for_each(|&node| scene.nodes.stop(node))
             }
             ChaosFault::Partition => scene.network.expect("a schedule with a partition has a network").split(hit),
@@ -176,16 +205,22 @@ impl ChaosFault {
                 scene.nodes.start(node, &seeds)?;
                 let what = "does not know the node that joins";
                 scene.nodes.wait(WHOLE, seeds[0], what, || scene.nodes.life(seeds[0], node))?;
-                scene.clients.use_nodes(node + 1);
+                clients.use_nodes(node + 1);
                 Ok(())
             }),
             ChaosFault::Drain => hit.iter().try_for_each(|&node| begin_drain(scene.nodes, node)),
-            ChaosFault::Load => Ok(()),
+            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy => Ok(()),
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => Ok(()),
         }
     }
 
     /// Ends the fault. Returns the second node that was killed, if there was one.
-    pub(super) fn end(self, hit: &[usize], scene: &mut Scene<'_>) -> Result<Option<SecondKill>, RunFailure> {
+    pub(super) fn end(
+        self,
+        hit: &[usize],
+        scene: &mut Scene<'_>,
+        clients: &ChaosClients,
+    ) -> Result<Option<SecondKill>, RunFailure> {
         match self {
             ChaosFault::Kill | ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => {
                 start_again(scene.nodes, hit)?;
@@ -197,7 +232,7 @@ impl ChaosFault {
             ChaosFault::Restart | ChaosFault::Redeploy => self.follow(hit, scene)?,
             ChaosFault::Blink | ChaosFault::Pause => {
                 hit.iter().try_for_each(|&node| scene.nodes.go_on(node))?;
-                hit.iter().for_each(|&node| scene.clients.take_back(node));
+                hit.iter().for_each(|&node| clients.take_back(node));
             }
             ChaosFault::Partition => scene.network.expect("it began with one").heal(hit)?,
             // Before the first move is planned, the cluster also reports itself as complete.
@@ -206,7 +241,8 @@ impl ChaosFault {
                 let what = "does not see the copies spread to the new node";
                 nodes.wait(WHOLE, asked, what, || copies::are_spread(nodes)?.then_some(()))?;
             }
-            ChaosFault::Load => {}
+            ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy => {}
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => {}
         }
         Ok(None)
     }
@@ -216,18 +252,39 @@ impl ChaosFault {
         let nodes = &mut *scene.nodes;
         if self == ChaosFault::Rewind {
             hit.iter().for_each(|&node| nodes.kill(node));
-            hit.iter().try_for_each(|&node| disks::keep_copy(&nodes.directory(node)))?;
+            hit.iter().try_for_each(|&node| scene.directories.keep(nodes, node, &mut scene.random))?;
             start_again(nodes, hit)?;
             nodes.wait_until_whole(WHOLE)?;
             // Meanwhile they confirm writes, and vote for maps, that the copies lack.
             nodes.wait_until_settled(WHOLE)?;
         }
         hit.iter().for_each(|&node| nodes.kill(node));
-        hit.iter().map(|&node| nodes.directory(node)).try_for_each(|dir| match self {
-            ChaosFault::Wipe => disks::wipe(&dir, &mut scene.random),
-            ChaosFault::Corrupt => disks::corrupt(&dir, &mut scene.random),
-            _ => disks::rewind(&dir),
+        hit.iter().try_for_each(|&node| match self {
+            ChaosFault::Wipe => {
+                scene.directories.forget(node);
+                disks::wipe(&nodes.directory(node), &mut scene.random)
+            }
+            ChaosFault::Corrupt => disks::corrupt(&nodes.directory(node), &mut scene.random),
+            _ => scene.directories.put_back(nodes, node, &mut scene.random),
         })
+    }
+
+    /// Runs the `nth` fault of its kind from start to end, if it is one of [`Damage::Pressure`].
+    pub(super) fn press(
+        self,
+        hit: &[usize],
+        nth: usize,
+        lasts: Duration,
+        scene: &mut Scene<'_>,
+    ) -> Result<(), RunFailure> {
+        match self {
+            ChaosFault::FullDisk => pressure::full_disk::run(scene, hit, lasts),
+            ChaosFault::FullMemory => pressure::full_memory::run(scene, hit, lasts),
+            ChaosFault::Busy => pressure::busy::run(scene, hit[0], nth, lasts),
+            ChaosFault::Squeeze => pressure::squeeze::run(scene, lasts),
+            ChaosFault::OldMajority => pressure::old_majority::run(scene, nth),
+            _ => Ok(()),
+        }
     }
 
     /// Starts a successor for each node that was told to stop, as soon as that node has ended.

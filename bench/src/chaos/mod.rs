@@ -3,8 +3,9 @@
 //!
 //! | file | decides |
 //! |---|---|
-//! | [`fault`] | which faults there are: the place for new ones |
+//! | [`fault`], [`scene`] | which faults there are: the place for new ones; what they can use |
 //! | [`disks`] | what happens to the directory of a killed node |
+//! | [`pressure`], [`findings`] | full disks and memory, busy cores, a stale majority; what they find meanwhile |
 //! | [`schedule`] | in which order, to how many nodes, and how long |
 //! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
@@ -31,6 +32,7 @@ mod disks;
 mod entries;
 mod fault;
 mod fills;
+mod findings;
 mod habits;
 mod histories;
 mod hot_keys;
@@ -38,9 +40,11 @@ mod ledger;
 mod mismatches;
 mod observations;
 mod outages;
+mod pressure;
 mod probes;
 mod promises;
 mod saturation;
+mod scene;
 mod schedule;
 mod verdict;
 
@@ -52,9 +56,11 @@ use self::clients::ClientArgs;
 use self::course::{ChaosRecord, Incident};
 use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
-use self::fault::ChaosFault;
+use self::fault::{ChaosFault, Damage};
 use self::outages::Outages;
+use self::pressure::full_disk::OwnDisks;
 use self::promises::{AskedLoad, Quantiles};
+use self::scene::Scene;
 use self::verdict::Verdict;
 use crate::figures::failure::RunFailure;
 use crate::figures::units;
@@ -96,6 +102,9 @@ pub(crate) struct ChaosArgs {
     /// Write only strings. Otherwise a cluster under the log also gets hashes, lists, sets, sorted sets and streams
     #[arg(long)]
     no_collections: bool,
+    /// The limit that `full-memory` and `squeeze` give the nodes, and fill
+    #[arg(long, default_value = "256mb", value_parser = units::bytes_of, value_name = "SIZE")]
+    maxmemory: u64,
     /// Lose this share of the packets between nodes, such as 1%. Needs root
     #[arg(long, default_value = "0%", value_parser = units::percentage, value_name = "PERCENT")]
     loss: f64,
@@ -108,7 +117,7 @@ pub(crate) struct ChaosArgs {
     /// Shuffle the faults; the last one stays the last
     #[arg(long)]
     shuffle: bool,
-    /// Length of each pause, partition and load [default: random for pauses, otherwise 30 s]
+    /// Length of each pause, partition, load, full disk or memory, and squeeze [default: random, or 30 s]
     #[arg(long = "for", value_parser = units::duration, value_name = "TIME")]
     lasts: Option<Duration>,
     /// How long a killed node stays dead. A quick restart spares the others the wait for gossip
@@ -164,28 +173,48 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     if let Some(time) = args.replace_after {
         nodes.set("--replace-after", format!("{}ms", time.as_millis()));
     }
-    let result = course::run(&args, &planned, network.as_ref(), &mut nodes, random).and_then(|record| {
+    if planned.iter().any(|planned| planned.fault.damage() == Damage::Pressure) {
+        nodes.serve_http();
+    }
+    let has_full_disks = planned.iter().any(|planned| planned.fault == ChaosFault::FullDisk);
+    let _disks = has_full_disks.then(|| OwnDisks::mount(&nodes)).transpose()?;
+    let keeps_directories = planned.iter().any(|planned| planned.fault.goes_back());
+    // They may lose writes, which no other fault may.
+    let (last, planned): (Vec<_>, Vec<_>) = planned.into_iter().partition(|it| it.fault == ChaosFault::OldMajority);
+    let (network, max_memory) = (network.as_ref(), args.maxmemory);
+    let (directories, findings) = Default::default();
+    let scene = &mut Scene { nodes: &mut nodes, network, random, directories, max_memory, findings };
+    let result = course::run(&args, &planned, scene, keeps_directories).and_then(|record| {
+        let nodes = &*scene.nodes;
         let mut verdict = Verdict::default();
         let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate, mode: record.mode };
         verdict.judge(&record, planned.len(), load);
-        args.entries.check(&nodes, &mut verdict)?;
+        args.entries.check(nodes, &mut verdict)?;
         if args.fsync.is_some() {
             let losses = nodes.ask(nodes.live()[0], "STATUS").map(|status| status["shards"]["losses"].to_string());
             let losses = losses.unwrap_or_else(|| "unknown".to_owned());
             verdict.check("possible losses", losses == "0", losses);
         }
         if let Some(transport) = args.peer_transport {
-            let links = transport.wait_until_used(&nodes)?;
+            let links = transport.wait_until_used(nodes)?;
             eprintln!("all {links} links use {}", transport.name());
         }
-        if let Some([lost, all]) = network.as_ref().filter(|_| args.loss > 0.0).map(SplitNetwork::losses) {
+        if let Some([lost, all]) = network.filter(|_| args.loss > 0.0).map(SplitNetwork::losses) {
             eprintln!("{lost} of {all} packets between nodes were lost");
         }
         record.collections.iter().for_each(|collections| collections.judge(&mut verdict));
         record.histories.iter().for_each(|histories| histories.judge(&mut verdict));
+        last.iter().enumerate().try_for_each(|(nth, last)| last.fault.press(&[], nth, Duration::ZERO, scene))?;
+        scene.findings.judge(&mut verdict);
         tell(&args, &record, &verdict);
         if verdict.is_good() { Ok(()) } else { Err(RunFailure::Broken) }
     });
+    if result.as_ref().is_err_and(|failure| !matches!(failure, RunFailure::Broken)) {
+        // What was found so far may explain why the run could not go on.
+        let mut verdict = Verdict::default();
+        scene.findings.judge(&mut verdict);
+        eprint!("{verdict}");
+    }
     if result.is_err() {
         nodes.keep_logs();
     }

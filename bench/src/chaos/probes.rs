@@ -113,7 +113,7 @@ impl ShardProbe {
 }
 
 /// A key of that shard, of `total`. A shard is a range of slots.
-fn key_in(shard: usize, total: usize) -> String {
+pub(super) fn key_in(shard: usize, total: usize) -> String {
     let is_in = |key: &String| usize::from(slot_of(key.as_bytes())) * total / usize::from(SLOTS) == shard;
     (0..u32::MAX).map(|number| format!("probe:{number}")).find(is_in).expect("every slot has keys")
 }

@@ -12,6 +12,8 @@
 //! | all keys are served again within 2 s, leaderless counters within 5 s | those that leave a majority of complete copies |
 //! | a shard whose primary is gone takes writes again within 5 s | all, under the log |
 //! | no failover and no error | [`Damage::Strain`] |
+//! | those of [`super::pressure`]; no error beside long work | [`Damage::Pressure`] |
+//! | the first status after a pause is not `ok` | [`ChaosFault::Pause`] |
 //! | unaffected nodes accept all connections and answer all requests | all |
 //! | the others notice the fault soon | those that last long enough |
 //! | the others serve the shards for which they have a quorum, at nearly the full rate | [`Damage::Death`], [`Damage::Stillness`], [`Damage::Cut`] |
@@ -242,14 +244,21 @@ impl Verdict {
     fn undisturbed(&mut self, incidents: &[Incident]) {
         let (mut unreached, mut silent) = (0, 0);
         for one in incidents {
-            let ends = matches!(one.fault.damage(), Damage::Death | Damage::Handover);
-            let gone = if ends { one.victims() } else { Vec::new() };
+            let gone = if one.fault.ends_processes() { one.victims() } else { Vec::new() };
             let others = one.all.without(&gone);
             (unreached, silent) = (unreached + others.unreached, silent + others.cut);
         }
         self.check("nodes reached", unreached == 0, format!("{unreached} connections to nodes that were up failed"));
         self.check("clear errors", silent == 0, format!("{silent} requests to nodes that were up had no answer"));
-        let longest = incidents.iter().map(|one| one.all.longest()).fold(0.0, f64::max);
+        // Beside long work and busy loops an operation may wait, as long as it gets its reply.
+        let (waiting, others): (Vec<_>, Vec<_>) =
+            incidents.iter().partition(|one| matches!(one.fault, ChaosFault::Busy | ChaosFault::Squeeze));
+        let mut beside = Observations::default();
+        waiting.iter().filter(|one| one.fault == ChaosFault::Busy).for_each(|one| beside.add(&one.during.seen));
+        if !beside.counts.is_empty() {
+            self.check("errors beside long work", beside.errors.is_empty(), beside.errors_in_words());
+        }
+        let longest = others.iter().map(|one| one.all.longest()).fold(0.0, f64::max);
         self.check("longest operation", longest <= LONGEST, format!("{longest:.2} s, at most {LONGEST} s"));
     }
 

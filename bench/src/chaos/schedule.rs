@@ -97,6 +97,8 @@ pub(super) fn plan(
             Damage::Death => (replicas - 1) / 2,
             // The nodes wait for each other.
             Damage::Handover => nodes,
+            Damage::Pressure if matches!(word.fault, ChaosFault::Busy | ChaosFault::OldMajority) => 1,
+            Damage::Pressure => nodes,
             Damage::Stillness | Damage::Cut | Damage::Move | Damage::Strain => nodes - 1,
         };
         if hit > most {
@@ -104,6 +106,12 @@ pub(super) fn plan(
                 "{}/{hit}: at most {most} of {nodes} nodes with {replicas} copies of each shard",
                 word.fault.name()
             )));
+        }
+        if word.fault == ChaosFault::Squeeze && hit < nodes {
+            return Err(RunFailure::Usage("squeeze affects all nodes: give it no number of nodes".into()));
+        }
+        if word.fault == ChaosFault::OldMajority && (nodes + joins(schedule), replicas) != (3, 3) {
+            return Err(RunFailure::Usage("old-majority needs --nodes 3 with three copies, and no join".into()));
         }
         for _ in 0..word.times {
             planned.push(PlannedFault::draw(word.fault, hit, nodes, lasts, random));
@@ -135,9 +143,7 @@ impl PlannedFault {
         let times = random.random_range(1..=fault.most_times());
         let mut beat = |_| {
             let drawn = between(fault.lasts_ms(hit, nodes), random);
-            let lasts = lasts
-                .filter(|_| matches!(fault, ChaosFault::Pause | ChaosFault::Partition | ChaosFault::Load))
-                .unwrap_or(drawn);
+            let lasts = lasts.filter(|_| fault.has_free_length()).unwrap_or(drawn);
             [lasts, between(BETWEEN, random)]
         };
         PlannedFault { fault, hit, beats: (0..times).map(&mut beat).collect() }
@@ -193,6 +199,13 @@ mod tests {
         let text = planned("kill/2", false, 1).unwrap_err().to_string();
         assert!(text.starts_with("kill/2: at most 1 of 5 nodes with 3 copies"), "{text}");
         assert!(planned("pause/5", false, 1).is_err() && planned("join:5", false, 1).is_err());
+    }
+
+    #[test]
+    fn any_subset_of_the_nodes_may_be_full() {
+        let hit = |schedule| planned(schedule, false, 1).map(|planned| planned[0].hit).ok();
+        assert_eq!(["full-disk", "full-disk/5", "full-memory/2", "squeeze"].map(hit), [1, 5, 2, 5].map(Some));
+        assert_eq!(["full-disk/6", "busy/2", "squeeze/2", "old-majority"].map(hit), [None; 4]);
     }
 
     #[test]

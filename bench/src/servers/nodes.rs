@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ use crate::figures::interrupt;
 use crate::servers::child::{cpu_time, find, ours};
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::mode::{ClusterMode, Settling};
-use crate::servers::pin;
+use crate::servers::{pin, procfs};
 
 /// The first ports for clients and for peers.
 const CLIENT_PORTS: u16 = 7010;
@@ -139,6 +139,8 @@ pub(crate) struct NodeProcesses {
     args: NodeArgs,
     /// Flags for all nodes, in addition to those that follow from the arguments.
     flags: Vec<String>,
+    /// By node: a flag that only it gets.
+    own_flags: Vec<Option<String>>,
     /// `None` leaves the choice to the nodes.
     mode: Option<ClusterMode>,
     serves_http: bool,
@@ -166,6 +168,7 @@ impl NodeProcesses {
         Ok(NodeProcesses {
             args: args.clone(),
             flags: Vec::new(),
+            own_flags: vec![None; places.len()],
             mode: None,
             serves_http: false,
             program,
@@ -181,7 +184,12 @@ impl NodeProcesses {
         self.flags.extend([flag.to_owned(), value.to_string()]);
     }
 
-    /// The same for a setting that names a file with this `text`, which only this user can read.
+    /// Sets the flag that one node gets at its next starts.
+    pub(crate) fn set_own(&mut self, at: usize, flag: Option<String>) {
+        self.own_flags[at] = flag;
+    }
+
+    /// As [`NodeProcesses::set`], for a setting that names a file with this `text`, which only this user can read.
     pub(crate) fn set_file(&mut self, flag: &str, text: &str) -> Result<(), RunFailure> {
         let path = self.folder.join(flag.trim_start_matches('-'));
         let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
@@ -223,6 +231,11 @@ impl NodeProcesses {
 
     pub(crate) fn clients(&self) -> Vec<SocketAddr> {
         self.places.iter().map(|place| place.client).collect()
+    }
+
+    /// The address of a node for its peers.
+    pub(crate) fn peer(&self, at: usize) -> SocketAddr {
+        self.places[at].peer
     }
 
     /// Keeps the directories and logs when this is dropped, and prints where they are.
@@ -276,7 +289,7 @@ impl NodeProcesses {
         if place.has_directory {
             line.extend(["--dir".to_owned(), dir.display().to_string()]);
         }
-        line.extend(self.flags.iter().chain(&self.args.flags).cloned());
+        line.extend(self.flags.iter().chain(&self.args.flags).chain(&self.own_flags[at]).cloned());
         for &seed in seeds {
             line.extend(["--seed".to_owned(), self.places[seed].peer.to_string()]);
         }
@@ -386,6 +399,33 @@ impl NodeProcesses {
         cpu_time(self.running[at].as_ref().ok_or_else(|| self.failed(at, "does not run"))?)
     }
 
+    /// The resident memory of a node, without files such as its program.
+    pub(crate) fn anonymous_bytes(&self, at: usize) -> Result<u64, RunFailure> {
+        let child = self.running[at].as_ref().ok_or_else(|| self.failed(at, "does not run"))?;
+        Ok(procfs::figure(&child.id().to_string(), "status", "RssAnon:")? << 10)
+    }
+
+    /// How often shards have failed over from these nodes. The logs say so, and unlike metrics outlast restarts.
+    pub(crate) fn failovers_from(&self, of: &[usize]) -> Result<usize, RunFailure> {
+        if ["off", "error", "warn"].contains(&self.args.log_level.as_str()) {
+            return Err(RunFailure::Usage("failovers are counted in the logs: leave out --log-level".into()));
+        }
+        let names: Vec<String> = of.iter().map(|&at| self.peer(at).to_string()).collect();
+        let is_one = |line: &&str| line.contains("failover:") && names.iter().any(|name| line.contains(name));
+        let logs = (0..self.count()).filter_map(|at| fs::read(self.log(at)).ok());
+        Ok(logs.map(|log| String::from_utf8_lossy(&log).lines().filter(is_one).count()).sum())
+    }
+
+    /// The status code of a page, after [`NodeProcesses::serve_http`].
+    pub(crate) fn http_status(&self, at: usize, page: &str) -> Option<u16> {
+        let mut stream = TcpStream::connect_timeout(&http_beside(self.places[at].client), ASK_PATIENCE).ok()?;
+        stream.set_read_timeout(Some(ASK_PATIENCE)).ok()?;
+        stream.write_all(format!("GET {page} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+        let mut head = [0; b"HTTP/1.1 200".len()];
+        stream.read_exact(&mut head).ok()?;
+        std::str::from_utf8(&head).ok()?.split(' ').nth(1)?.parse().ok()
+    }
+
     /// Sends a request to one node.
     pub(crate) fn call(&self, at: usize, words: &[&[u8]]) -> Option<ServerAnswer> {
         ServerLink::connect(self.places[at].client, ASK_PATIENCE).ok()?.call(words).ok()
@@ -478,14 +518,17 @@ impl NodeProcesses {
 
     /// Sleeps a little, or fails with `what` if the time is over.
     pub(crate) fn pause(&self, deadline: Instant, at: usize, what: &str) -> Result<(), RunFailure> {
+        self.check_time(deadline, at, what)?;
+        std::thread::sleep(ASK_EVERY);
+        Ok(())
+    }
+
+    /// The same without the sleep.
+    pub(crate) fn check_time(&self, deadline: Instant, at: usize, what: &str) -> Result<(), RunFailure> {
         if interrupt::requested() {
             return Err(RunFailure::Usage("interrupted".into()));
         }
-        if Instant::now() > deadline {
-            return Err(self.failed(at, what));
-        }
-        std::thread::sleep(ASK_EVERY);
-        Ok(())
+        if Instant::now() > deadline { Err(self.failed(at, what)) } else { Ok(()) }
     }
 
     /// Waits until `condition` returns a value. If that takes too long, the error says `what` about node `at`.
@@ -569,6 +612,7 @@ mod tests {
         NodeProcesses {
             args: NodeArgs::in_folder(None, PathBuf::new()),
             flags: Vec::new(),
+            own_flags: Vec::new(),
             mode: None,
             program: "sleep".into(),
             folder: std::env::temp_dir().join(format!("gridkv-nodes-test-{}", std::process::id())),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 pub(crate) enum ReplyOutline {
     Status,
     Number(i64),
-    /// So many strings, alone or in arrays. A null has none.
+    /// So many strings, alone or in arrays. A number or a status in an array counts as one. A null has none.
     Strings(u64),
     Error(String),
 }
@@ -102,6 +102,10 @@ fn read_reply(
             (b'+', _) if !in_array => return Ok(ReplyOutline::Status),
             (b'-', _) if !in_array => return Ok(ReplyOutline::Error(String::from_utf8_lossy(text).into_owned())),
             (b':', Some(number)) if !in_array => return Ok(ReplyOutline::Number(number)),
+            (b'+' | b':', _) if in_array => {
+                on_string(text);
+                strings += 1;
+            }
             (b'$' | b'*', Some(-1)) => {}
             (b'*', Some(len @ 0..)) => (missing, in_array) = (missing.saturating_add(len as u64), true),
             (b'$', Some(len @ 0..=0x2000_0000)) => {
