@@ -2,12 +2,15 @@
 //!
 //! Shards are asked in rounds, and share the room of the batch. One that has more goes to the end of the queue. One
 //! change of each batch may be longer than the room. Another shard is first each time, so none is always left out.
+//!
+//! A reader may apply a batch and then send its cursor again. So a shard's copy begins behind its reset in one batch,
+//! or from a mark that the reader has sent: otherwise nothing would tell it of keys that were removed in between.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use gridkv_engine::hash::{Keyspace, SLOTS, ShardId};
+use gridkv_engine::hash::{KeyHash, Keyspace, SLOTS, ShardId};
 
 use super::batch::{Change, ChangeBatch, FeedState, read_changes};
 use crate::data::feed::cursor::{ChangeCursor, FeedPlace, ShardMark};
@@ -37,6 +40,8 @@ pub(super) struct FeedPlan {
     marks: Vec<Option<ShardMark>>,
     /// Shards without a mark get the present one, and no copy.
     is_from_now: bool,
+    /// The shards that an earlier batch has reset without reaching them. They get only a mark, before their first page.
+    lacks_mark: Vec<bool>,
     /// Whether the reader has had all of a shard at some moment of this read.
     is_through: Vec<bool>,
     /// The shards to ask, with the room that each needs.
@@ -61,9 +66,11 @@ impl FeedPlan {
             FeedPlace::Now => (vec![None; shards], Vec::new()),
             _ => (vec![None; shards], vec![Change::Reset { slots: ALL_SLOTS }]),
         };
+        let lacks_mark = marks.iter().map(|mark| mark.is_none() && !is_from_now && changes.is_empty()).collect();
         FeedPlan {
             keyspace,
             source,
+            lacks_mark,
             marks,
             is_from_now,
             is_through: vec![false; shards],
@@ -109,7 +116,8 @@ impl FeedPlan {
                 continue;
             }
             let mark = self.marks[shard.index()];
-            let ask = if self.is_from_now && mark.is_none() { FeedAsk::Now } else { FeedAsk::Changes(mark) };
+            let gets_mark = self.is_from_now && mark.is_none() || self.lacks_mark[shard.index()];
+            let ask = if gets_mark { FeedAsk::Now } else { FeedAsk::Changes(mark) };
             round.push((shard, FeedQuestion { ask, room }));
         }
         round
@@ -142,6 +150,10 @@ impl FeedPlan {
             if self.has_restarted {
                 return Some(());
             }
+        }
+        if self.lacks_mark[shard.index()] {
+            self.marks[shard.index()] = Some(ShardMark { copy: Some(KeyHash::MIN), ..mark });
+            return Some(());
         }
         self.marks[shard.index()] = Some(mark);
         match progress {
@@ -266,6 +278,25 @@ mod tests {
         assert_eq!(seen(plan(true, 1, 1 << 20)), (vec![Change::Reset { slots: 512..=1535 }], FeedState::Current));
         assert_eq!(seen(plan(false, 1, 1 << 20)), (vec![Change::Reset { slots: ALL_SLOTS }], FeedState::Copying));
         assert_eq!(seen(plan(true, 2, 1 << 20)), (vec![Change::Reset { slots: ALL_SLOTS }], FeedState::Current));
+    }
+
+    #[test]
+    fn a_copy_begins_only_behind_a_reset_or_from_a_mark_that_the_reader_has_stored() {
+        let mut cursor = ChangeCursor(FeedPlace::Within { source: 1, marks: vec![None; 32] });
+        let first_page = ShardMark { copy: Some(KeyHash::MIN), ..ShardMark::default() };
+        for (ask, state) in
+            [(FeedAsk::Now, FeedState::Copying), (FeedAsk::Changes(Some(first_page)), FeedState::Current)]
+        {
+            let mut plan = FeedPlan::new(Keyspace { seed: 0, shards: ShardCount::MIN, by_slots: true }, 1, cursor);
+            plan.look(1 << 20, 0);
+            let batch = run(plan, |_, question| {
+                assert_eq!(question.ask, ask);
+                answer(0, ShardProgress::Through)
+            });
+            let batch = batch.unwrap();
+            assert_eq!(batch.state, state);
+            cursor = batch.cursor;
+        }
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //!   hashes    ═══ copied ═══ mark ═ page ═ ┄┄┄┄┄┄       then, if none is left, a page of the copy
 //! ```
 //!
-//! So a page shows the shard exactly at the mark's record. Changes of keys whose page is still to come are left out.
+//! So a page shows the shard exactly at the mark's record. Changes of keys whose page is still to come are left out,
+//! but for removals: a reader that sends a cursor again may have had that page.
 //!
 //! A reader gets only whole strings. For a change of a part, or of the expiry alone, the entry is looked up; if it has
 //! changed again, the later change tells. A copy may have let the key expire meanwhile, and could not mend it.
@@ -142,8 +143,7 @@ impl FeedStep {
         // Only a forged offset leads to a key of another shard.
         match key_of(&change).filter(|_| copy.is_some() || !is_whole).map(|key| store.locate(key)) {
             Some(hash) if store.keyspace().shard(hash) != self.shard => return Ok(Some(ShardProgress::Lost)),
-            // The reader may have the first pieces of this key.
-            Some(hash) if is_removal && copy == Some(hash) => {}
+            Some(_) if is_removal => {}
             Some(hash) if copy.is_some_and(|copy| hash >= copy) => return Ok(None),
             _ => {}
         }
@@ -256,6 +256,23 @@ mod tests {
                 assert_eq!(there.cloned(), here.map(|entry| (entry.value.to_vec(), entry.expires_at)), "{key:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_reader_that_repeats_a_page_hears_of_the_keys_that_are_gone_since() {
+        let mut pair = Pair::new(16 << 20);
+        for name in (0..40).map(key) {
+            pair.store.set(pair.store.locate(&name), &name, b"v", 0, 1).unwrap();
+        }
+        assert_ne!(pair.read(100), ShardProgress::Through);
+        let stored = pair.mark;
+        while pair.read(10_000) != ShardProgress::Through {}
+        for name in (0..40).map(key) {
+            pair.store.delete(pair.store.locate(&name), &name, 1).unwrap();
+        }
+        pair.mark = stored;
+        while pair.read(10_000) != ShardProgress::Through {}
+        pair.assert_equal();
     }
 
     proptest! {
