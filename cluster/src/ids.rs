@@ -45,7 +45,7 @@ impl fmt::Display for NodeNo {
 /// A place in the replicated log of a shard. Of two logs, the one whose last position is higher is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The epoch in which the record's primary was named.
+    /// The [term](crate::map::Placement::term) of the record's primary.
     pub term: u64,
     /// The number of the record in its shard.
     pub index: u64,

@@ -21,7 +21,7 @@
 //!
 //! Invariants, checked by [`Map::check`]: numbers grow and are never reused; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
-//! to the epoch, except a takeover.
+//! to the epoch, except a takeover and the end of a fork (`lineage`).
 //!
 //! Not here: how many replies are needed ([`crate::quorum`]), where shards should be (the planner).
 
@@ -29,6 +29,7 @@
 #![allow(missing_docs)]
 
 mod bytes;
+mod lineage;
 mod primaries;
 mod proposal;
 mod queries;
@@ -44,6 +45,8 @@ use std::net::SocketAddr;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::ids::{NodeId, NodeNo};
+#[doc(hidden)]
+pub use lineage::MapLineage;
 pub use proposal::{ClusterFollowing, MapProposal};
 pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
@@ -182,8 +185,12 @@ pub struct Placement {
     /// Under [`ReplicationMode::Log`], the replica that runs the shard's commands; 0 otherwise. It may be a life that
     /// has ended, if no other has a complete copy.
     pub primary: NodeNo,
-    /// The shard epoch in which it was named: the *term* of its records.
+    /// The shard epoch in which it was named.
     pub primary_epoch: u64,
+    /// The part of its [term](Placement::term) that tells maps of one epoch apart; 0 if it was named before version 8.
+    pub term_tag: u32,
+    /// The epoch in which `losses` has last risen, from version 8 on; otherwise 0.
+    pub loss_epoch: u64,
 }
 
 impl Member {
@@ -302,6 +309,8 @@ pub struct Map {
     pub following: Option<ClusterFollowing>,
     #[doc(hidden)]
     pub returns: NodeReturns,
+    #[doc(hidden)]
+    pub lineage: MapLineage,
 }
 
 /// A change of one shard's placement.
@@ -442,6 +451,8 @@ impl Map {
             losses: 0,
             primary: NodeNo(0),
             primary_epoch: 0,
+            term_tag: 0,
+            loss_epoch: 0,
         };
         Map {
             cluster,
@@ -458,6 +469,7 @@ impl Map {
             switch: ModeSwitch::default(),
             following: None,
             returns: NodeReturns::default(),
+            lineage: MapLineage::default(),
         }
     }
 
@@ -778,6 +790,7 @@ impl Map {
                 // Now, while the map still tells complete replicas from filling ones.
                 Transition::AcceptLoss => {
                     self.begin_term(shard);
+                    self.placements[shard].loss_epoch = if self.has_lineage() { epoch } else { 0 };
                     // One of them may have what is missing.
                     self.returns.replaced.clear();
                     if self.needs_leaving_copy(&self.placements[shard]) {

@@ -223,7 +223,8 @@ pub enum DoubtReason {
         /// The most up-to-date replica.
         best: NodeNo,
     },
-    /// This node is the primary, and no replica that is left has a log which it may continue.
+    /// This node is the primary, and no replica that is left has a log which it may continue. Or it would overwrite a
+    /// replica that may be right. Either way it goes on only when the map has counted a possible loss.
     Hopeless,
 }
 

@@ -105,6 +105,14 @@ pub enum Bug {
     AnswersBeforeSync,
     /// A voter votes at once after a restart, however old its directory is.
     OldVoterVotes,
+    /// A term is only an epoch, so two branches of the map give out the same ones.
+    TermsRepeat,
+    /// A node takes any map with a higher epoch, whatever it descends from.
+    ForksUnnoticed,
+    /// A primary overwrites committed records of a replica, and no loss is counted.
+    LostCommitsUncounted,
+    /// A write that was answered early counts as kept, whatever a failover has done to it.
+    UndoneWritesUnnoticed,
     /// The hot-key cache answers linearizable reads, too.
     CacheForAllLevels,
     /// It keeps keys that the log has changed.
@@ -150,7 +158,7 @@ impl Bug {
     ];
 
     /// Those of the replicated log.
-    pub const OF_LOG: [Bug; 19] = [
+    pub const OF_LOG: [Bug; 20] = [
         Bug::PromotionAsksNobody,
         Bug::LongestLogWins,
         Bug::ServesBeforeFirstCommit,
@@ -170,6 +178,7 @@ impl Bug {
         Bug::PageOvertakes,
         Bug::PageShowsTail,
         Bug::MoveCommitsOldOnly,
+        Bug::UndoneWritesUnnoticed,
     ];
 
     /// Those of the replicated log on disk.
@@ -184,6 +193,9 @@ impl Bug {
 
     /// Those of the status, under the replicated log.
     pub const OF_STATUS: [Bug; 2] = [Bug::StatusAsksNobody, Bug::StatusMissesPromotions];
+
+    /// Those of directories that go back in time.
+    pub const OF_REWINDS: [Bug; 3] = [Bug::TermsRepeat, Bug::ForksUnnoticed, Bug::LostCommitsUncounted];
 
     /// Those of collections.
     pub const OF_COLLECTIONS: [Bug; 1] = [Bug::TransferMissesEdits];

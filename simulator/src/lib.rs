@@ -174,6 +174,14 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_directories_that_go_back() {
+        for seed in 1..=2 {
+            let run = run(&Options::of_log_on_disk(seed, 9).with_rewinds(), Planted::default());
+            assert!(run.violation.is_none() && run.stats.faults["rewind"] > 0, "seed {seed}: {:?}", run.violation);
+        }
+    }
+
+    #[test]
     fn a_few_seeds_with_collections() {
         for options in [Options::of_log(4, 6), Options::of_log_on_disk(5, 7)] {
             assert_eq!(run(&options.with_collections(), Planted::default()).violation, None);

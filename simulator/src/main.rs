@@ -76,6 +76,9 @@ struct Args {
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
     #[arg(long, conflicts_with = "week")]
     busy: bool,
+    /// With `--replication log --disks`: the directories of any nodes go back to any earlier moment.
+    #[arg(long, requires = "disks")]
+    rewinds: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -131,6 +134,7 @@ impl Args {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
             Mode::Log if self.busy => Bug::OF_BUSY.to_vec(),
+            Mode::Log if self.rewinds => Bug::OF_REWINDS.to_vec(),
             Mode::Log if self.collections => Bug::OF_COLLECTIONS.to_vec(),
             Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
@@ -149,8 +153,8 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy || args.cache || args.collections) && args.replication != Mode::Log {
-        eprintln!("--busy, --cache and --collections need --replication log");
+    if (args.busy || args.cache || args.collections || args.rewinds) && args.replication != Mode::Log {
+        eprintln!("--busy, --cache, --collections and --rewinds need --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -249,6 +253,7 @@ fn draw(seed: u64, args: &Args) -> Options {
 fn draw_world(seed: u64, args: &Args) -> Options {
     let options = draw_world_of_strings(seed, args);
     let options = if args.busy { options.with_busy_cores() } else { options };
+    let options = if args.rewinds { options.with_rewinds() } else { options };
     if args.collections { options.with_collections() } else { options }
 }
 

@@ -45,6 +45,8 @@ pub struct Core {
 pub struct LogDriver {
     /// The requests that it has begun, and that have not ended.
     pub requests: Vec<usize>,
+    /// Its writes that were answered early, until it knows whether a failover has undone them.
+    pub early: Vec<usize>,
     /// Whether it collects inputs for a later turn.
     pub is_collecting: bool,
     /// Whether the time for that turn has come.

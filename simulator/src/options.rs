@@ -11,7 +11,7 @@ mod log;
 use gridkv_engine::Millis;
 
 pub use self::busy::BusyCompany;
-pub use self::disks::{DiskDamage, DiskOptions};
+pub use self::disks::{DirectoryPart, DiskDamage, DiskOptions};
 pub use self::log::{LogOptions, MOST_KEYS};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
@@ -99,6 +99,19 @@ pub enum Kind {
         node: usize,
         /// What happens to it.
         damage: DiskDamage,
+        /// Time until the next life.
+        down_ms: Millis,
+    },
+    /// The directories of all nodes are copied, for a later [`Kind::Rewind`].
+    CopyDirectories,
+    /// A process dies if it runs, and its next life finds a copied directory.
+    Rewind {
+        /// The node.
+        node: usize,
+        /// Which copy: 0 is the last one.
+        back: usize,
+        /// What goes back.
+        part: DirectoryPart,
         /// Time until the next life.
         down_ms: Millis,
     },
@@ -206,6 +219,8 @@ impl Kind {
             Kind::BadDisk { damage: DiskDamage::Empty, .. } => "empty disk",
             Kind::BadDisk { damage: DiskDamage::FlippedBit, .. } => "flipped bit",
             Kind::BadDisk { .. } => "old directory",
+            Kind::CopyDirectories => "copy of directories",
+            Kind::Rewind { .. } => "rewind",
             Kind::Pause { .. } => "pause",
             Kind::Slow { .. } => "slow",
             Kind::Partition { .. } | Kind::CutInStage { .. } => "partition",

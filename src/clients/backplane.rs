@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::command::{AtomicRole, CommandId, Spec};
+use gridkv_engine::command::{AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::EventMark;
@@ -28,7 +28,9 @@ use gridkv_net::session::{
 
 use crate::clients::connections::{ConnectedClient, KEEP_BUFFER, UnfinishedReply};
 use crate::clients::memory::ConnectionMemory;
+use crate::clients::writes::ConnectionWrites;
 use crate::clients::{About, Caller, Clients, CoreParts, Question, ScriptCall, listening};
+use crate::cluster::requests::{level_of, writer_of};
 use crate::cluster::{self, ClusterPart};
 use crate::data::CoreState;
 use crate::data::flush::{NO_FLUSH, empties};
@@ -93,6 +95,43 @@ impl CoreBackplane<'_> {
             label.clone()
         } else {
             ClientLabel { name: client.name.clone(), ..(**label).clone() }.into()
+        }
+    }
+}
+
+/// Notes for `WAIT`.
+impl CoreBackplane<'_> {
+    #[inline]
+    fn writes(&self) -> &Arc<ConnectionWrites> {
+        self.client.writes.get_or_init(|| Arc::new(ConnectionWrites::new(writer_of(self.core.id, self.conn.to_bits()))))
+    }
+
+    /// Notes a write to one shard, or to any.
+    #[inline]
+    fn note_write(&self, shard: Option<ShardId>) {
+        if self.core.flushes.is_shared() {
+            let epoch = || self.core.cluster_part.borrow().as_ref().and_then(|part| Some(part.log()?.view().map.epoch));
+            self.writes().note(shard, level_of(self.level), || epoch().unwrap_or(0));
+        }
+    }
+
+    #[inline]
+    fn note_request(&self, hash: KeyHash, request: &Request<'_>) {
+        match *request {
+            Request::Get(_) | Request::Version(_) => {}
+            Request::Command(spec, ..) if !spec.flags.contains(Flags::WRITE) => {}
+            Request::Command(spec, args, _) if spec.route != Route::Key => self.note_command(spec, args),
+            _ => self.note_write(Some(self.core.owners.keyspace().shard(hash))),
+        }
+    }
+
+    /// Notes the shards of a command that may write. A script may reach keys that it does not name.
+    fn note_command(&self, spec: &'static Spec, args: &[&[u8]]) {
+        let (keyspace, writes) = (self.core.owners.keyspace(), spec.flags.contains(Flags::WRITE));
+        if spec.atomic_role() == AtomicRole::Script || spec.name == "exec" || writes && spec.first_key == 0 {
+            self.note_write(None);
+        } else if writes && self.core.flushes.is_shared() {
+            spec.keys(args).for_each(|at| self.note_write(Some(keyspace.shard(keyspace.locate(args[at])))));
         }
     }
 }
@@ -293,6 +332,7 @@ impl Dispatch for CoreBackplane<'_> {
 
     #[inline]
     fn send(&mut self, to: CoreId, hash: KeyHash, slot: u32, index: u32, request: Request<'_>) {
+        self.note_request(hash, &request);
         let head = FrameHead {
             conn: self.conn.to_bits(),
             hash: hash.0,
@@ -323,6 +363,7 @@ impl Dispatch for CoreBackplane<'_> {
     }
 
     fn start_task(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        self.note_command(spec, args);
         let is_script = spec.atomic_role() == AtomicRole::Script;
         if is_script
             && let Some(Question { conn, about: About::Scripts(_, calls), .. }) = self.questions.last_mut()
@@ -340,6 +381,7 @@ impl Dispatch for CoreBackplane<'_> {
             is_at_core,
             scans_cluster,
             user: user.clone(),
+            writes: Some(self.writes().clone()),
         };
         let about = match is_script {
             true => About::Scripts(caller, vec![ScriptCall::new(slot, spec, args)]),
@@ -349,6 +391,7 @@ impl Dispatch for CoreBackplane<'_> {
     }
 
     fn block(&mut self, slot: u32, client: &Client, spec: &'static Spec, args: &[&[u8]]) {
+        self.note_command(spec, args);
         self.state.block(self.conn, slot, client, spec, args);
     }
 

@@ -10,6 +10,7 @@ mod listening;
 mod memory;
 mod revocation;
 mod strangers;
+pub(crate) mod writes;
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -104,13 +105,15 @@ pub(crate) struct Caller {
     pub(crate) scans_cluster: bool,
     /// `None` for the embedding application, which may do everything.
     pub(crate) user: Option<Arc<SessionUser>>,
+    /// The writes of its connection; `None` if it has no connection, so that any write of the node may be its own.
+    pub(crate) writes: Option<Arc<writes::ConnectionWrites>>,
 }
 
 impl Caller {
     /// One who may do everything, in the first database and in RESP2.
     pub(crate) fn trusted(client: ClientLabel, level: u32) -> Caller {
         let (client, protocol, database) = (Arc::new(client), Protocol::Resp2, Database::FIRST);
-        Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None }
+        Caller { client, protocol, level, database, is_at_core: false, scans_cluster: false, user: None, writes: None }
     }
 
     /// The application that embeds the node.

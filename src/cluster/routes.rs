@@ -47,6 +47,8 @@ impl Routes {
         for &no in self.cores.keys().filter(|no| others().all(|member| member.no != **no)) {
             self.departed.entry(no).or_insert(now + LAST_ANSWERS_MS);
         }
+        // Only a branch of the map that is abandoned may have ended the life of a member.
+        self.departed.retain(|no, _| others().all(|member| member.no != *no));
         self.cores.extend(others().map(|member| (member.no, member.about.cores)));
         for member in others().filter(|_| me != NodeNo(0)) {
             for core in 0..member.about.cores {

@@ -130,7 +130,7 @@ pub(super) fn besides(first: Option<&str>, step: String) -> String {
 pub(super) fn possible_loss(view: &NodeView) -> Option<String> {
     let shards = view.map.placements.iter().filter(|placement| placement.losses > 0).count();
     let cause = match view.map.is_on_disk() {
-        true => "too many of their copies were lost, or ended without a sync",
+        true => "too many of their copies were lost, were old, or ended without a sync",
         false => "too many of their copies were lost",
     };
     let all = view.map.placements.len();

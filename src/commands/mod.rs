@@ -228,7 +228,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
             Ok(())
         }
         "wait" => waiting::wait(core, caller, args, out).await,
-        "waitaof" => waiting::wait_for_disks(core, args, out).await,
+        "waitaof" => waiting::wait_for_disks(core, caller, args, out).await,
         "shutdown" => shutdown(core, args),
         // It concerns the disk of this node, in a cluster or not.
         "cluster|gridkv" if word(args[2], "backup") => saving::back_up(core, &args[3..], out).await,

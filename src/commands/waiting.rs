@@ -1,19 +1,22 @@
 //! `WAIT` and `WAITAOF`: how many copies have a client's writes, in memory or on disk.
 //!
-//! A session begins them when its earlier writes are answered. Nobody knows which shards those went to, so under the
-//! replicated log each core sends a barrier to every shard that it has written to since the last one. The number of
-//! copies rises step by step: at the timeout the last step that has ended is the answer.
+//! A session begins them when its earlier writes are answered. Under the replicated log each core sends a barrier to
+//! those of its shards that the connection has written to. The number of copies rises step by step: at the timeout the
+//! last step that has ended is the answer. If a write is lost, the answer is an error, whatever the barriers say.
 //!
 //! An answer may be lower than the truth, and never higher. Not here: what a barrier is ([`gridkv_cluster::log`]).
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future;
+use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::Placement;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
+use crate::clients::writes::ConnectionWrites;
 use crate::cluster::Level;
 use crate::cluster::requests::{ShardOrder, level_of};
 use crate::commands::{Answered, LONGEST_WAIT, Refused, integer};
@@ -31,21 +34,29 @@ const ON_REPLICA: &str = "ERR WAITAOF cannot be used with replica instances. Ple
 const NO_SYNC: &str = "ERR WAITAOF cannot sync the disks of other nodes in a leaderless cluster: start all nodes with \
                        --fsync always, or switch to the replicated log";
 
+const UNDONE: &str = "ERR a failover has undone a write of this connection, or may have: read your keys, and write \
+                      them again if they are old";
+
+/// Whether the copies must be on disk, and whose writes they must have: a connection's, or all of this node.
+type AwaitedWrites<'a> = (bool, Option<&'a Arc<ConnectionWrites>>);
+
 /// `WAIT numreplicas timeout`. An acknowledged write is on as many copies as its level demands.
 pub(super) async fn wait(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let (wanted, until) = (with_primary(integer(args[1])?), deadline(args[2])?);
-    let mut held = core.cluster_part.borrow().as_ref().map_or(1, |part| part.written_to(level_of(caller.level)));
+    let acknowledged = fewest_acknowledged(core, caller);
+    let mut held = acknowledged.unwrap_or_else(|| written_to(core, level_of(caller.level)));
     if held < wanted && core.replicated_log().is_some() {
-        held = reach(core, false, held, wanted, until).await;
+        held = reach(core, (false, caller.writes.as_ref()), held, wanted, until).await;
     } else if held < wanted {
         sleep_until(until).await;
     }
+    check_writes(core, caller, held).await?;
     out.integer(held as i64 - 1);
     Ok(())
 }
 
 /// `WAITAOF numlocal numreplicas timeout`. The local copy is that of a key's primary.
-pub(super) async fn wait_for_disks(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+pub(super) async fn wait_for_disks(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let local = match integer(args[1])? {
         local @ (0 | 1) => local as usize,
         _ => return Err("ERR value is out of range, value must between 0 and 1".into()),
@@ -67,15 +78,52 @@ pub(super) async fn wait_for_disks(core: &CoreRc, args: &[&[u8]], out: &mut dyn 
     // Under the log this node's setting says nothing about the others.
     let mut synced = usize::from(fsync == Some(Fsync::Always) && !(is_shared && is_logged));
     if synced < wanted && can_sync {
-        synced = reach(core, true, synced, wanted, until).await;
+        synced = reach(core, (true, caller.writes.as_ref()), synced, wanted, until).await;
     } else if synced < local {
         return Err(if fsync.is_some() { NO_SYNC } else { NO_DISK }.into());
     } else if synced < wanted {
         sleep_until(until).await;
     }
+    check_writes(core, caller, synced).await?;
     out.array(2);
     out.integer(synced.min(1) as i64);
     out.integer(synced.saturating_sub(1) as i64);
+    Ok(())
+}
+
+fn written_to(core: &CoreRc, level: Level) -> usize {
+    core.cluster_part.borrow().as_ref().map_or(1, |part| part.written_to(level))
+}
+
+/// The fewest copies that a write of the caller's connection is known to have; `None` if there is no such write.
+fn fewest_acknowledged(core: &CoreRc, caller: &Caller) -> Option<usize> {
+    caller.writes.as_ref()?.levels().map(|level| written_to(core, level)).min()
+}
+
+/// Fails if a write of the caller is lost. Otherwise notes that so many `copies` have them all.
+async fn check_writes(core: &CoreRc, caller: &Caller, copies: usize) -> Answered {
+    let (Some(writes), Some(fewest)) = (&caller.writes, fewest_acknowledged(core, caller)) else { return Ok(()) };
+    let Some(map) = core.replicated_log().map(|log| log.view().map.clone()) else { return Ok(()) };
+    let (writer, since) = (writes.writer, writes.since_epoch());
+    let mut placements = (0..).map(ShardId).zip(&map.placements);
+    if placements.any(|(shard, placement)| placement.loss_epoch > since && writes.has_shard(shard)) {
+        writes.fail();
+    }
+    let majority = map.placements.iter().map(|placement| placement.replicas.len() / 2 + 1).max().unwrap_or(1);
+    if fewest < majority {
+        let take_undone = move |core: &CoreRc| {
+            core.cluster_part.borrow_mut().as_mut().is_some_and(|part| part.take_undone(writer, since))
+        };
+        if each_core(core, take_undone).await.contains(&true) {
+            writes.fail();
+        }
+    }
+    if writes.has_failed() {
+        return Err(UNDONE.into());
+    }
+    if copies >= majority && copies > fewest {
+        writes.confirm(copies);
+    }
     Ok(())
 }
 
@@ -101,15 +149,20 @@ fn fewest_copies(core: &CoreRc) -> usize {
     core.replicated_log().and_then(|log| log.view().map.placements.iter().map(complete).min()).unwrap_or(1)
 }
 
-/// Raises the number of copies that hold this node's writes so far, or with `syncs` have them on disk. Returns it when
-/// it is `wanted` or more, or at that time.
-pub(super) async fn reach(core: &CoreRc, syncs: bool, mut known: usize, wanted: usize, until: Instant) -> usize {
+/// Raises the number of copies that hold the writes so far. Returns it when it is `wanted` or more, or at that time.
+pub(super) async fn reach(
+    core: &CoreRc,
+    awaited: AwaitedWrites<'_>,
+    mut known: usize,
+    wanted: usize,
+    until: Instant,
+) -> usize {
     let rise = async {
         while known < wanted && !core.stopping() {
             let most = fewest_copies(core);
             // Every barrier waits for a majority.
             let next = (known + 1).max(most / 2 + 1);
-            if next <= most && pass_barriers(core, syncs, next as u8).await {
+            if next <= most && pass_barriers(core, awaited, next as u8).await {
                 known = next;
             } else {
                 executor::sleep(RETRY).await;
@@ -121,9 +174,12 @@ pub(super) async fn reach(core: &CoreRc, syncs: bool, mut known: usize, wanted: 
 }
 
 /// Whether so many copies have confirmed the writes of all cores.
-async fn pass_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
-    let begin =
-        move |core: &CoreRc| spawn_counted(core, async move |core| pass_own_barriers(core, syncs, copies).await);
+async fn pass_barriers(core: &CoreRc, (syncs, writes): AwaitedWrites<'_>, copies: u8) -> bool {
+    let writes = writes.cloned();
+    let begin = move |core: &CoreRc| {
+        let writes = writes.clone();
+        spawn_counted(core, async move |core| pass_own_barriers(core, (syncs, writes.as_ref()), copies).await)
+    };
     let mut passed = 0;
     for end in each_core(core, begin).await {
         passed += usize::from(end.await == Ok(true));
@@ -131,22 +187,24 @@ async fn pass_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
     passed == core.topology.cores()
 }
 
-async fn pass_own_barriers(core: &CoreRc, syncs: bool, copies: u8) -> bool {
+async fn pass_own_barriers(core: &CoreRc, (syncs, writes): AwaitedWrites<'_>, copies: u8) -> bool {
     if core.state.borrow().solo {
         if syncs {
             core.state.borrow_mut().kept.iter_mut().for_each(CoreLog::sync_first);
         }
         return copies == 1 && core.logged().await;
     }
-    let shards = core.state.borrow().store.owned().map(ShardId);
+    let owned = core.state.borrow().store.owned().map(ShardId);
+    let shards = owned.filter(|shard| writes.is_none_or(|writes| writes.has_shard(*shard)));
+    let is_open = |log: &LogShards, shard| writes.is_some_and(|writes| log.has_open_write(shard, writes.writer));
     let written: Vec<ShardId> = match core.replicated_log() {
-        Some(log) => shards.filter(|shard| log.needs_barrier(*shard, syncs, copies)).collect(),
+        Some(log) => shards.filter(|&shard| log.needs_barrier(shard, syncs, copies) || is_open(&log, shard)).collect(),
         None => return false,
     };
     let send = |shard| core.order_shard(shard, ShardOrder::Barrier { syncs }, Level::Exactly(copies));
-    let (barriers, mut have_passed) = (written.into_iter().map(send).collect::<Vec<_>>(), true);
+    let (barriers, mut have_passed) = (written.iter().copied().map(send).collect::<Vec<_>>(), true);
     for barrier in barriers {
         have_passed &= barrier.await.is_ok();
     }
-    have_passed
+    have_passed && core.replicated_log().is_some_and(|log| !written.iter().any(|&shard| is_open(&log, shard)))
 }

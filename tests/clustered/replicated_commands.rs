@@ -217,6 +217,60 @@ fn wait_and_waitaof_count_only_copies_that_have_the_writes() {
     assert_eq!(shown(&client.receive()), "1 2");
 }
 
+/// Keys of two shards whose primary is that node, and which one core owns on every node.
+fn two_keys_led_by(node: &Node) -> [String; 2] {
+    let client = &mut node.connect();
+    let port = i64::from(client.socket().peer_addr().unwrap().port());
+    until("the node has primaries", || {
+        let slots = ask(client, "CLUSTER SLOTS");
+        let own = slots.elements().iter().map(Reply::elements).filter(|it| it[2].elements()[1].integer() == port);
+        let own: Vec<_> = own.map(|it| it[0].integer()..=it[1].integer()).collect();
+        let keys =
+            (0..50).map(|at| (ask(client, &format!("CLUSTER KEYSLOT led{at}")).integer(), format!("{{led{at}}}")));
+        let mut keys: Vec<_> = keys.filter(|(slot, _)| own.iter().any(|slots| slots.contains(slot))).collect();
+        keys.sort();
+        let pair = keys.windows(2).find(|it| it[0].0 / 512 != it[1].0 / 512 && it[0].0 / 8192 == it[1].0 / 8192)?;
+        Some([0, 1].map(|at| pair[at].1.clone()))
+    })
+}
+
+#[test]
+fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_undone_one() {
+    const UNDONE: &str = "ERR a failover has undone a write";
+    let members = Members::start(20, 3, ON_DISK);
+    let signal = |nodes: &[usize], signal| nodes.iter().for_each(|&at| members.nodes[at].signal(signal));
+    let [loser, filler, keeper, idle] = &mut [(); 4].map(|()| members.nodes[0].connect());
+    [&mut *loser, &mut *filler, &mut *keeper].into_iter().for_each(|it| says(it, "CLIENT CONSISTENCY one", "OK"));
+    // The planner may move a primary at any time, and with it a write may survive.
+    let key = until("a failover undoes a write", || {
+        let [tag, other] = two_keys_led_by(&members.nodes[0]);
+        let key = format!("{tag}{:?}", SystemTime::now().duration_since(UNIX_EPOCH).unwrap());
+        says(keeper, &format!("SET {key}kept v"), "OK");
+        says(&mut members.nodes[0].connect(), &format!("INCR {key}behind"), "1");
+        // A long value fills the links to the frozen replicas, so that the last write stays on its primary.
+        signal(&[1, 2], libc::SIGSTOP);
+        filler.call(&["SET", &other, &"v".repeat(3 << 20)]);
+        let is_written = loser.call(&["SET", &key, "v"]) == Reply::ok();
+        says(loser, "CLIENT CONSISTENCY all", "OK");
+        let (own, others) = (shown(&ask(loser, "WAIT 2 20")), shown(&ask(idle, "WAIT 2 20000")));
+        says(loser, "CLIENT CONSISTENCY one", "OK");
+        signal(&[0], libc::SIGSTOP);
+        signal(&[1, 2], libc::SIGCONT);
+        until_says(&members.nodes[1], &format!("SET {key}later v"), "OK");
+        signal(&[0], libc::SIGCONT);
+        assert!(!is_written || own == "0", "the level of the write counts, not the present one: {own}");
+        assert_eq!(others, "2", "the writes of other connections do not count");
+        (is_written && ask(&mut members.nodes[1].connect(), &format!("EXISTS {key}")) == Reply::Integer(0))
+            .then_some(key)
+    });
+    says(loser, "WAIT 2 0", UNDONE);
+    says(loser, "WAITAOF 1 2 0", UNDONE);
+    says(keeper, "WAITAOF 1 2 0", "1 2");
+    members.until_whole();
+    says(loser, &format!("SET {key} again"), "OK");
+    says(loser, "WAIT 2 0", "2");
+}
+
 #[test]
 fn a_leaderless_cluster_refuses_what_needs_the_log() {
     let members = Members::start(2, 2, &["--backend", "file", "--replication", "leaderless", "--replicas", "1"]);

@@ -10,7 +10,6 @@ use gridkv_engine::Millis;
 
 use super::joining::JOIN_ALONE;
 use super::life::{OwnLife, SILENT_MS};
-use super::message::Sender;
 use crate::ids::Now;
 use crate::planted::{Bug, Planted};
 
@@ -43,12 +42,13 @@ impl Abstention {
     }
 
     /// Whether to ignore a request for a vote. The node has asked to be admitted in so many `rounds`.
-    pub(super) fn abstains(&self, now: Now, life: &OwnLife, rounds: u32, sender: &Sender) -> bool {
+    /// `lacks_map`: the sender has a newer map, which this node will get and adopt.
+    pub(super) fn abstains(&self, now: Now, life: &OwnLife, rounds: u32, lacks_map: bool) -> bool {
         let has_other_voters =
             life.map().is_some_and(|map| map.repairs_disks() && (map.voters.len() > 1 || map.next_voters.len() > 1));
         let is_in_doubt = rounds <= JOIN_ALONE
             // The node asks for that map, and the sender repeats its request.
-            || sender.epoch > life.epoch()
+            || lacks_map
             || self.silent_until.is_some_and(|until| now.mono < until);
         self.known_boot.is_some() && has_other_voters && is_in_doubt && !self.planted.has(Bug::OldVoterVotes)
     }

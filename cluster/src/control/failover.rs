@@ -11,7 +11,8 @@
 //! Naming a primary is always safe, so nothing here must be exact: a wrong or double decision only costs a promotion.
 //! Suspicion never gives up a life. Doubts are repeated while they last, so lost messages need no care.
 //!
-//! A primary also reports that it has asked all replicas, and none has a log. Only then is a loss accepted here.
+//! A primary also reports that it has asked all replicas, and none has a log; or that its copy would overrule what a
+//! replica has rightly. Only then is a loss accepted here.
 //!
 //! Not here: when a replica doubts its primary (the log), and keeping primaries from a deposed node (the planner).
 
@@ -38,7 +39,7 @@ const GATHER_MS: Millis = 25;
 
 /// The shard's placement, if the doubt is about its present primary.
 fn doubted<'a>(map: &'a Map, doubt: &ShardDoubt) -> Option<&'a Placement> {
-    map.placements.get(usize::from(doubt.shard)).filter(|p| map.has_log() && p.primary_epoch == doubt.term)
+    map.placements.get(usize::from(doubt.shard)).filter(|p| map.has_log() && p.term() == doubt.term)
 }
 
 /// Whether a doubt that was heard `at` that time still holds.

@@ -240,7 +240,8 @@ impl Joining {
             }
             return false;
         }
-        if map.epoch <= life.epoch() && life.is_member() {
+        // Voters may have forgotten the map that this node remembers, and then nobody else knows it.
+        if map.epoch <= life.epoch() && life.is_member() || life.map().is_some_and(|own| map.is_superseded_by(own)) {
             return false;
         }
         if life.outlive(map) {

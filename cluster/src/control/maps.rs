@@ -12,7 +12,7 @@ use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeNo, Now};
-use crate::map::Map;
+use crate::map::{Map, Member};
 
 /// The shortest interval between two maps sent to one peer.
 const SEND_MAP_MS: Millis = 200;
@@ -66,7 +66,14 @@ impl MapSender {
         // but the sender must learn whether its directory is old.
         let knows_sender = |map: &Map| map.repairs_disks() && map.last_life_of(sender.id).is_some();
         let is_told = sender.no != NodeNo(0) || !life.is_member() && life.map().is_some_and(|map| knows_sender(map));
-        if sender.epoch > life.epoch() {
+        // A member that the map of its epoch does not name is on another branch.
+        let lacks_sender = |map: &Map| {
+            let is_sender = |member: &Member| (member.about.id, member.about.boot) == (sender.id, sender.boot);
+            map.has_lineage() && sender.no != NodeNo(0) && !map.member(sender.no).is_some_and(is_sender)
+        };
+        if sender.epoch == life.epoch() && life.map().is_some_and(|map| lacks_sender(map)) {
+            self.send(now, life, sender.peer, out);
+        } else if sender.epoch > life.epoch() {
             life.send(sender.peer, Body::MapWanted, out);
         } else if sender.epoch < life.epoch() && is_told && sender.id != life.about().id {
             self.send(now, life, sender.peer, out);

@@ -24,6 +24,7 @@
 //! | `maps` | who is sent the map, and who is asked for it. Only chosen values are maps |
 //! | `proposals`, `takeover` | this node's votes and proposals; when an operator may replace the voters |
 //! | `abstention` | when a restarted voter casts no vote |
+//! | `forks` | how maps that old directories have let part become one again |
 //! | `calls` | whose drivers may send bytes to each other |
 //! | `survey` | whom this node asks for their health, and whom it answers |
 //! | `contact` | who is alive, and whether this node is cut off |
@@ -44,6 +45,7 @@ pub mod clocks;
 mod contact;
 mod events;
 mod failover;
+mod forks;
 mod joiners;
 mod joining;
 mod leading;
@@ -77,7 +79,7 @@ use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
 use crate::outbox::PrimaryDoubt;
 use crate::planted::Planted;
-use crate::register::ProposerOutput;
+use crate::register::{ProposerOutput, RegisterMessage};
 use abstention::Abstention;
 use admission::{Admission, JoinAnswer};
 use busy::BusyMembers;
@@ -86,6 +88,7 @@ use contact::Contact;
 use events::ClusterWarnings;
 pub use events::{ClusterEvent, ControlOutput, Disk};
 use failover::{DoubtSender, FailoverJudge};
+use forks::MapForks;
 use joining::{JoinRound, Joining};
 pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
@@ -113,6 +116,7 @@ pub struct Control {
     maps: MapSender,
     proposals: Proposals,
     abstention: Abstention,
+    forks: MapForks,
     contact: Contact,
     busy: BusyMembers,
     clock_rounds: ClockRounds,
@@ -157,6 +161,7 @@ impl Control {
             maps: MapSender::default(),
             proposals: Proposals::new(&life, remembered.voter),
             abstention,
+            forks: MapForks::default(),
             contact: Contact::new(settings.membership),
             busy: BusyMembers::default(),
             clock_rounds: ClockRounds::default(),
@@ -185,6 +190,7 @@ impl Control {
         self.proposals.plant(planted);
         self.abstention.plant(planted);
         self.surveys.plant(planted);
+        self.forks.plant(planted);
     }
 
     /// Sets the current addresses of the seeds.
@@ -371,9 +377,15 @@ impl Control {
                     return self.life.send(sender.peer, Body::Taken { boot: sender.boot, at }, out);
                 }
                 let founds = self.joining.new_cluster(&self.life).is_some();
-                let abstains = self.abstention.abstains(now, &self.life, self.joining.rounds(), &sender);
-                if proposals::has_vote(&self.life, founds, to, sender.peer) && !abstains {
-                    self.proposals.vote(&self.life, (to, from), sender.peer, message, out);
+                let lacks_map = sender.epoch > self.life.epoch() && !self.forks.has_rival();
+                let abstains = self.abstention.abstains(now, &self.life, self.joining.rounds(), lacks_map);
+                match message {
+                    _ if !proposals::has_vote(&self.life, founds, to, sender.peer) || abstains => {}
+                    RegisterMessage::Accept { ballot, value } if self.forks.forbids(&self.life, &value) => {
+                        self.proposals.refuse(&self.life, (to, from), sender.peer, ballot, out);
+                        self.maps.send(now, &self.life, sender.peer, out);
+                    }
+                    message => self.proposals.vote(&self.life, (to, from), sender.peer, message, out),
                 }
             }
             Body::Gossip(bytes) => self.gossip(now, out, |membership, swim| membership.on_control(now, &bytes, swim)),
@@ -526,6 +538,7 @@ impl Control {
             self.doubts.next_deadline(),
             self.failover.next_deadline(),
             self.surveys.next_deadline(),
+            self.forks.next_deadline(),
         ];
         parts.into_iter().flatten().filter(|&at| at != Millis::MAX).min()
     }
@@ -541,6 +554,9 @@ impl Control {
             self.join(now, round, out);
         }
         self.joining.give_up_if_due(now, &self.life, out);
+        if let Some(reunion) = self.forks.on_deadline(now, &self.life, out) {
+            self.ask(now, reunion, ProposalWaiter::Fork, out);
+        }
         if let Some((token, upgrade)) = self.versions.on_deadline(now, &self.life, out) {
             self.ask(now, upgrade, ProposalWaiter::Operator(token), out);
         }
@@ -674,9 +690,9 @@ impl Control {
                 }
                 ProposerOutput::Learned(value) => {
                     if let Ok(map) = Map::decode(&value) {
-                        let fresh = map.epoch > self.life.epoch();
+                        let (epoch, fresh) = (map.epoch, map.epoch > self.life.epoch());
                         self.learn(now, map, out);
-                        if fresh {
+                        if fresh && self.life.epoch() == epoch {
                             maps::spread(&self.life, out);
                         }
                     }
@@ -708,7 +724,7 @@ impl Control {
             }
             ProposalWaiter::Failover(deposed) => self.failover.on_outcome(now, deposed, &outcome, out),
             ProposalWaiter::Leaver(peer) => stopping::tell_leaver(&self.life, peer, outcome, out),
-            ProposalWaiter::Reading | ProposalWaiter::Voters | ProposalWaiter::Nobody => {}
+            ProposalWaiter::Reading | ProposalWaiter::Voters | ProposalWaiter::Fork | ProposalWaiter::Nobody => {}
         }
         self.leading.plan_soon(now);
         self.next_proposal(now, out);
@@ -716,6 +732,20 @@ impl Control {
 
     /// Handles a chosen map.
     fn learn(&mut self, now: Now, map: Map, out: &mut ControlOutput) {
+        let had_rival = self.forks.has_rival();
+        if !self.forks.on_chosen(now, &self.life, &map) {
+            self.take_map(now, map, out);
+            self.forks.on_map(&self.life);
+        }
+        let winner = self.forks.winner(&self.life);
+        if let Some(map) = winner.or(self.life.map()).filter(|_| had_rival || self.forks.has_rival()) {
+            let work = self.proposals.follow_branch(map, winner.is_some());
+            self.follow(now, work, out);
+        }
+    }
+
+    /// Handles a chosen map of this node's branch.
+    fn take_map(&mut self, now: Now, map: Map, out: &mut ControlOutput) {
         if !self.joining.takes(&mut self.life, &map, out) {
             return;
         }
@@ -736,6 +766,11 @@ impl Control {
         match (was_member, self.life.is_member()) {
             (false, true) => self.on_admitted(now, out),
             (true, false) => self.on_over(now, out),
+            // Links, counters and reports of this life know the others by their former numbers.
+            (true, true) if last.is_some_and(|last| map.renumbers(&last)) => {
+                self.life.on_expelled(out);
+                self.on_over(now, out);
+            }
             _ => {}
         }
         self.joining.settle(&self.life, out);

@@ -16,7 +16,7 @@ use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Map, MapProposal, MapRefusal, TAKEOVER_EPOCHS};
-use crate::planted::Planted;
+use crate::planted::{Bug, Planted};
 use crate::register::{
     self, Acceptor, AcceptorState, ProposalOutcome, Proposer, ProposerOutput, RegisterHead, RegisterMessage, Rules,
 };
@@ -35,7 +35,9 @@ pub(super) type ProposerWork = Vec<ProposerOutput<MapRefusal>>;
 
 /// The register's rules for maps.
 #[derive(Clone, Copy, Debug, Default)]
-struct MapRules;
+struct MapRules {
+    planted: Planted,
+}
 
 impl Rules for MapRules {
     type Change = MapProposal;
@@ -49,7 +51,21 @@ impl Rules for MapRules {
 
     fn apply(&self, current: &[u8], change: &MapProposal) -> Result<Vec<u8>, MapRefusal> {
         let map = Map::decode(current).map_err(MapRefusal::Invalid)?;
-        map.after(change).map(|next| next.encode())
+        let mut next = map.after(change)?;
+        if self.planted.has(Bug::TermsRepeat) {
+            next.placements.iter_mut().for_each(|placement| placement.term_tag = placement.term_tag.min(1));
+        }
+        Ok(next.encode())
+    }
+
+    fn may_leap(&self, change: &MapProposal) -> bool {
+        matches!(change, MapProposal::Abandon(_))
+    }
+
+    fn is_superseded(&self, value: &[u8], chosen: &[u8]) -> bool {
+        value != chosen
+            && !self.planted.has(Bug::ForksUnnoticed)
+            && Map::decode(value).is_ok_and(|map| Map::decode(chosen).is_ok_and(|chosen| map.is_superseded_by(&chosen)))
     }
 }
 
@@ -71,6 +87,8 @@ pub(super) enum ProposalWaiter {
     Failover(Vec<(NodeNo, usize)>),
     /// A stopping node: its address.
     Leaver(SocketAddr),
+    /// This node, which has met a map of another branch.
+    Fork,
     /// The planner, or nobody.
     Nobody,
 }
@@ -94,22 +112,25 @@ pub(super) struct Proposals {
     waiting: VecDeque<PendingChange>,
     /// When the request for the current proposal expires.
     until: Millis,
+    /// The proposer follows another branch than this node, where this node's changes would mean something else.
+    has_yielded: bool,
 }
 
 impl Proposals {
     /// `voter` is this node's state as a voter, from its disk.
     pub(super) fn new(life: &OwnLife, voter: AcceptorState) -> Proposals {
         let hint = voter.accepted.as_ref().map(|(_, value)| value.as_slice());
-        let mut proposer = Proposer::new(MapRules, NodeNo(0), life.ballot_life(), life.seed(), hint);
+        let mut proposer = Proposer::new(MapRules::default(), NodeNo(0), life.ballot_life(), life.seed(), hint);
         if let Some(map) = life.map() {
             // It was adopted, so it was chosen.
             proposer.learn(&map.encode());
         }
-        Proposals { acceptor: Acceptor::new(voter), proposer, proposing: None, waiting: VecDeque::new(), until: 0 }
+        let (acceptor, waiting) = (Acceptor::new(voter), VecDeque::new());
+        Proposals { acceptor, proposer, proposing: None, waiting, until: 0, has_yielded: false }
     }
 
     pub(super) fn plant(&mut self, planted: Planted) {
-        self.proposer.planted = planted;
+        (self.proposer.planted, self.proposer.rules.planted) = (planted, planted);
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -120,6 +141,30 @@ impl Proposals {
     pub(super) fn on_map(&mut self, map: &Map, seat: Option<NodeNo>) {
         self.proposer.learn(&map.encode());
         self.proposer.set_node(seat.unwrap_or(NodeNo(0)));
+    }
+
+    /// Lets the proposer follow the branch of a chosen map. `is_foreign`: that is not this node's own.
+    pub(super) fn follow_branch(&mut self, map: &Map, is_foreign: bool) -> ProposerWork {
+        let (mut wants, followed) = (Vec::new(), self.proposer.chosen().and_then(|bytes| Map::decode(bytes).ok()));
+        if followed.is_some_and(|followed| followed.has_parted_from(map)) || is_foreign && !self.has_yielded {
+            self.proposer.change_chain(&map.encode(), &mut wants);
+        }
+        self.has_yielded = is_foreign;
+        wants
+    }
+
+    /// Refuses a request of the seat `from` to accept a value, whatever its ballot.
+    pub(super) fn refuse(
+        &self,
+        life: &OwnLife,
+        (to, from): (NodeNo, NodeNo),
+        peer: SocketAddr,
+        ballot: register::Ballot,
+        out: &mut ControlOutput,
+    ) {
+        let message = RegisterMessage::Refused { ballot, promised: self.acceptor.state().promised };
+        let body = Body::Register { to: from, from: to, message };
+        out.disk.push_back(Disk { voter: None, then: Some((peer, life.envelope(body))) });
     }
 
     /// Answers the request of the seat `from` at `peer` to this node's seat `to`.
@@ -179,8 +224,9 @@ impl Proposals {
         }
         let PendingChange { change, waiter, until } = self.waiting.pop_front()?;
         let is_urgent = matches!(waiter, ProposalWaiter::Failover(_));
+        let is_pointless = self.has_yielded && waiter != ProposalWaiter::Fork;
         (self.proposing, self.until) = (Some(waiter), until);
-        if until < now.mono {
+        if until < now.mono || is_pointless {
             return Some(vec![ProposerOutput::Done(ProposalOutcome::Unavailable)]);
         }
         if is_urgent {

@@ -44,7 +44,7 @@ pub(super) fn decide(now: Now, life: &OwnLife, contact: &Contact, outcome: &MapO
         );
     }
     match map.apply(&MapChange::TakeOver { life: life.me(), reachable: contact.alive().iter().copied().collect() }) {
-        Ok(map) => TakeoverStep::Force(Box::new(map)),
+        Ok(map) => TakeoverStep::Force(Box::new(map.stamped())),
         Err(refusal) => TakeoverStep::Refuse(refusal.to_string()),
     }
 }

@@ -2,6 +2,7 @@
 
 mod abstention;
 mod failover;
+mod forks;
 mod survey;
 
 use std::collections::{BTreeMap, BinaryHeap};
@@ -405,7 +406,7 @@ fn a_former_member_with_an_old_program_gets_a_map_that_it_can_read_and_that_no_m
     let answers = deliver(old, 6, Body::ClockAsked { sent: 1 }, first).messages;
     let Body::Map(farewell) = Envelope::decode(&answers[0].1).unwrap().body else { panic!("no map") };
     assert_eq!((answers.len(), Map::version_of(&farewell)), (1, 6));
-    assert!(deliver(first, 7, Body::Map(farewell.clone()), old).events.contains(&ClusterEvent::Expelled));
+    assert!(deliver(first, HIGHEST_VERSION, Body::Map(farewell.clone()), old).events.contains(&ClusterEvent::Expelled));
     assert!(deliver(old, 6, Body::Map(farewell), lagging).adopt.is_none(), "it would lack the primaries");
 }
 

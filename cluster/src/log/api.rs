@@ -130,6 +130,12 @@ pub trait RequestRunner {
     /// Appends the reply to a request that has changed nothing, because its changes or its reply are too large.
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>);
 
+    /// A number for the client of a write of this core that is about to end, if that client may ask whether a failover
+    /// has undone the write: [`LogShards::take_undone`](super::LogShards::take_undone).
+    fn writer(&mut self, _token: u64) -> Option<u64> {
+        None
+    }
+
     /// A request of this core has ended. Called once for each.
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>);
 }
@@ -160,7 +166,7 @@ pub struct LogLimits {
     pub message_bytes: usize,
     /// Most bytes of changes of one request.
     pub record_bytes: usize,
-    /// The time between two comparisons of a changing shard's digests.
+    /// The time between two comparisons of a changing shard's digests. That of an idle one grows to 64 times as much.
     pub check_ms: Millis,
     /// How long a promotion waits for an absent replica, if those that have answered may have lost their ends.
     pub patience_ms: Millis,
@@ -271,6 +277,8 @@ pub struct ReplicaLag {
 pub struct CopyState {
     /// The last record that it knows to be committed.
     pub commit: LogPosition,
+    /// The same, but lower in a copy that is returning.
+    pub sure: LogPosition,
     /// Its last record.
     pub last: LogPosition,
     /// The index of the last record that the store shows.

@@ -31,7 +31,7 @@ const NO_STAMP: u64 = 0;
 /// Sends a section about a key, if the link has room. Returns whether it had.
 fn send(links: &mut CoreLinks, view: &View, to: NodeNo, hash: KeyHash, section: &LogSection<'_>) -> bool {
     let link = links.find(to, view.shard(hash)).filter(|&link| links[link].is_alive && links.has_room(link));
-    link.inspect(|&link| links.send(link, view.shard(hash), view.placement_of(hash).primary_epoch, section)).is_some()
+    link.inspect(|&link| links.send(link, view.shard(hash), view.placement_of(hash).term(), section)).is_some()
 }
 
 /// What a core has asked the primary of a term.
@@ -46,8 +46,8 @@ struct KeyQuestion {
 impl KeyQuestion {
     fn ask_if_due(&mut self, now: Millis, links: &mut CoreLinks, view: &View, hash: KeyHash) {
         let placement = view.placement_of(hash);
-        if self.term != placement.primary_epoch {
-            *self = KeyQuestion { term: placement.primary_epoch, stamp: NO_STAMP, renew_at: 0, is_answered: false };
+        if self.term != placement.term() {
+            *self = KeyQuestion { term: placement.term(), stamp: NO_STAMP, renew_at: 0, is_answered: false };
         }
         let section = LogSection::Await { hash, stamp: self.stamp };
         if self.renew_at <= now && send(links, view, placement.primary, hash, &section) {
@@ -91,7 +91,7 @@ impl OwnAwaits {
         hash: KeyHash,
         (from, term, stamp): (NodeNo, u64, u64),
     ) {
-        let is_of_primary = (from, term) == (view.placement_of(hash).primary, view.placement_of(hash).primary_epoch);
+        let is_of_primary = (from, term) == (view.placement_of(hash).primary, view.placement_of(hash).term());
         let Some(Some(question)) = self.keys.get_mut(&hash).filter(|_| is_of_primary) else { return };
         question.is_answered |= term == question.term;
         if stamp == NO_STAMP {
@@ -214,7 +214,7 @@ mod tests {
         for (from, stamp, is_hint) in
             [(NodeNo(2), 9, false), (placement.primary, 1, true), (placement.primary, 1, false)]
         {
-            awaits.on_changed(0, links, view, hash, (from, placement.primary_epoch, stamp));
+            awaits.on_changed(0, links, view, hash, (from, placement.term(), stamp));
             assert_eq!(awaits.hints.remove(&hash), is_hint, "{from:?} {stamp}");
         }
     }

@@ -22,6 +22,8 @@ const MAX_BYTES: usize = 1 << 31;
 const PREFETCHED: usize = 192;
 /// Ended lives whose last request is still remembered.
 const ENDED_ORIGINS: usize = 8;
+/// Terms that a log knows the beginning of, although it has trimmed that.
+const TRIMMED_TERMS: usize = 32;
 
 /// The id of the last request that each life has in a log. Ids rise, so a retry with a higher one has not run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -79,6 +81,8 @@ pub(super) struct RecordLog {
     last_term: u64,
     /// The first position of each term after that of `base`.
     terms: Vec<LogPosition>,
+    /// The [landmarks](super::landmarks) up to `base`.
+    trimmed_terms: Vec<LogPosition>,
     pub(super) origins: OriginTable,
     /// The newest shard epoch whose first record this log has had.
     pub(super) epoch: u64,
@@ -91,7 +95,8 @@ pub(super) struct RecordLog {
 impl RecordLog {
     /// An empty log after a committed position.
     pub(super) fn after(base: LogPosition, origins: OriginTable, epoch: u64) -> RecordLog {
-        RecordLog { base, commit: base.index, last_term: base.term, origins, epoch, ..RecordLog::default() }
+        let (commit, last_term, trimmed_terms) = (base.index, base.term, vec![base]);
+        RecordLog { base, commit, last_term, trimmed_terms, origins, epoch, ..RecordLog::default() }
     }
 
     pub(super) fn is_void(&self) -> bool {
@@ -132,6 +137,12 @@ impl RecordLog {
         let end = later.map_or(self.last().index, |first| first.index - 1);
         let shared = LogPosition { index: last.index.min(end), ..last };
         [shared, commit].into_iter().find(|&position| position.index >= commit.index && self.has(position))
+    }
+
+    /// Its [landmarks](super::landmarks) up to one of its positions.
+    pub(super) fn landmarks(&self, end: LogPosition) -> impl Iterator<Item = LogPosition> {
+        let firsts = self.trimmed_terms.iter().chain(&self.terms).copied();
+        firsts.take_while(move |first| first.index <= end.index).chain([end])
     }
 
     pub(super) fn committed(&self) -> LogPosition {
@@ -223,7 +234,8 @@ impl RecordLog {
         self.bytes.drain(..bytes);
         self.ends.drain(..(base.index - self.base.index) as usize);
         self.ends.iter_mut().for_each(|end| *end -= bytes as u32);
-        self.terms.retain(|first| first.index > base.index);
+        self.trimmed_terms.extend(self.terms.extract_if(.., |first| first.index <= base.index));
+        self.trimmed_terms.drain(..self.trimmed_terms.len().saturating_sub(TRIMMED_TERMS));
         self.base = base;
         if self.bytes.capacity() > 4 * self.bytes.len() {
             self.bytes.shrink_to(2 * self.bytes.len());

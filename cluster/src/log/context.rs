@@ -9,6 +9,7 @@ use gridkv_engine::store::Store;
 
 use super::api::{LogLimits, ReplicationStats};
 use super::cold_reads::ColdReads;
+use super::early::UndoneWrites;
 use super::hot::HotKeyCache;
 use super::links::{CoreLinks, LinkIndex};
 use super::wire::LogSection;
@@ -90,6 +91,7 @@ pub(super) struct LogCommons {
     pub(super) wants_sync: bool,
     pub(super) cold: ColdReads,
     pub(super) hot: HotKeyCache,
+    pub(super) undone: UndoneWrites,
     pub(super) spare: Vec<Vec<u8>>,
 }
 

@@ -105,7 +105,9 @@ impl ShardCopy {
                 self.note_applied(cx);
                 continue;
             }
+            let disputes = record.kind == RecordKind::Check;
             self.on_mismatch(cx);
+            self.sync.iter_mut().for_each(|sync| sync.disputes = disputes);
             // The store may have some of the changes, and the journal has none.
             let changes = Changes::new(self.log.record(self.applied).changes).flatten();
             changes.filter_map(|change| key_of(&change)).for_each(|key| cx.store.discard(cx.shard, key));

@@ -16,6 +16,7 @@ use gridkv_engine::Millis;
 use super::api::ReplicaLag;
 use super::backlog::{LogCursor, RecordLog};
 use super::context::{RETRY_MS, ShardContext};
+use super::landmarks::RecordFate;
 use super::links::LinkIndex;
 use super::record::RecordKind;
 use super::sync::WantedPage;
@@ -43,6 +44,10 @@ pub(super) struct LogFollower {
     pub(super) applied: u64,
     /// What it had applied when it last said that it differs.
     pub(super) differed_at: u64,
+    /// A majority has the primary's digest, so its full sync goes on although it has another.
+    pub(super) is_overruled: bool,
+    /// It knows a committed record that this log lacks. It keeps that until the map has counted the loss.
+    pub(super) has_lost_commit: bool,
     told_commit: u64,
     /// It is asked where it stands in the next turn.
     is_due: bool,
@@ -71,6 +76,8 @@ impl LogFollower {
             confirmed: 0,
             applied: 0,
             differed_at: 0,
+            is_overruled: false,
+            has_lost_commit: false,
             told_commit: 0,
             is_due: true,
             quiet_since: None,
@@ -92,6 +99,12 @@ impl LogFollower {
     pub(super) fn lag_ms(&self, now: Millis, last: u64) -> Millis {
         let lacks = self.lacks.filter(|_| self.confirmed < last);
         lacks.map_or(0, |(_, since)| now.saturating_sub(since).max(self.took_ms))
+    }
+
+    /// Whether it has another digest than the primary, and waits for its first page.
+    #[inline]
+    pub(super) fn disputes(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| page.disputes) && !self.is_overruled
     }
 
     /// Whether it commits the records that it gets, and gets them at once.
@@ -117,9 +130,16 @@ impl LogFollower {
         // the commit may need this replica to advance. So it begins again.
         let syncs_ahead = standing.claim.is_some() && standing.commit.index > log.commit().max(standing.sure.index);
         let Some(common) = log.common_with(standing.last, standing.commit).filter(|_| !syncs_ahead) else {
-            let is_lost = standing.sure.index > log.base() && !log.has(standing.sure) && standing.claim.is_none();
-            cx.core.stats.lost_commits += u64::from(is_lost);
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
+            let is_lost = knows_lost_commit(standing, log);
+            self.has_lost_commit = is_lost
+                && cx.view.map.has_lineage()
+                && !cx.placement().has_counted_loss_since(standing.sure.term)
+                && !cx.core.planted.has(Bug::LostCommitsUncounted);
+            if self.has_lost_commit {
+                return;
+            }
+            cx.core.stats.lost_commits += u64::from(is_lost);
             // A new copy gets the backlog, too, so that readers of the change feed can go on there. Its origins are
             // right once it has applied the records that are committed now.
             let oldest = log.position(log.base()).filter(|_| standing.last == LogPosition::default());
@@ -147,7 +167,7 @@ impl LogFollower {
         (self.holds, self.applied, self.is_whole) = (index, ack.applied, ack.is_whole);
         self.quiet_since = None;
         if ack.is_whole {
-            self.confirmed = self.confirmed.max(index);
+            (self.confirmed, self.is_overruled) = (self.confirmed.max(index), false);
         } else if ack.differed {
             self.differed_at = ack.applied;
         }
@@ -182,13 +202,20 @@ impl LogFollower {
             (next, self.told_commit) = (end, commit);
         }
         self.next = Some(next);
-        if let Some(page) = self.page.take_if(|_| cx.core.links.has_room(self.link)) {
+        let disputes = self.disputes();
+        if let Some(page) = self.page.take_if(|_| !disputes && cx.core.links.has_room(self.link)) {
             let shows = if cx.core.planted.has(Bug::PageShowsTail) { log.last().index } else { log.commit() };
             cx.store.commit(cx.shard, shows);
             self.page = (!page.answer(cx, self.link, log.commit(), &mut self.transfer)).then_some(page);
         }
         self.transfer.send(cx, self.link);
     }
+}
+
+/// Whether a replica knows a committed record that the primary's log lacks. Index 1 is no record.
+fn knows_lost_commit(standing: &LogStanding, log: &RecordLog) -> bool {
+    let fate = RecordFate::of(standing.sure, log.landmarks(log.last()));
+    matches!(fate, RecordFate::Undone | RecordFate::Open) && standing.sure.index > 1 && standing.claim.is_none()
 }
 
 fn begins_epoch(log: &RecordLog, index: u64) -> bool {

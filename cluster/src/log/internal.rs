@@ -1,5 +1,5 @@
-//! The requests that the log begins itself: comparisons of replicas, and refreshes of the hot-key cache. The driver
-//! sees neither.
+//! The requests that the log begins itself: comparisons of replicas, refreshes of the hot-key cache, and barriers
+//! behind writes that were answered early. The driver sees none of them.
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -10,7 +10,8 @@ use super::hot::refresh::RefreshQuestion;
 
 /// Their tokens. Those of the driver are lower.
 pub(super) const CHECK_TOKEN: u64 = 1 << 63;
-pub(super) const REFRESH_TOKEN: u64 = CHECK_TOKEN + 1;
+pub(super) const BARRIER_TOKEN: u64 = CHECK_TOKEN + 1;
+pub(super) const REFRESH_TOKEN: u64 = CHECK_TOKEN + 2;
 
 /// The driver's runner for one turn of one shard, with those requests taken out.
 pub(super) struct InternalRunner<'a, R> {
@@ -59,6 +60,11 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     #[inline]
+    fn writer(&mut self, token: u64) -> Option<u64> {
+        self.runner.writer(token)
+    }
+
+    #[inline]
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
         match token {
             ..CHECK_TOKEN => self.runner.finish(token, result),
@@ -67,6 +73,7 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
                 self.check.differed += u64::from(matches!(result, Ok([1, _])));
                 self.check.incomplete += u64::from(!matches!(result, Ok([_, 0])));
             }
+            BARRIER_TOKEN => {}
             REFRESH_TOKEN.. => self.refreshed = Some(result.unwrap_or_default().to_vec()),
         }
     }

@@ -198,6 +198,7 @@ impl CoreLinks {
         self.shards = view.keyspace().shards;
         self.links.retain_mut(|link| {
             let is_present = view.map.member(link.node).is_some_and(|member| !member.is_over());
+            link.gone_at.take_if(|_| is_present);
             is_present || now < *link.gone_at.get_or_insert(now) + KEPT_LINK_MS
         });
         let mut added = Vec::new();

@@ -197,7 +197,7 @@ fn send_reads(hashes: Vec<KeyHash>, links: &mut CoreLinks, view: &View) {
     }
     for (link, shard, hashes) in parts {
         if links[link].is_alive && !links[link].is_stalled {
-            links.send(link, shard, view.map.placement(shard).primary_epoch, &LogSection::Reads { hashes: &hashes });
+            links.send(link, shard, view.map.placement(shard).term(), &LogSection::Reads { hashes: &hashes });
         }
     }
 }

@@ -14,6 +14,8 @@
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
 //! | `followers` | what each replica is sent, and what is committed |
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
+//! | `comparison` | when digests are compared; whether the primary may overrule a replica |
+//! | `early`, `landmarks` | whose writes a failover has undone; whether a log has a record that it has trimmed |
 //! | `promotion` | whose log a new primary continues |
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `notes`, `recovery`, `returning`, `worth` | what a copy writes to disk; what a start makes of it; what that is worth |
@@ -38,14 +40,17 @@ mod awaited;
 mod backlog;
 mod cold;
 mod cold_reads;
+mod comparison;
 mod context;
 mod copy;
+mod early;
 mod feed;
 mod followers;
 mod health;
 mod hot;
 mod incoming;
 mod internal;
+mod landmarks;
 mod links;
 mod memory;
 mod notes;

@@ -17,9 +17,11 @@ use gridkv_engine::store::ShardRole;
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::backlog::OriginTable;
 use super::cold::is_at_hand;
+use super::comparison::DigestComparisons;
 use super::context::{RETRY_MS, ShardContext, prefetch_whole};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
+use super::landmarks::pack_landmarks;
 use super::record::{LogRecord, RecordKind};
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
 use super::wire::{Demand, Forward, LogStanding, ReplyKind};
@@ -39,8 +41,7 @@ pub(super) struct Primary {
     origins: OriginTable,
     /// Bytes of the tail that the core's usage counts.
     pub(super) counted_tail: usize,
-    /// The last `Check`, and when the next is due.
-    checked: (u64, Millis),
+    comparisons: DigestComparisons,
     echo_at: Millis,
 }
 
@@ -59,7 +60,7 @@ impl Primary {
             waiters: WaitingReplies::default(),
             origins: OriginTable::default(),
             counted_tail: 0,
-            checked: (term_start, cx.now.mono + cx.core.limits.check_ms),
+            comparisons: DigestComparisons::default(),
             echo_at: 0,
         };
         primary.begin_epoch(cx, copy);
@@ -87,6 +88,12 @@ impl Primary {
         record_upkeep(cx, copy);
         let record = LogRecord::own(RecordKind::Epoch, cx.placement().epoch, &[], &[]);
         self.epoch_start = push(cx, copy, &LogRecord { note: &cx.term.to_le_bytes(), ..record });
+        self.comparisons.on_epoch();
+    }
+
+    /// Whether it must not overwrite a replica before the map has counted a possible loss.
+    pub(super) fn needs_counted_loss(&self) -> bool {
+        self.comparisons.is_outvoted || self.followers.all.iter().any(|follower| follower.has_lost_commit)
     }
 
     #[inline]
@@ -153,8 +160,8 @@ impl Primary {
             self.waiters.expire(cx, now);
             is_due = true;
         }
-        let has_changed = copy.applied > self.checked.0 && copy.log.commit() == copy.applied;
-        if self.checked.1 <= now && has_changed && self.is_serving(copy) && !self.followers.all.is_empty() {
+        is_due |= self.comparisons.on_tick(cx, &mut self.followers);
+        if self.comparisons.is_due(cx, copy) && self.is_serving(copy) && !self.followers.all.is_empty() {
             self.check(cx, copy, (NodeNo(0), 0));
             is_due = true;
         }
@@ -166,7 +173,7 @@ impl Primary {
         record_upkeep(cx, copy);
         let digest = digest_word(&cx.store.entries().digest(cx.shard)).to_le_bytes();
         let index = push(cx, copy, &LogRecord { kind: RecordKind::Check, origin, id, note: &digest, changes: &[] });
-        self.checked = (index, cx.now.mono + cx.core.limits.check_ms);
+        self.comparisons.on_record(cx.now.mono, index);
         index
     }
 
@@ -226,7 +233,8 @@ impl Primary {
         }
         let (index, answer, bytes) = match request.kind {
             RequestKind::Barrier | RequestKind::Sync => {
-                (barrier(cx, copy, origin, request), WaiterAnswer::Reply(ReplyKind::Final), Vec::new())
+                let (index, reply) = barrier(cx, copy, origin, request);
+                (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
             RequestKind::Check => (self.check(cx, copy, (origin, request.id)), WaiterAnswer::Check, Vec::new()),
             RequestKind::Clear => {
@@ -417,10 +425,16 @@ fn write(
     (push_changes(cx, copy, LogRecord { kind, origin, id: request.id, note, changes: &[] }), reply)
 }
 
+/// Appends a barrier. Returns its index and its reply: the newest landmarks if it has bytes, and otherwise nothing.
 #[cold]
-fn barrier(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, request: &Forward<'_>) -> u64 {
+fn barrier(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, origin: NodeNo, request: &Forward<'_>) -> (u64, Vec<u8>) {
+    let mut reply = Vec::new();
+    if !request.bytes.is_empty() {
+        reply = pack_landmarks(copy.log.landmarks(copy.log.committed()));
+        reply.drain(..reply.len().saturating_sub(KEPT_REPLY));
+    }
     let kind = if request.kind == RequestKind::Sync { RecordKind::Sync } else { RecordKind::Request };
-    push(cx, copy, &LogRecord { kind, origin, id: request.id, note: &[], changes: &[] })
+    (push(cx, copy, &LogRecord { kind, origin, id: request.id, note: &reply, changes: &[] }), reply)
 }
 
 /// Appends a record that empties the shard. The store applies it at its commit, like a replica.

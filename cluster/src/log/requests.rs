@@ -24,6 +24,7 @@ use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
+use super::early::EarlyWrites;
 use super::incoming::can_read_alone;
 use super::links::LinkIndex;
 use super::primary::Primary;
@@ -66,6 +67,10 @@ struct OwnRequest {
     attempts: u8,
     /// A read that this core's copy has not answered.
     forwards: bool,
+    /// A write that may be answered before its commit, or a barrier that asks for the fates of such writes.
+    is_early: bool,
+    /// The position that its reply has named.
+    at: LogPosition,
     deadline: Millis,
     /// Whether the deadline has been put off for long records and messages.
     is_extended: bool,
@@ -120,6 +125,7 @@ pub(super) struct OwnRequests {
     last_write: u64,
     /// The id and the copies of the last `Barrier` that was answered, and of the last `Sync`.
     barriers: [(u64, u8); 2],
+    pub(super) early: EarlyWrites,
 }
 
 impl OwnRequests {
@@ -158,6 +164,8 @@ impl OwnRequests {
             progress: RequestProgress::New,
             attempts: 0,
             forwards: false,
+            is_early: false,
+            at: LogPosition::default(),
             deadline,
             is_extended: false,
             stuck_in: None,
@@ -220,7 +228,7 @@ impl OwnRequests {
             (_, ReplyKind::Lost) => RequestProgress::Ended(Err(RequestError::ReplyLost)),
             (_, ReplyKind::Unknown | ReplyKind::Skipped) => RequestProgress::Ended(Err(RequestError::Unknown)),
         };
-        request.reply = reply;
+        (request.reply, request.at) = (reply, at);
         if request.kind != RequestKind::Read {
             self.seen = self.seen.max(at);
         }
@@ -246,6 +254,9 @@ impl OwnRequests {
     ) -> (usize, usize) {
         let (mut pass, seen, mut ended) = (RequestPass::default(), self.seen, (0, 0));
         self.queue.retain_mut(|request| {
+            if request.is_barrier() && request.progress == RequestProgress::New {
+                request.is_early |= self.early.has_older_than(cx.term);
+            }
             request.advance(cx, route, runner, &mut pass, seen);
             let RequestProgress::Ended(result) = request.progress else {
                 if request.kind != RequestKind::Read {
@@ -254,13 +265,21 @@ impl OwnRequests {
                 return true;
             };
             match result {
-                Ok(()) => {
-                    if let (RequestKind::Barrier | RequestKind::Sync, Level::Exactly(copies)) =
-                        (request.kind, request.level)
-                    {
+                Ok(()) if request.is_barrier() => {
+                    if let Level::Exactly(copies) = request.level {
                         self.barriers[usize::from(request.kind == RequestKind::Sync)] = (request.id, copies);
                     }
+                    // A second attempt may get the reply to a first one that has not asked.
+                    let has_asked = request.is_early && request.attempts == 1 || !request.reply.is_empty();
+                    let (landmarks, epoch) = (has_asked.then_some(&request.reply[..]), cx.view.map.epoch);
+                    self.early.on_commit(cx.now.mono, route.copy.current_log(), &mut cx.core.undone, epoch);
+                    self.early.on_barrier(request.at, landmarks, &mut cx.core.undone, epoch);
+                    request.reply.clear();
                 }
+                Ok(()) if request.is_early && !cx.core.planted.has(Bug::UndoneWritesUnnoticed) => {
+                    runner.writer(request.token).inspect(|&writer| self.early.add(cx.now.mono, request.at, writer));
+                }
+                Ok(()) => {}
                 Err(RequestError::Failed(_)) => cx.core.stats.failed += 1,
                 Err(_) => cx.core.stats.unknown += 1,
             }
@@ -295,6 +314,11 @@ pub(super) fn may_be_old(view: &View, shard: ShardId, level: Level) -> bool {
 }
 
 impl OwnRequest {
+    #[inline]
+    fn is_barrier(&self) -> bool {
+        matches!(self.kind, RequestKind::Barrier | RequestKind::Sync)
+    }
+
     /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
     fn outdate_caches(
         &self,
@@ -485,7 +509,9 @@ impl OwnRequest {
             return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
         }
         let after = if is_read { seen.index } else { pass.last_write };
-        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes: &self.bytes };
+        self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.placement().replicas.len());
+        let bytes = if self.is_early && self.is_barrier() { &[1] } else { &self.bytes[..] };
+        let request = Forward { id: self.id, after, hash: self.hash, kind: self.kind, demand, bytes };
         if let Some(primary) = &mut route.primary {
             if primary.serve(cx, route.copy, runner, (cx.view.me, Some(self.token)), &request) {
                 self.on_left(cx, RequestProgress::Running);

@@ -7,6 +7,7 @@
 //!
 //! Not here: what a promotion does if too few count (`promotion`).
 
+use super::backlog::RecordLog;
 use super::context::ShardContext;
 use super::copy::ShardCopy;
 use super::worth::{CopyWorth, ReturnedCopy};
@@ -25,6 +26,12 @@ impl ShardCopy {
         self.returned.as_deref().filter(is_unsure).map_or(self.log.committed(), |returned| returned.sure)
     }
 
+    /// Its log, unless that may call records committed which are not.
+    #[inline]
+    pub(super) fn current_log(&self) -> Option<&RecordLog> {
+        self.returned.is_none().then_some(&self.log)
+    }
+
     /// The life has ended, and the process goes on.
     pub(super) fn on_life_over(&mut self, life: NodeNo) {
         let (worth, sure) = (self.worth().max(CopyWorth::Intact), self.sure_commit());
@@ -33,9 +40,12 @@ impl ShardCopy {
 
     /// A new life adopts its first map.
     pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
-        if self.log.last().term > cx.view.map.epoch {
-            // The voters have lost their newest maps, and will give these terms again.
-            *self = ShardCopy::default();
+        let is_abandoned = cx.view.map.lineage.has_abandoned(self.log.last().term);
+        if self.log.last().term > cx.placement().term() {
+            // The voters have lost the map of that term. The primary must still hear what was committed in it.
+            let (worth, sure) = (CopyWorth::Short, self.sure_commit());
+            let returned = Some(Box::new(ReturnedCopy { worth, life: NodeNo(0), epoch: 0, sure, shown: 0 }));
+            *self = ShardCopy { returned, ..ShardCopy::default() };
         }
         let former = cx.view.map.returns.former_life(cx.view.me);
         if former.is_none() && self.log.is_void() {
@@ -50,7 +60,11 @@ impl ShardCopy {
         if is_old {
             returned.worth = CopyWorth::Short;
         }
-        if former.is_some() && cx.placement().is_readable(cx.view.me) && cx.placement().replicas.len() > 1 {
+        if former.is_some()
+            && cx.placement().is_readable(cx.view.me)
+            && cx.placement().replicas.len() > 1
+            && !is_abandoned
+        {
             cx.core.stats.old_copies += u64::from(is_old);
             cx.core.stats.short_copies += u64::from(returned.worth == CopyWorth::Short);
         }

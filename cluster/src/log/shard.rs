@@ -104,6 +104,7 @@ impl LoggedShard {
         let is_serving = self.as_primary().is_some_and(|primary| primary.is_serving(&self.copy));
         CopyState {
             commit: log.committed(),
+            sure: self.copy.sure_commit(),
             last: log.last(),
             applied: *applied,
             is_whole: self.copy.is_whole(),
@@ -200,12 +201,21 @@ impl LoggedShard {
         let former = std::mem::replace(&mut self.primary, placement.primary);
         let is_loss = std::mem::replace(&mut self.losses, placement.losses) != placement.losses;
         let has_waited = is_loss && self.term_began + cx.core.limits.patience_ms <= cx.now.mono;
-        if std::mem::replace(&mut self.term, cx.term) != cx.term {
+        let is_new_term = std::mem::replace(&mut self.term, cx.term) != cx.term;
+        if is_new_term {
             self.term_began = cx.now.mono;
             self.end_role(cx);
             if cx.core.planted.has(Bug::CutsTailEarly) {
                 self.copy.log.cut(self.copy.log.commit());
             }
+        }
+        let confirmed = self.copy.sync.as_ref().map(|sync| sync.claim).unwrap_or_default();
+        if is_new_term && [self.copy.log.last(), confirmed].iter().any(|at| cx.view.map.lineage.has_abandoned(at.term))
+        {
+            // Its terms may be higher than those of the branch that goes on, but it must win no promotion.
+            self.copy = ShardCopy::default();
+            self.copy.on_loss(cx, false);
+            self.copy.note_state(cx.store, cx.core, self.id);
         }
         if is_loss {
             if let Some(sync) = &mut self.copy.sync {
@@ -295,9 +305,11 @@ impl LoggedShard {
                     LogSection::PieceWanted { page, offset, len } => {
                         follower.transfer.on_wanted(cx, follower.link, (page, offset), len)
                     }
-                    LogSection::PageWanted { number, from, until, versions } if cx.view.shard(from) == self.id => {
-                        let versions = unpack_versions(versions);
-                        follower.page = Some(Box::new(WantedPage { number, range: (from, until), versions }));
+                    LogSection::PageWanted { number, disputes, from, until, versions }
+                        if cx.view.shard(from) == self.id =>
+                    {
+                        let (range, versions) = ((from, until), unpack_versions(versions));
+                        follower.page = Some(Box::new(WantedPage { number, disputes, range, versions }));
                     }
                     _ => {}
                 }
@@ -378,6 +390,7 @@ impl LoggedShard {
             primary.send(cx, &self.copy);
         }
         self.copy.note_tail(cx);
+        self.requests.early.on_commit(cx.now.mono, self.copy.current_log(), &mut cx.core.undone, cx.view.map.epoch);
         cx.core.wants_sync |= std::mem::take(&mut self.copy.log.wants_sync);
         if self.is_changing && self.filled_epoch != cx.placement().epoch && self.is_filled(cx) {
             self.filled_epoch = cx.placement().epoch;
@@ -411,6 +424,7 @@ impl LoggedShard {
     pub(super) fn doubt(&self, cx: &ShardContext<'_>) -> Option<PrimaryDoubt> {
         let reason = match &self.role {
             LogRole::Promoting(promotion) if promotion.is_hopeless => DoubtReason::Hopeless,
+            LogRole::Primary(primary) if primary.needs_counted_loss() => DoubtReason::Hopeless,
             LogRole::Promoting(promotion) => DoubtReason::Behind { best: promotion.behind? },
             LogRole::Replica(_) if cx.core.links[self.link?].is_doubted(cx.now.mono) => {
                 cx.placement().replicas.iter().find(|r| r.node == cx.view.me && !r.filling)?;

@@ -18,9 +18,10 @@ use super::api::{
 use super::awaited::{OwnAwaits, PeerAwaits};
 use super::cold_reads::ColdReads;
 use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext, prefetch_whole};
+use super::early::UndoneWrites;
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
-use super::internal::{CHECK_TOKEN, InternalRunner, REFRESH_TOKEN};
+use super::internal::{BARRIER_TOKEN, CHECK_TOKEN, InternalRunner, REFRESH_TOKEN};
 use super::links::{CoreLinks, HEARTBEAT_MS};
 use super::memory::{self, SharedMemory};
 use super::notes;
@@ -45,6 +46,8 @@ const BUSY_TICK_MS: Millis = 20;
 const DOUBT_MS: Millis = 50;
 /// Sections of a message whose cache misses overlap.
 const SECTIONS_AT_ONCE: usize = 8;
+/// A core counts its requests in the low 48 bits of their ids. That count leaps by so much when a fork ends.
+const IDS_PER_REUNION: u64 = 1 << 40;
 
 /// The machines of one core.
 #[derive(Clone, Debug)]
@@ -99,6 +102,7 @@ impl LogShards {
             unfinished: Vec::new(),
             cold: ColdReads::default(),
             hot: HotKeyCache::default(),
+            undone: UndoneWrites::default(),
             spare: Vec::new(),
         };
         LogShards {
@@ -151,7 +155,11 @@ impl LogShards {
 
     /// Notes that the node stops cleanly. No turn may follow, and the journal must be synced.
     pub fn close(&mut self, store: &mut Store) {
-        for shard in self.shards.iter().filter(|_| self.core.disk.is_some()) {
+        for shard in self.shards.iter_mut().filter(|_| self.core.disk.is_some()) {
+            if self.view.me != NodeNo(0) && shard.as_primary().is_some() {
+                // No record says that its last ones are committed.
+                shard.copy.note_state(store, &self.core, shard.id);
+            }
             notes::note(store, shard.id, &[&[notes::CLOSED, 0]], &[]);
         }
     }
@@ -204,6 +212,7 @@ impl LogShards {
     pub fn begin(&mut self, now: Now, store: &mut Store, request: LogRequest<'_>) {
         let at = self.place(self.view.shard(request.hash)).expect("a request begins on the core that owns its shard");
         self.last_id += 1;
+        self.core.stats.begun += 1;
         let shard = &mut self.shards[at];
         let bytes = shard.requests.begin(&mut self.core, now.mono, self.last_id, &request);
         if self.view.me == NodeNo(0) {
@@ -237,6 +246,9 @@ impl LogShards {
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);
+        // A life of an abandoned branch may have had this number, and logs may remember its last id.
+        let least = u64::from(self.view.map.lineage.reunions.min(250)) * IDS_PER_REUNION;
+        self.last_id += least.saturating_sub(self.last_id % (1 << 48));
         store.set_node(me.0);
         store.keep_tombstones(false);
         // A copy that threads have read may get no further records.
@@ -245,7 +257,7 @@ impl LogShards {
         self.limit_memory(now, store);
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
-            cx.term = cx.placement().primary_epoch;
+            cx.term = cx.placement().term();
             if is_new_life {
                 shard.on_new_life(&mut cx);
             }
@@ -378,8 +390,13 @@ impl LogShards {
                 (self.doubt_at, self.is_busy) = (now.mono + DOUBT_MS, true);
             }
             self.is_busy |= shard.is_waiting();
+            let (id, needs_barrier) = (shard.id, shard.requests.early.on_tick(now.mono));
             if shard.on_tick(&mut cx) {
                 self.mark(at);
+            }
+            if needs_barrier {
+                let (hash, kind, level) = (store.keyspace().first_hash(id), RequestKind::Barrier, Level::Quorum);
+                self.begin(now, store, LogRequest { token: BARRIER_TOKEN, hash, kind, level, bytes: &[] });
             }
         }
         for (shard, question) in self.core.hot.on_tick(now.mono, store) {
@@ -660,6 +677,17 @@ impl LogShards {
         self.place(shard).is_some_and(|at| self.shards[at].requests.needs_barrier(syncs, copies))
     }
 
+    /// Whether a [writer](RequestRunner::writer) has a write on a shard that a failover may yet undo, or may have.
+    /// A barrier finds out.
+    pub fn has_open_write(&self, shard: ShardId, writer: u64) -> bool {
+        self.place(shard).is_some_and(|at| self.shards[at].requests.early.has_writer(writer))
+    }
+
+    /// Whether a failover has undone a write of that writer since the last call. It has written since that map epoch.
+    pub fn take_undone(&mut self, writer: u64, since_epoch: u64) -> bool {
+        self.core.undone.take(writer, since_epoch)
+    }
+
     /// Whether a copy that the map calls complete is in a full sync: it has fallen behind the backlog.
     pub fn is_catching_up(&self) -> bool {
         let is_complete = |shard: &LoggedShard| self.view.map.placement(shard.id).is_readable(self.view.me);
@@ -693,7 +721,6 @@ impl LogShards {
     /// Counters and sizes.
     pub fn stats(&self) -> ReplicationStats {
         let mut stats = ReplicationStats {
-            begun: self.last_id,
             primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
             syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,
             returning: self.shards.iter().filter(|shard| shard.copy.returned.is_some()).count() as u64,

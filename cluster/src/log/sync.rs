@@ -17,6 +17,7 @@
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
+use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::{CommittedPage, HashRange, PageObstacle, Store, StoreError};
 
 use super::cold;
@@ -63,6 +64,8 @@ pub(super) struct FullSync {
     pub(super) claim: LogPosition,
     /// It began because the replica differed from its primary.
     pub(super) differed: bool,
+    /// It was the digest that differed, so the primary may be the one that is wrong.
+    pub(super) disputes: bool,
     question: Option<PageQuestion>,
     wait_ms: Millis,
     /// The long collections at the cursor. There is no question meanwhile.
@@ -72,7 +75,8 @@ pub(super) struct FullSync {
 impl FullSync {
     pub(super) fn new(store: &Store, shard: ShardId, claim: LogPosition, differed: bool) -> Box<FullSync> {
         let cursor = store.keyspace().first_hash(shard);
-        Box::new(FullSync { cursor, claim, differed, question: None, wait_ms: 2 * RETRY_MS, transfer: None })
+        let wait_ms = 2 * RETRY_MS;
+        Box::new(FullSync { cursor, claim, differed, disputes: false, question: None, wait_ms, transfer: None })
     }
 
     /// Whether a page is expected. No record may be applied meanwhile: the page could be older.
@@ -97,6 +101,9 @@ impl FullSync {
     /// Applies the changes of a record, as far as the sync has come.
     pub(super) fn replay(&mut self, cx: &mut ShardContext<'_>, changes: &[u8]) -> Result<(), StoreError> {
         cx.store.journaled(|store| store.replay(cx.shard, changes, Some(self.cursor)))?;
+        // A store that is ahead of its log may have listed versions which the page keeps, and which are gone now.
+        let is_cleared = matches!(Changes::new(changes).next(), Some(Ok(JournalChange::Clear { .. })));
+        self.question.take_if(|_| is_cleared);
         if self.transfer.as_mut().is_some_and(|transfer| !transfer.defer(cx, self.cursor, changes)) {
             self.abandon_page(cx);
         }
@@ -135,8 +142,8 @@ impl FullSync {
         let until = cx.store.entries_mut().versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut look);
         versions.sort_unstable();
         versions.iter().for_each(|&(hash, version)| pack_version(&mut packed, hash, version));
-        let number = cx.core.links.round();
-        cx.send(primary, &LogSection::PageWanted { number, from: self.cursor, until, versions: &packed });
+        let (number, disputes) = (cx.core.links.round(), self.disputes);
+        cx.send(primary, &LogSection::PageWanted { number, disputes, from: self.cursor, until, versions: &packed });
         let expires_at = cx.now.mono + self.wait_ms;
         self.question = Some(PageQuestion { number, until, versions, expires_at, page: None });
     }
@@ -184,6 +191,7 @@ impl FullSync {
 #[derive(Clone, Debug)]
 pub(super) struct WantedPage {
     pub(super) number: u64,
+    pub(super) disputes: bool,
     pub(super) range: HashRange,
     pub(super) versions: Vec<(KeyHash, Version)>,
 }

@@ -11,8 +11,9 @@ use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
 use crate::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
+use crate::map::Map;
 use crate::map::testing::three;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, PrimaryDoubt};
 use crate::planted::Planted;
 use crate::quorum::Level;
 use crate::view::View;
@@ -79,6 +80,7 @@ pub(super) struct TrioWorld {
     pub(super) now: Now,
     pub(super) written: u64,
     pub(super) runner: KeySetter,
+    pub(super) doubts: Vec<PrimaryDoubt>,
 }
 
 impl TrioWorld {
@@ -98,10 +100,16 @@ impl TrioWorld {
             (log, store)
         };
         let nodes = limits.into_iter().zip(1..).map(node).collect();
-        let mut world =
-            TrioWorld { nodes, delays: [1; 3], messages: Vec::new(), now, written: 0, runner: KeySetter::default() };
+        let (messages, runner, doubts) = Default::default();
+        let mut world = TrioWorld { nodes, delays: [1; 3], messages, now, written: 0, runner, doubts };
         world.run(500, 0);
         world
+    }
+
+    pub(super) fn adopt(&mut self, map: Map) {
+        for (log, store) in &mut self.nodes {
+            log.on_map(self.now, store, Arc::new(map.clone()), log.view().me, &mut Outbox::new());
+        }
     }
 
     /// Lets time pass, in which the first node writes so many new keys in each millisecond.
@@ -128,6 +136,7 @@ impl TrioWorld {
             log.turn(now, store, &mut self.runner, out);
         }
         store.evict(now.wall, 512);
+        self.doubts.extend(out.take_doubts());
         for (send, bytes) in out.sends() {
             let (to, mut aligned) = (usize::from(send.to.0) - 1, AlignedVec::new());
             aligned.extend_from_slice(bytes);

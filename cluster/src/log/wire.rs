@@ -74,7 +74,7 @@ pub(super) struct BatchHead {
     /// Bytes sent on this link with this message, and the highest such number that the sender has got.
     pub(super) bytes: u64,
     pub(super) echo_bytes: u64,
-    /// The newest term that the sender has adopted for any of its shards.
+    /// The epoch of the newest term that the sender has adopted for any of its shards.
     pub(super) term: u64,
     /// Bytes below the sender's memory limit; negative above it, `i64::MAX` without one.
     pub(super) room: i64,
@@ -198,9 +198,10 @@ pub(super) enum LogSection<'a> {
         after: u64,
         offset: usize,
     },
-    /// See [`pack_version`].
+    /// See [`pack_version`]. `disputes`: the sender has had another digest than the primary.
     PageWanted {
         number: u64,
+        disputes: bool,
         from: KeyHash,
         until: Option<KeyHash>,
         versions: &'a [u8],
@@ -291,8 +292,8 @@ impl<'a> LogSection<'a> {
                 head(to, 6, 0, 0);
                 return put(to, [after, offset as u64]);
             }
-            LogSection::PageWanted { number, from, until, versions } => {
-                head(to, 7, u8::from(until.is_some()), versions.len());
+            LogSection::PageWanted { number, disputes, from, until, versions } => {
+                head(to, 7, bits(until.is_some(), disputes), versions.len());
                 put(to, [number, from.0, until.map_or(0, |until| until.0)]);
                 versions
             }
@@ -389,7 +390,7 @@ impl<'a> LogSection<'a> {
             7 => {
                 let [number, from, until] = take(message)?;
                 let (from, until) = (KeyHash(from), first.then_some(KeyHash(until)));
-                LogSection::PageWanted { number, from, until, versions: payload(message)? }
+                LogSection::PageWanted { number, disputes: second, from, until, versions: payload(message)? }
             }
             8 => {
                 let [number, commit, next, kept] = take(message)?;
@@ -495,7 +496,7 @@ mod tests {
             }),
             LogSection::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
             LogSection::Fetch { after: 1, offset: 2 },
-            LogSection::PageWanted { number: 1, from: hash, until: None, versions: bytes },
+            LogSection::PageWanted { number: 1, disputes: false, from: hash, until: None, versions: bytes },
             LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: false, kept: b"k", changes: bytes },
             LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
@@ -529,7 +530,8 @@ mod tests {
         sections.extend(kinds.into_iter().zip(demands.into_iter().cycle()).map(forward).map(LogSection::Forward));
         sections.extend(replies.map(|kind| LogSection::Reply { id: 1, index: 2, kind, bytes: b"" }));
         sections.extend(worths.map(standing).map(LogSection::Standing));
-        sections.push(LogSection::PageWanted { number: 1, from: KeyHash(2), until: Some(KeyHash(3)), versions: b"" });
+        let (from, until) = (KeyHash(2), Some(KeyHash(3)));
+        sections.push(LogSection::PageWanted { number: 1, disputes: false, from, until, versions: b"" });
         sections
     }
 

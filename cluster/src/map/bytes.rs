@@ -3,6 +3,7 @@
 //! ```text
 //!   version 6   archive of a ReleasedMap
 //!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
+//!   from 8 on   with further additions
 //! ```
 //!
 //! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
@@ -14,8 +15,8 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    ClusterFollowing, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_VERSION, Map, ModeSwitch, NodeReturns, ReleasedMap,
-    ReplicationMode,
+    ClusterFollowing, HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_VERSION, Map, MapLineage, ModeSwitch,
+    NodeReturns, ReleasedMap, ReplicationMode,
 };
 use crate::ids::NodeNo;
 
@@ -29,6 +30,30 @@ struct MapAdditions {
     switch: ModeSwitch,
     following: Option<ClusterFollowing>,
     returns: NodeReturns,
+}
+
+/// The same from version 8 on.
+#[derive(Archive, Serialize, Deserialize)]
+struct MapAdditionsOf8 {
+    of_7: MapAdditions,
+    /// By shard: the tag of its term, and the epoch of its last loss.
+    terms: Vec<(u32, u64)>,
+    lineage: MapLineage,
+}
+
+impl MapAdditionsOf8 {
+    fn of(map: &Map) -> MapAdditionsOf8 {
+        let terms = map.placements.iter().map(|p| (p.term_tag, p.loss_epoch)).collect();
+        MapAdditionsOf8 { of_7: MapAdditions::of(map), terms, lineage: map.lineage.clone() }
+    }
+
+    fn add_to(self, map: &mut Map) -> Result<(), String> {
+        map.lineage = self.lineage;
+        for (placement, term) in map.placements.iter_mut().zip(self.terms) {
+            (placement.term_tag, placement.loss_epoch) = term;
+        }
+        self.of_7.add_to(map)
+    }
 }
 
 fn aligned(bytes: &[u8]) -> AlignedVec<16> {
@@ -78,7 +103,11 @@ impl Map {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
         if self.version >= LOG_VERSION {
-            let additions = rkyv::to_bytes::<Failure>(&MapAdditions::of(self)).expect("they are plain data");
+            let additions = match self.version >= LOG_2_VERSION {
+                true => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
+                false => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
+            };
+            let additions = additions.expect("they are plain data");
             bytes.extend_from_slice(&additions);
             bytes.extend_from_slice(&(additions.len() as u32).to_le_bytes());
             bytes.extend_from_slice(&self.version.to_le_bytes());
@@ -104,8 +133,12 @@ impl Map {
         };
         let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
         map.version = Map::version_of(bytes);
-        if let Some(additions) = additions {
-            rkyv::from_bytes::<MapAdditions, Failure>(&aligned(additions)).map_err(wrong)?.add_to(&mut map)?;
+        match additions.map(aligned) {
+            Some(bytes) if map.version >= LOG_2_VERSION => {
+                rkyv::from_bytes::<MapAdditionsOf8, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
+            }
+            Some(bytes) => rkyv::from_bytes::<MapAdditions, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?,
+            None => {}
         }
         map.check()?;
         Ok(map)

@@ -45,8 +45,9 @@ impl Map {
     pub(super) fn begin_term(&mut self, shard: usize) {
         if self.replication == ReplicationMode::Log {
             let chosen = self.choose_primary(&self.placements[shard]);
-            let placement = &mut self.placements[shard];
-            placement.primary = chosen.unwrap_or(placement.primary);
+            // The tag is replaced when the map gets its id.
+            let (tag, placement) = (u32::from(self.has_lineage()), &mut self.placements[shard]);
+            (placement.primary, placement.term_tag) = (chosen.unwrap_or(placement.primary), tag);
             (placement.epoch, placement.primary_epoch) = (self.epoch, self.epoch);
         }
     }

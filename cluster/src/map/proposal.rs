@@ -48,6 +48,8 @@ pub enum MapProposal {
     Following(Option<ClusterFollowing>),
     /// The same, but only if that node still follows: it may have been replaced while it was cut off.
     StillFollowing(ClusterFollowing),
+    /// Ends the branch of that map, which voters with old directories have made possible. Stale if it has ended.
+    Abandon(Box<Map>),
 }
 
 impl From<MapChange> for MapProposal {
@@ -64,7 +66,8 @@ impl Map {
     #[doc(hidden)]
     pub fn after(&self, proposal: &MapProposal) -> Result<Map, MapRefusal> {
         let mut next = match proposal {
-            MapProposal::Switch { epoch, step } => return self.switched(*epoch, *step),
+            MapProposal::Switch { epoch, step } => return self.switched(*epoch, *step).map(Map::stamped),
+            MapProposal::Abandon(other) => self.abandoning(other),
             MapProposal::Change(change) => self.apply(change),
             MapProposal::Admit { candidate, highest } => self.admitting(candidate, *highest),
             MapProposal::Upgrade { confirmed } => self.upgraded(confirmed),
@@ -85,6 +88,6 @@ impl Map {
             &MapProposal::Following(following) => Ok(Map { epoch: self.epoch + 1, following, ..self.clone() }),
         }?;
         next.cancel_switch();
-        Ok(next)
+        Ok(next.stamped())
     }
 }

@@ -91,6 +91,8 @@ impl Map {
             losses,
             primary: NodeNo(0),
             primary_epoch: 0,
+            term_tag: 0,
+            loss_epoch: 0,
         };
         let ReleasedMap { cluster, epoch, seed, quorums, members, voters, next_voters, next_no, placements } = map;
         Map {
@@ -108,6 +110,7 @@ impl Map {
             switch: ModeSwitch::default(),
             following: None,
             returns: Default::default(),
+            lineage: Default::default(),
         }
     }
 }

@@ -25,6 +25,12 @@ impl NodeReturns {
     pub fn former_life(&self, life: NodeNo) -> Option<NodeNo> {
         self.former.iter().find(|known| known.0 == life).map(|known| known.1)
     }
+
+    pub(super) fn note_replaced(&mut self, id: NodeId) {
+        self.replaced.retain(|known| *known != id);
+        self.replaced.drain(..self.replaced.len().saturating_sub(MOST_REPLACED - 1));
+        self.replaced.push(id);
+    }
 }
 
 impl Map {
@@ -70,10 +76,7 @@ impl Map {
     pub(super) fn note_replaced(&mut self, life: NodeNo) -> bool {
         let is_spare = |_: &&Member| self.repairs_disks() && self.needing(life, |_| true) == 0;
         let Some(id) = self.member(life).filter(is_spare).map(|member| member.about.id) else { return false };
-        let replaced = &mut self.returns.replaced;
-        replaced.retain(|known| *known != id);
-        replaced.drain(..replaced.len().saturating_sub(MOST_REPLACED - 1));
-        replaced.push(id);
+        self.returns.note_replaced(id);
         true
     }
 }

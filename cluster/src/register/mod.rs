@@ -150,6 +150,17 @@ pub trait Rules {
     /// # Errors
     /// The change does not apply to this value.
     fn apply(&self, current: &[u8], change: &Self::Change) -> Result<Vec<u8>, Self::Refusal>;
+
+    /// Whether a change may add more than one to the epoch.
+    fn may_leap(&self, _change: &Self::Change) -> bool {
+        false
+    }
+
+    /// Whether a value is known to be neither the `chosen` one nor one that follows it. A voter that shows it counts as
+    /// one that shows `chosen`. That matters only where voters have forgotten: otherwise one of any majority shows it.
+    fn is_superseded(&self, _value: &[u8], _chosen: &[u8]) -> bool {
+        false
+    }
 }
 
 /// Bugs that tests plant, to check that they are found.

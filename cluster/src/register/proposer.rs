@@ -152,7 +152,7 @@ struct Accepting {
 /// The proposer of one node.
 #[derive(Debug)]
 pub struct Proposer<R: Rules> {
-    rules: R,
+    pub(crate) rules: R,
     node: NodeNo,
     life: u64,
     random: u64,
@@ -219,6 +219,15 @@ impl<R: Rules> Proposer<R> {
         if let Some(value) = read(&self.rules, value.to_vec()) {
             self.note_chosen(value);
         }
+    }
+
+    /// Goes on from a chosen value of another chain, whatever its epoch. A running operation ends.
+    pub fn change_chain(&mut self, value: &[u8], out: &mut Vec<ProposerOutput<R::Refusal>>) {
+        if self.is_busy() {
+            self.give_up(out);
+        }
+        self.certain = false;
+        self.learn(value);
     }
 
     /// Creates the register with its first value, and asks the voters of that value. Only for the node that
@@ -416,6 +425,11 @@ impl<R: Rules> Proposer<R> {
         if let Some((at, value)) = accepted.filter(|_| preparing.next.is_none()) {
             // An invalid value makes a voter's promise useless.
             let Some(value) = read(&self.rules, value).filter(|_| at < ballot) else { return };
+            let chosen = self.known.as_ref().filter(|_| self.certain);
+            let (at, value) = match chosen.filter(|chosen| self.rules.is_superseded(&value.value, &chosen.value)) {
+                Some(chosen) => (Ballot::default(), chosen.clone()),
+                None => (at, value),
+            };
             shown = at;
             let keeps_first = planted!(self, TakesAnyValue) && preparing.newest.is_some();
             if preparing.newest.as_ref().is_none_or(|(newest, _)| at > *newest) && !keeps_first {
@@ -503,8 +517,11 @@ impl<R: Rules> Proposer<R> {
                     Err(refusal) => return self.finish(ProposalOutcome::Refused(refusal), out),
                     Ok(next) => read(&self.rules, next),
                 };
+                let leaps = self.rules.may_leap(change);
                 let follows = |next: &Known| {
-                    next.head.epoch == known.head.epoch + 1 && next.head.config.may_follow(&known.head.config)
+                    let is_next = next.head.epoch == known.head.epoch + 1;
+                    (is_next || leaps && next.head.epoch > known.head.epoch)
+                        && next.head.config.may_follow(&known.head.config)
                 };
                 match next.filter(follows) {
                     Some(next) => self.prepare_next(now, preparing, next, known.head.config, out),

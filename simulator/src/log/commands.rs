@@ -199,7 +199,7 @@ impl RequestRunner for CommandRunner<'_> {
         let mut notes = CommandRun {
             op: number,
             node: self.node,
-            term: self.map.placement(run.shard).primary_epoch,
+            term: self.map.placement(run.shard).term(),
             before: keys.contents_for(run.store, named, wall),
             index: (!self.is_solo).then(|| run.history.index()),
             ..CommandRun::default()
@@ -227,6 +227,10 @@ impl RequestRunner for CommandRunner<'_> {
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         self.history.runs.last_mut().into_iter().for_each(|run| run.may_be_refused = true);
         reply.push(b'-');
+    }
+
+    fn writer(&mut self, token: u64) -> Option<u64> {
+        Some(token)
     }
 
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {

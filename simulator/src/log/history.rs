@@ -204,6 +204,8 @@ pub struct LogHistory {
     pub ops: Vec<LogOp>,
     /// In the order of true time.
     pub runs: Vec<CommandRun>,
+    /// When a core has called a write safe that it had answered early, as it would for `WAIT`.
+    pub confirmed: std::collections::BTreeMap<usize, u64>,
 }
 
 impl LogHistory {

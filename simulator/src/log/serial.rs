@@ -128,7 +128,9 @@ impl ShardJudge<'_> {
         let mut heard: BTreeMap<RunNo, RunNo> = BTreeMap::new();
         for (op, witness) in self.replies() {
             let is_early = op.command.kind() == RequestKind::Blind && op.is_weak(self.quorums);
-            if is_early && fate != ShardFate::Rests(history.run(witness).term) {
+            let counts = |at: &u64| !matches!(fate, ShardFate::JudgedUntil(until) if *at >= until);
+            let is_confirmed = history.confirmed.get(&history.run(witness).op).is_some_and(counts);
+            if is_early && !is_confirmed && fate != ShardFate::Rests(history.run(witness).term) {
                 continue;
             }
             let mut change = history.run(witness).after.last_change;

@@ -6,8 +6,9 @@ use gridkv_engine::Millis;
 use super::{Fault, Kind, Options, node};
 use crate::random::Random;
 
-/// The random stream of these options.
+/// The random streams of these options.
 const DISKS: u64 = 30;
+const REWINDS: u64 = 31;
 /// Time in which a cluster usually has all its copies.
 const FOUNDING_MS: Millis = 3_000;
 
@@ -35,6 +36,17 @@ pub enum DiskDamage {
     OldData,
     /// So are the map and the votes.
     OldDirectory,
+}
+
+/// What goes back in a [`Kind::Rewind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectoryPart {
+    /// The whole directory.
+    All,
+    /// The data.
+    Data,
+    /// The map and the votes.
+    Votes,
 }
 
 impl Options {
@@ -67,6 +79,23 @@ impl Options {
         options.faults.retain(|fault| fault.at + 300 < seconds * 1000);
         options.faults.sort_by_key(|fault| fault.at);
         options
+    }
+
+    /// The same world on disk, in which the directories of any nodes go back to earlier moments.
+    pub fn with_rewinds(mut self) -> Options {
+        let (r, end) = (&mut Random::new(self.seed, REWINDS), self.seconds * 1000);
+        // A node that has left for good would be a member again.
+        let kept = *r.pick(&[0, 0, 200, 600]);
+        self.faults.retain(|fault| !matches!(fault.kind, Kind::Drain { .. } | Kind::Replace { .. }) && r.chance(kept));
+        let mut at = r.within(FOUNDING_MS / 2, FOUNDING_MS + 1000);
+        while at + 3000 < end {
+            let story = rewind_story(r, &self);
+            self.faults.extend(story.into_iter().map(|(after, kind)| Fault { at: at + after, kind }));
+            at += r.within(3000, 12_000);
+        }
+        self.faults.retain(|fault| fault.at + 300 < end);
+        self.faults.sort_by_key(|fault| fault.at);
+        self
     }
 
     /// The disks, if the world has the replicated log on them.
@@ -113,6 +142,40 @@ fn story(r: &mut Random, options: &Options, cuts_power: bool, damages: bool) -> 
         // Once more, while they recover.
         let again = down_ms + r.within(1, 400);
         story.extend(story.clone().into_iter().map(|(_, kind)| (again, kind)));
+    }
+    story
+}
+
+/// Some nodes are away while the others go on. Then some of those go back in time, and the rest is away.
+fn rewind_story(r: &mut Random, options: &Options) -> Vec<(Millis, Kind)> {
+    let away = |r: &mut Random, node: usize, ms: Millis| match r.below(3) {
+        0 => Kind::Kill { node, down_ms: ms },
+        1 => Kind::Pause { node, ms },
+        _ => {
+            let others = (0..options.max_nodes).filter(|&other| other != node);
+            Kind::Partition {
+                cut: others.flat_map(|other| [(node, other), (other, node)]).collect(),
+                far: Vec::new(),
+                ms,
+            }
+        }
+    };
+    let (before, after, first) = (r.within(300, 3500), r.within(1000, 7000), node(r, options));
+    let (back, is_by_chance) = (*r.pick(&[0, 0, 0, 1, 2]), r.chance(400));
+    let mut story = vec![(0, Kind::CopyDirectories)];
+    for node in 0..options.max_nodes {
+        let role = if is_by_chance { r.below(4) as usize } else { (node + first) % 3 };
+        let part = *r.pick(&[DirectoryPart::All, DirectoryPart::All, DirectoryPart::All, DirectoryPart::Data]);
+        let part = if r.chance(100) { DirectoryPart::Votes } else { part };
+        match role {
+            0 => story.push((before, Kind::Rewind { node, back, part, down_ms: r.within(1, 300) })),
+            1 => story.push((1, away(r, node, before))),
+            2 => story.push((before, away(r, node, after))),
+            _ => {}
+        }
+        if role != 1 && r.chance(300) {
+            story.push((r.within(1, before / 3), Kind::Kill { node, down_ms: 1 }));
+        }
     }
     story
 }

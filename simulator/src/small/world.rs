@@ -216,7 +216,7 @@ impl SmallWorld {
         self.filled.extend(self.out.take_filled().into_iter().map(|(_, epoch)| (epoch, me)));
         for doubt in self.out.take_doubts() {
             if let DoubtReason::Behind { best } = doubt.reason
-                && doubt.term == self.map.placement(self.shard).primary_epoch
+                && doubt.term == self.map.placement(self.shard).term()
             {
                 self.step_shard(Transition::First { node: best });
             }

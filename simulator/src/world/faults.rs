@@ -66,6 +66,8 @@ impl World {
             Kind::PowerCut { node, down_ms } => self.cut_power(*node, *down_ms),
             Kind::CrashAtAnswer { .. } => self.await_answer(at),
             Kind::BadDisk { node, damage, down_ms } => self.damage_disk(node % nodes, *damage, *down_ms),
+            Kind::CopyDirectories => self.copy_directories(),
+            Kind::Rewind { node, back, part, down_ms } => self.rewind(node % nodes, *back, *part, *down_ms),
             Kind::KillMover { pick, down_ms } => {
                 let map = self.map().clone();
                 let filling =

@@ -549,7 +549,7 @@ impl World {
     }
 
     fn transmit(&mut self, (from, no): (usize, NodeNo), to: NodeNo, shard: ShardId, bytes: &Rc<AlignedVec<16>>) {
-        let Some(&(index, boot)) = self.lives.get(&to) else { return };
+        let Some((index, boot)) = self.process_for(from, to) else { return };
         if index == from || !self.is_life(index, boot) {
             return;
         }

@@ -316,6 +316,7 @@ impl World {
                 ClusterEvent::Refused(_) => {
                     // The process ends with an error, and its service manager starts it again.
                     self.stop(node);
+                    self.on_refusal(node);
                     return self.push(2_000 * MS, What::Start { node });
                 }
                 ClusterEvent::Released => return self.release(node),
@@ -343,6 +344,11 @@ impl World {
             }
         }
         let Some(map) = fresh else { return };
+        if self.has_rewound() {
+            return if me != NodeNo(0) {
+                self.follow_branches(&map)
+            };
+        }
         if !self.votes.chosen.contains(&map.epoch) {
             let what = format!("n{node} has map {}, which no majority of its voters has accepted", map.epoch);
             return self.violate(Rule::OneMap, what);
@@ -353,7 +359,7 @@ impl World {
     /// Checks that all maps of one epoch are equal.
     fn compare(&mut self, map: &Arc<Map>) {
         let known = self.maps.entry(map.epoch).or_insert_with(|| map.clone());
-        if !Arc::ptr_eq(known, map) && **known != **map {
+        if !Arc::ptr_eq(known, map) && **known != **map && !self.has_rewound() {
             self.violate(Rule::OneMap, format!("two maps of epoch {}", map.epoch));
         }
     }
@@ -408,9 +414,10 @@ impl World {
 
     fn chosen(&mut self, map: &Arc<Map>) {
         self.compare(map);
-        if map.epoch <= self.newest.epoch {
+        if map.epoch <= self.newest.epoch || self.has_rewound() {
             return;
         }
+        self.judge_terms(map);
         self.judge_counted_losses(map);
         self.newest = map.clone();
         self.changed_at = self.time;
@@ -455,6 +462,10 @@ impl World {
         };
         if self.trace.only().is_none_or(is_news) {
             self.trace.note(time, node, None, || format!("core {core} adopts {} as {me}", map.epoch));
+        }
+        if map.lineage.reunions > self.nodes[node].cores[core].shards.view().map.lineage.reunions {
+            // The links of another life with the same number may have closed.
+            self.nodes[node].cores[core].driver.closed.clear();
         }
         self.end_solo(node, core, map, me);
         let now = self.nodes[node].now(time);

@@ -121,7 +121,13 @@ impl Connections {
         // It has no address, and CLIENT LIST does not show it.
         let addr = SocketAddr::from(([0, 0, 0, 0], 0)).into();
         let label = ClientLabel { id: number, addr, name: "primary".to_owned() }.into();
-        let client = ConnectedClient { label, came_to: None, created: state.now, last_active: state.now };
+        let client = ConnectedClient {
+            label,
+            came_to: None,
+            created: state.now,
+            last_active: state.now,
+            writes: Default::default(),
+        };
         table.insert(id, ConnectionKind::Resp(Box::new(Session::of_primary(number))), client, false);
         Ok(())
     }
@@ -309,7 +315,8 @@ impl ConnectionTable {
         };
         let number = if let ConnectionKind::Resp(session) = &kind { session.client().id } else { 0 };
         let label = ClientLabel { id: number, addr, name: String::new() }.into();
-        let client = ConnectedClient { label, came_to, created: state.now, last_active: state.now };
+        let client =
+            ConnectedClient { label, came_to, created: state.now, last_active: state.now, writes: Default::default() };
         self.insert(id, kind, client, !is_resp);
         let Some(conn) = live(&mut self.conns, id) else { return };
         // A connection that waits for its refusal occupies a place. Many of them would keep the node full.

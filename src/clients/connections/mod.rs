@@ -86,6 +86,8 @@ pub(crate) struct ConnectedClient {
     came_to: Option<ClientAddress>,
     created: Millis,
     last_active: Millis,
+    /// Made when it is first needed.
+    pub(crate) writes: std::cell::OnceCell<Arc<super::writes::ConnectionWrites>>,
 }
 
 enum ConnectionKind {

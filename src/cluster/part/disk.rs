@@ -53,6 +53,13 @@ impl ClusterPart {
 
     /// Prepares the directory for a map with the log, before this core adopts it.
     pub(super) fn prepare_disk(&mut self, state: &CoreState, map: &Map, me: NodeNo) {
+        let known = &self.shards.view().map;
+        if map.lineage.reunions > known.lineage.reunions && known.epoch > 0 && state.store.owned().start == 0 {
+            tracing::warn!(
+                "an old directory has split the history of the cluster in two: the part in which a node has started \
+                 last goes on, and the writes of the other are lost"
+            );
+        }
         let Some(log) = state.kept.as_ref().map(|kept| kept.log.borrow()) else { return };
         if !self.is_logged() {
             log.allow_notes();

@@ -484,6 +484,11 @@ impl ClusterPart {
         level.need(map.quorums.of(fewest).0, fewest.max(1)).max(1)
     }
 
+    /// As [`LogShards::take_undone`].
+    pub(crate) fn take_undone(&mut self, writer: u64, since_epoch: u64) -> bool {
+        self.shards.log_mut().is_some_and(|log| log.take_undone(writer, since_epoch))
+    }
+
     /// Starts to compare this core's copies of all shards, or of one, with all other copies. Returns false if it
     /// already does.
     pub(crate) fn repair_now(&mut self, state: &mut CoreState, only: Option<u16>) -> bool {

@@ -39,7 +39,7 @@ use super::replies::{AskedRequest, RequestReplies};
 use super::runner::{LONGEST_TURN, LogRunner};
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, failure_text, give_back, level_of,
-    own_uses,
+    own_uses, writer_of,
 };
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
@@ -455,6 +455,13 @@ impl DirectRequests {
     pub(super) fn hash_and_sender(&self, token: u64, here: CoreId) -> (KeyHash, CallSender<'static>) {
         let DirectRequest { origin, head, .. } = &self.requests[token as u32 as usize];
         (KeyHash(head.hash), origin.sender(head, here))
+    }
+
+    /// The connection of a pending request, if it has one.
+    #[inline]
+    pub(super) fn writer(&self, token: u64, here: CoreId) -> Option<u64> {
+        let request = self.requests.get(token as u32 as usize).filter(|_| token & OF_ORDER == 0)?;
+        request.origin.client_core(&request.head, here).map(|core| writer_of(core, request.head.conn))
     }
 
     /// Whether a pending request of a client can take its reply in parts.

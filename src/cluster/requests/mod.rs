@@ -228,6 +228,11 @@ fn failure_text(failure: Failure, settings: &Settings) -> String {
     }
 }
 
+/// The number by which the log knows a connection as a writer. A connection's own number has 56 bits.
+pub(crate) fn writer_of(core: CoreId, conn: u64) -> u64 {
+    conn ^ u64::from(core.0).reverse_bits()
+}
+
 /// The encoding of a consistency level in a frame head.
 pub(crate) fn level_word(level: Level) -> u32 {
     match level {

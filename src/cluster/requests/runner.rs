@@ -142,6 +142,11 @@ impl RequestRunner for LogRunner<'_> {
     }
 
     #[inline]
+    fn writer(&mut self, token: u64) -> Option<u64> {
+        self.requests.writer(token, self.ending.here)
+    }
+
+    #[inline]
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
         self.requests.finish(&mut self.ending, token, result);
     }

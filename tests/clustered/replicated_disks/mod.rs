@@ -4,6 +4,7 @@
 //! Not here: power cuts, full and hanging disks (`scripts/test-power`), and linearizability (`gridkv-bench chaos`).
 
 mod collections;
+mod old_directories;
 
 use std::fs;
 use std::io::Write;

@@ -4,15 +4,15 @@ use super::*;
 use crate::map::{NodeStorage, ReplicationMode};
 use crate::planted::Bug;
 
-fn peer(n: u16) -> SocketAddr {
+pub(super) fn peer(n: u16) -> SocketAddr {
     candidate(n, 0).peer
 }
 
-fn restart(world: &mut World, n: u16, boot: u64) {
+pub(super) fn restart(world: &mut World, n: u16, boot: u64) {
     world.start_as(Candidate { storage: NodeStorage::UsedDisk, ..candidate(n, boot) }, seeds());
 }
 
-fn on_disk() -> World {
+pub(super) fn on_disk() -> World {
     let mut world = World::default();
     let new = NewCluster { cluster: 77, seed: 5, shards: 32, quorums: QUORUMS, replication: ReplicationMode::Log };
     for n in 1..=3 {
@@ -26,7 +26,7 @@ fn on_disk() -> World {
     world
 }
 
-fn is_member(world: &World, n: u16) -> bool {
+pub(super) fn is_member(world: &World, n: u16) -> bool {
     world.nodes[&peer(n)].me() != NodeNo(0)
 }
 

@@ -45,7 +45,7 @@ impl World {
         let (map, now, mut out) = (self.map_of(n), self.clock(), ControlOutput::default());
         for (shard, p) in (0..).zip(&map.placements).filter(|(_, p)| p.names(NodeNo(n))) {
             if let Some(reason) = reason(shard, p) {
-                let doubt = PrimaryDoubt { shard: ShardId(shard), term: p.primary_epoch, reason };
+                let doubt = PrimaryDoubt { shard: ShardId(shard), term: p.term(), reason };
                 self.nodes.get_mut(&peer(n)).unwrap().on_doubt(now, doubt, &mut out);
             }
         }
@@ -237,7 +237,7 @@ fn doubts_about_no_shard_or_another_term_or_for_a_stranger_are_dropped() {
     let mut world = cluster(3);
     let map = world.map_of(1);
     let (shard, placement) = (0..).zip(&map.placements).find(|(_, p)| p.primary == NodeNo(3)).unwrap();
-    let silent = ShardDoubt { shard, term: placement.primary_epoch, last: LAST, best: None };
+    let silent = ShardDoubt { shard, term: placement.term(), last: LAST, best: None };
     let doubts = vec![
         ShardDoubt { shard: u16::MAX, ..silent },
         ShardDoubt { term: silent.term - 1, ..silent },

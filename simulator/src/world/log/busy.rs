@@ -206,7 +206,7 @@ impl World {
         let again = elsewhere.find(|(run, op)| {
             op.command == LogCommand::Transaction
                 && (op.call < at && op.end > at && shards.contains(&op.shard))
-                && run.term == self.newest.placement(ShardId(op.shard)).primary_epoch
+                && run.term == self.newest.placement(ShardId(op.shard)).term()
         });
         if let Some((_, op)) = again {
             self.violate(Rule::Served, format!("it ran on the successor of a stuck primary: {op}"));

@@ -196,6 +196,29 @@ impl World {
         self.emit(node, core, CoreOutput::End(op, told, None));
     }
 
+    /// Asks a core for the fates of the writes that it has answered early, as `WAIT` does. The writer of each is its
+    /// number. On disk a later loss may take back even those that are committed.
+    pub(super) fn look_at_early_writes(
+        &mut self,
+        node: usize,
+        core: usize,
+        ended: &[(usize, Told, Option<RequestError>)],
+    ) {
+        let (Core { shards, driver, .. }, history) = (&mut self.nodes[node].cores[core], &mut self.log.history);
+        let Some(log) = shards.log_mut().filter(|_| self.options.disks().is_none()) else { return };
+        let is_early = |op: &LogOp| op.command.kind() == RequestKind::Blind && op.is_weak(self.options.quorums);
+        let answered =
+            ended.iter().filter(|(op, told, _)| matches!(told, Told::Reply(_)) && is_early(&history.ops[*op]));
+        driver.early.extend(answered.map(|ended| ended.0));
+        driver.early.retain(|&op| {
+            let is_open = log.has_open_write(ShardId(history.ops[op].shard), op as u64);
+            if !is_open && !log.take_undone(op as u64, 0) {
+                history.confirmed.insert(op, self.time);
+            }
+            is_open
+        });
+    }
+
     /// The clients of a process that ends hear nothing more.
     pub(super) fn abandon_requests(&mut self, node: usize) {
         let open: Vec<usize> = self.nodes[node].cores.iter().flat_map(|core| core.driver.requests.clone()).collect();

@@ -22,7 +22,7 @@ use crate::world::World;
 pub(super) struct Commits {
     /// How many losses the map had counted. Each one begins another log.
     losses: u32,
-    /// The epoch in which it counted the last one.
+    /// The term that began with the last one.
     since: u64,
     /// For each index, the term and the node that said so.
     terms: BTreeMap<u64, (u64, usize)>,
@@ -31,9 +31,10 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    fn add(&mut self, report: &CommitReport) -> Result<(), (Rule, String)> {
+    /// `may_part`: directories have gone back, so that an index may be committed twice.
+    fn add(&mut self, report: &CommitReport, may_part: bool) -> Result<(), (Rule, String)> {
         let CommitReport { node, commit, .. } = *report;
-        for &LogPosition { term, index } in &report.records {
+        for &LogPosition { term, index } in report.records.iter().filter(|_| !may_part) {
             let (first, other) = *self.terms.entry(index).or_insert((term, node));
             if first != term {
                 let what = format!("index {index} is committed in term {first} on n{other}, in {term} on n{node}");
@@ -85,9 +86,9 @@ impl World {
     }
 
     pub(super) fn on_commit_report(&mut self, report: &CommitReport) {
-        let commits = &mut self.log.commits[usize::from(report.shard)];
+        let (may_part, commits) = (self.has_rewound(), &mut self.log.commits[usize::from(report.shard)]);
         if commits.losses == report.losses
-            && let Err(broken) = commits.add(report)
+            && let Err(broken) = commits.add(report, may_part)
         {
             self.on_broken_copy(report.shard, broken);
         }
@@ -115,7 +116,13 @@ impl World {
             let positions = format!("c {}.{} l {}.{}", commit.term, commit.index, last.term, last.index);
             format!("s{} {positions} a {}{role}", shard.0, copy.applied)
         });
-        let commits = &mut self.log.commits[shard.index()];
+        if let Some(before) = before.filter(|before| before.is_whole && !copy.is_whole) {
+            let map = log.view().map.clone();
+            let is_kept = map.placement(shard).names(log.view().me);
+            let verdict = if is_kept { self.judge_overwritten(shard, before.sure, &map) } else { Ok(()) };
+            return verdict.map_err(|what| (Rule::Committed, format!("on n{node}, {what}")));
+        }
+        let (may_part, commits) = (self.log.rewinds.first_at.is_some(), &mut self.log.commits[shard.index()]);
         let placement = log.view().map.placement(shard);
         // After a loss, a replica may hold the former log until it has heard of the new primary.
         let is_current =
@@ -131,8 +138,8 @@ impl World {
         let records =
             (known.clamp(1, commit.index - 1) + 1..commit.index).filter_map(position).chain([commit]).collect();
         let primary = match copy.is_serving && before.is_none_or(|before| !before.is_serving || before.is_returning) {
-            true => commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what)),
-            false => Ok(()),
+            true if !may_part => commits.check_primary(log, shard, node).map_err(|what| (Rule::Committed, what)),
+            _ => Ok(()),
         };
         let shows_commit = copy.is_whole && copy.applied == commit.index && !store.recorder().has_changes();
         let contents =
@@ -158,7 +165,7 @@ impl World {
     pub(in crate::world) fn bears_losses(&mut self, map: &Map) -> bool {
         for (shard, (placement, commits)) in (0..).zip(map.placements.iter().zip(&mut self.log.commits)) {
             if placement.losses > commits.losses {
-                *commits = Commits { losses: placement.losses, since: map.epoch, ..Commits::default() };
+                *commits = Commits { losses: placement.losses, since: placement.term(), ..Commits::default() };
                 self.log.losses.entry(shard).or_insert(self.time);
             }
         }

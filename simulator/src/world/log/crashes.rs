@@ -15,19 +15,28 @@ use super::disks::DiskEvent;
 use super::losses::CopyHarm;
 use crate::files::CoreFiles;
 use crate::log::history::Told;
-use crate::node::Core;
+use crate::node::{Core, Node};
 use crate::options::{DiskDamage, Kind};
 use crate::world::{MS, What, World};
 
 /// Time after which the kernel has written what a killed process has appended.
 const WRITTEN_BACK: u64 = 100 * MS;
 
-/// A copy of a node's directory, made while it was down.
+/// A copy of a node's directory.
 #[derive(Clone, Debug)]
 pub(super) struct OldDirectory {
-    files: Vec<CoreFiles>,
-    map: Arc<Map>,
-    voter: AcceptorState,
+    pub(super) files: Vec<CoreFiles>,
+    pub(super) map: Arc<Map>,
+    pub(super) voter: AcceptorState,
+}
+
+impl OldDirectory {
+    /// What a kill would leave now, if the node knows its cluster.
+    pub(super) fn of(node: &Node) -> Option<OldDirectory> {
+        let mut files = node.files.clone();
+        files.iter_mut().for_each(CoreFiles::kill);
+        Some(OldDirectory { files, map: node.disk.map.clone()?, voter: node.disk.voter.clone() })
+    }
 }
 
 impl World {
@@ -91,11 +100,10 @@ impl World {
             }
         }
         state.stopped_at = self.time;
-        if let Some(map) = state.disk.map.clone() {
-            let old = OldDirectory { files: state.files.clone(), map, voter: state.disk.voter.clone() };
-            if !self.log.old_directories.contains_key(&state.id) || self.random.chance(500) {
-                self.log.old_directories.insert(state.id, old);
-            }
+        if let Some(old) = OldDirectory::of(state)
+            && (!self.log.old_directories.contains_key(&state.id) || self.random.chance(500))
+        {
+            self.log.old_directories.insert(state.id, old);
         }
     }
 

@@ -47,9 +47,9 @@ pub(super) enum CopyHarm {
 struct AllowedLoss {
     /// Answers from then on may be taken back.
     from: u64,
-    /// When it was counted, and in which epoch.
+    /// When it was counted, and the term that began then.
     at: u64,
-    epoch: u64,
+    term: u64,
 }
 
 /// See the file's head.
@@ -126,7 +126,7 @@ impl World {
             let from = from.filter(|_| are_enough(&|harm| lost_from(harm).is_some()));
             self.stats.losses[usize::from(from.is_some())] += 1;
             if let Some(from) = from {
-                let loss = AllowedLoss { from, at: self.time, epoch: map.epoch };
+                let loss = AllowedLoss { from, at: self.time, term: after.term() };
                 self.log.flaws.allowed.entry(shard).or_default().push(loss);
             }
         }
@@ -137,14 +137,14 @@ impl World {
         let (mut history, quorums) = (Cow::Borrowed(&self.log.history), self.options.quorums);
         for loss in self.log.flaws.allowed.get(&shard).into_iter().flatten() {
             serial::check(&history, quorums, shard, ShardFate::JudgedUntil(loss.at))?;
-            let LogHistory { ops, runs } = history.to_mut();
+            let LogHistory { ops, runs, .. } = history.to_mut();
             for (number, op) in ops.iter_mut().enumerate().filter(|(_, op)| op.shard == shard && op.end >= loss.from) {
                 let is_taken_back = match op.told {
                     // A replica shows the former log until it has heard of the new primary.
                     Told::Reply(_) if op.command.kind() == RequestKind::Read && op.is_weak(quorums) => {
                         self.log.first_probe.is_none_or(|first| number < first)
                     }
-                    Told::Reply(run) => runs[run - 1].term < loss.epoch,
+                    Told::Reply(run) => runs[run - 1].term < loss.term,
                     Told::Done => op.call <= loss.at,
                     Told::Nothing | Told::Failed => false,
                 };

@@ -13,6 +13,7 @@
 //! | `disks.rs` | on disk: output that waits for the journal; snapshots |
 //! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
+//! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
 //! | `rest.rs` | the checks after healing |
 //! | `status.rs` | whether the status of each node is true |
 //!
@@ -26,6 +27,7 @@ mod disks;
 mod losses;
 mod operator;
 mod rest;
+mod rewinds;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -60,7 +62,7 @@ pub(super) enum LogEvent {
     /// A core has collected enough inputs.
     Turn { node: usize, boot: u64, core: usize },
     /// A core notices that the links to a life are closed.
-    Closed { node: usize, boot: u64, core: usize, life: NodeNo },
+    Closed { node: usize, boot: u64, core: usize, life: NodeNo, life_boot: u64 },
     /// The requests of a client reach a node.
     Submit { node: usize, boot: u64, client: usize },
     /// Something happens at the disk of a core.
@@ -95,6 +97,7 @@ pub(super) struct LogWorld {
     status: status::StatusWatch,
     flaws: losses::CopyFlaws,
     old_directories: BTreeMap<NodeId, crashes::OldDirectory>,
+    rewinds: rewinds::DirectoryRewinds,
 }
 
 impl LogWorld {
@@ -134,10 +137,14 @@ impl World {
                     self.drain(node, core);
                 }
             }
-            LogEvent::Closed { node, boot, core, life } => {
+            LogEvent::Closed { node, boot, core, life, life_boot } => {
                 if self.is_life(node, boot) && self.awake(node, again) {
-                    let now = self.nodes[node].now(self.time);
+                    let (now, has_rewound) = (self.nodes[node].now(self.time), self.has_rewound());
                     let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
+                    if has_rewound && shards.view().map.member(life).is_none_or(|m| m.about.boot != life_boot) {
+                        // Its map is of another branch, where that number names another life.
+                        return;
+                    }
                     driver.closed.push(life);
                     let mut alive = shards.view().alive.clone();
                     if alive.remove(&life) {
@@ -209,6 +216,7 @@ impl World {
         self.note_runs(core, first_run);
         self.look_at_copies(node, core);
         self.look_at_returns(node, core);
+        self.look_at_early_writes(node, core, &ended);
         ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));
     }
 
@@ -250,12 +258,13 @@ impl World {
     pub(super) fn end_log_life(&mut self, node: usize) {
         let Some(options) = &self.options.log else { return };
         let (life, closes_links) = (self.nodes[node].no, options.closes_links);
+        let life_boot = self.nodes[node].plane.as_ref().map_or(0, |plane| plane.control.about().boot);
         self.abandon_requests(node);
         self.close_files(node);
         for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
             for core in 0..self.nodes[peer].cores.len() {
                 if let [Some(at), _] = self.network.arrivals(self.time, node, peer, true) {
-                    let closed = LogEvent::Closed { node: peer, boot: self.nodes[peer].boot, core, life };
+                    let closed = LogEvent::Closed { node: peer, boot: self.nodes[peer].boot, core, life, life_boot };
                     self.push(at - self.time + MS, What::Log(closed));
                 }
             }

@@ -75,6 +75,9 @@ impl World {
                 if !core.driver.requests.is_empty() || log.under_way() > 0 || log.request_bytes() > 0 {
                     return Some(format!("n{index} holds requests: {:?}", core.driver.requests));
                 }
+                if !core.driver.early.is_empty() {
+                    return Some(format!("n{index} does not know the fate of {:?}", core.driver.early));
+                }
                 for shard in log.view().owned.clone().map(ShardId) {
                     let (placement, copy, digest) =
                         (map.placement(shard), log.copy(shard), core.store.entries().digest(shard));
@@ -107,10 +110,13 @@ impl World {
         let violations = shards.filter_map(|&shard| {
             let fate = match self.log.losses.get(&shard).filter(|_| self.options.disks().is_none()) {
                 Some(&at) => ShardFate::JudgedUntil(at),
-                None if self.log.rests => ShardFate::Rests(self.newest.placement(ShardId(shard)).primary_epoch),
+                None if self.log.rests => ShardFate::Rests(self.newest.placement(ShardId(shard)).term()),
                 None => ShardFate::JudgedUntil(u64::MAX),
             };
-            self.judge_across_losses(shard, fate).err()
+            match self.log.rewinds.first_at {
+                Some(first_at) => self.judge_across_rewinds(shard, first_at, fate).err(),
+                None => self.judge_across_losses(shard, fate).err(),
+            }
         });
         violations.min_by_key(|violation| violation.at)
     }

@@ -182,6 +182,10 @@ impl World {
     /// What is wrong now with the members and shards of a map, for a node that has it.
     fn flaws(&self, asked: usize, map: &Map) -> BTreeSet<WorldFlaw> {
         let mut flaws = BTreeSet::new();
+        if self.has_rewound() {
+            // Two branches of the map give one number to different lives, so the world cannot tell whom a map means.
+            return flaws;
+        }
         // A set with a copy too many, or a member without copies, can spare a node.
         let is_needed = |no| {
             let copies = usize::from(map.quorums.n).min(map.present().count());

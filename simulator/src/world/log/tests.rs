@@ -92,7 +92,8 @@ fn a_counted_loss_does_not_end_the_wait_for_the_best_copy() {
     [first, second].into_iter().for_each(|node| world.stop(node));
     [first, second].into_iter().for_each(|node| world.start(node));
     until(world, "count", |world| world.newest.placement(SHARD).losses == 1);
-    let ([primary, silent, _], counted_at, term) = (nodes_by_role(world), world.time, world.newest.epoch);
+    let ([primary, silent, _], counted_at, term) =
+        (nodes_by_role(world), world.time, world.newest.placement(SHARD).term());
     world.stop(silent);
 
     until(world, "promotion", |world| {

@@ -1,0 +1,112 @@
+//! What `WAIT` must know of a connection's writes under the replicated log: their shards, and their levels.
+//!
+//! The session notes a write when it sends it, and the task of a `WAIT` reads the notes. Both run on one core, so the
+//! atomics only make the type `Send`, and cost a plain load or store.
+//!
+//! Not here: whether a failover has undone a write. The core that owns its shard knows ([`gridkv_cluster::log`]).
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+
+use gridkv_cluster::map::MAX_COPIES;
+use gridkv_cluster::quorum::Level;
+use gridkv_engine::hash::ShardId;
+
+/// Words of the set of shards. With more shards than these have bits, some share a bit.
+const WORDS: usize = 4;
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionWrites {
+    /// The connection's number among those of all cores.
+    pub(crate) writer: u64,
+    /// The epoch of the map at its first write.
+    since_epoch: AtomicU64,
+    shards: [AtomicU64; WORDS],
+    /// A bit for each level of which a write may have no more copies than the level demands.
+    levels: AtomicU16,
+    /// `WAIT` has said that a write is lost. It says so until the next write, which begins the notes anew.
+    has_failed: AtomicBool,
+}
+
+fn bit_of(level: Level) -> u16 {
+    match level {
+        Level::Quorum => 1,
+        Level::All => 2,
+        Level::One => 4,
+        Level::Exactly(copies) => 2 << copies.clamp(1, MAX_COPIES as u8),
+    }
+}
+
+impl ConnectionWrites {
+    pub(crate) fn new(writer: u64) -> ConnectionWrites {
+        ConnectionWrites { writer, ..ConnectionWrites::default() }
+    }
+
+    /// Notes a write to one shard, or to any. `epoch` gives that of the map.
+    #[inline]
+    pub(crate) fn note(&self, shard: Option<ShardId>, level: Level, epoch: impl FnOnce() -> u64) {
+        if self.levels.load(Relaxed) == 0 || self.has_failed() {
+            self.shards.iter().for_each(|word| word.store(0, Relaxed));
+            self.levels.store(0, Relaxed);
+            self.has_failed.store(false, Relaxed);
+            self.since_epoch.store(epoch(), Relaxed);
+        }
+        self.levels.store(self.levels.load(Relaxed) | bit_of(level), Relaxed);
+        match shard.map(|shard| (&self.shards[shard.index() / 64 % WORDS], shard.index() % 64)) {
+            Some((word, bit)) => word.store(word.load(Relaxed) | 1 << bit, Relaxed),
+            None => self.shards.iter().for_each(|word| word.store(u64::MAX, Relaxed)),
+        }
+    }
+
+    /// Whether a write may have gone to that shard.
+    pub(crate) fn has_shard(&self, shard: ShardId) -> bool {
+        self.shards[shard.index() / 64 % WORDS].load(Relaxed) >> (shard.index() % 64) & 1 != 0
+    }
+
+    pub(crate) fn levels(&self) -> impl Iterator<Item = Level> {
+        let all = [Level::Quorum, Level::All].into_iter().chain((1..=MAX_COPIES as u8).map(Level::Exactly));
+        let bits = self.levels.load(Relaxed);
+        all.filter(move |level| bits & bit_of(*level) != 0)
+    }
+
+    pub(crate) fn since_epoch(&self) -> u64 {
+        self.since_epoch.load(Relaxed)
+    }
+
+    /// So many copies, a majority at least, have all writes so far.
+    pub(crate) fn confirm(&self, copies: usize) {
+        self.levels.store(bit_of(Level::Exactly(copies as u8)), Relaxed);
+    }
+
+    pub(crate) fn fail(&self) {
+        self.has_failed.store(true, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notes_cover_all_writes_until_one_follows_a_failure() {
+        let writes = ConnectionWrites::new(1);
+        let state = || {
+            let shards = Vec::from_iter((0..256).filter(|&shard| writes.has_shard(ShardId(shard))));
+            (shards, Vec::from_iter(writes.levels()), writes.since_epoch())
+        };
+        writes.note(Some(ShardId(3)), Level::One, || 7);
+        writes.note(Some(ShardId(456)), Level::All, || 8);
+        assert_eq!(state(), (vec![3, 200], vec![Level::All, Level::Exactly(1)], 7));
+        writes.confirm(2);
+        assert_eq!(state(), (vec![3, 200], vec![Level::Exactly(2)], 7));
+        writes.fail();
+        writes.note(Some(ShardId(5)), Level::Quorum, || 9);
+        assert_eq!((state(), writes.has_failed()), ((vec![5], vec![Level::Quorum], 9), false));
+    }
+}
