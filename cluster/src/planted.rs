@@ -113,6 +113,16 @@ pub enum Bug {
     LostCommitsUncounted,
     /// A write that was answered early counts as kept, whatever a failover has done to it.
     UndoneWritesUnnoticed,
+    /// Only the primary's own disk refuses writes.
+    FullDiskUntold,
+    /// A replica without room for a record refuses all later ones, also removals.
+    FullReplicaIgnoresRemovals,
+    /// Reads wait for a commit that full disks make impossible.
+    ReadsWaitForRoom,
+    /// They pass such a tail even if it changes their keys.
+    ReadPassesItsWrite,
+    /// Only the primary's own memory refuses writes.
+    FullMemoryUntold,
     /// The hot-key cache answers linearizable reads, too.
     CacheForAllLevels,
     /// It keeps keys that the log has changed.
@@ -196,6 +206,13 @@ impl Bug {
 
     /// Those of directories that go back in time.
     pub const OF_REWINDS: [Bug; 3] = [Bug::TermsRepeat, Bug::ForksUnnoticed, Bug::LostCommitsUncounted];
+
+    /// Those of full disks.
+    pub const OF_FULL_DISKS: [Bug; 4] =
+        [Bug::FullDiskUntold, Bug::FullReplicaIgnoresRemovals, Bug::ReadsWaitForRoom, Bug::ReadPassesItsWrite];
+
+    /// Those of full memory.
+    pub const OF_FULL_MEMORY: [Bug; 1] = [Bug::FullMemoryUntold];
 
     /// Those of collections.
     pub const OF_COLLECTIONS: [Bug; 1] = [Bug::TransferMissesEdits];

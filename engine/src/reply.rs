@@ -6,7 +6,9 @@
 //!
 //! Implementations must not fail: the connection handles what cannot be sent, later.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::collection::KeptView;
 
 /// The error for a command that may not [spend](Reply::spend) more.
 #[doc(hidden)]
@@ -23,11 +25,13 @@ pub struct LongReply {
     parts: Mutex<ReplyParts>,
     held_bytes: usize,
     is_computed: bool,
+    /// Those of its views that their store counts.
+    pub(crate) views: Vec<Arc<KeptView>>,
 }
 
 impl LongReply {
     pub(crate) fn new(parts: ReplyParts, held_bytes: usize, is_computed: bool) -> LongReply {
-        LongReply { parts: Mutex::new(parts), held_bytes, is_computed }
+        LongReply { parts: Mutex::new(parts), held_bytes, is_computed, views: Vec::new() }
     }
 
     /// Works for some microseconds. Returns whether there is more.
@@ -38,6 +42,11 @@ impl LongReply {
     /// About the most memory that it may come to hold alone.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    /// Whether it keeps memory alive that a full store needs for data.
+    pub fn is_burden(&self) -> bool {
+        self.views.iter().any(|view| view.is_burden())
     }
 
     /// Whether it builds a result first, and so takes that memory in any case.

@@ -203,6 +203,10 @@ impl Rule {
             // It does hold what it confirms. But it cannot serve, so its shard may never do so again.
             Bug::SyncingCounts => &[Linearizable, Durability, Committed, Liveness],
             Bug::RetryRunsTwice => &[ExactlyOnce],
+            Bug::FullDiskUntold | Bug::FullReplicaIgnoresRemovals | Bug::ReadsWaitForRoom | Bug::FullMemoryUntold => {
+                &[Served]
+            }
+            Bug::ReadPassesItsWrite => &[Linearizable, Durability, OwnWrites],
             Bug::CacheMissesChanges | Bug::CacheMissesOwnWrite | Bug::CacheFillOvertaken => &[OwnWrites],
             Bug::UnconfirmedRead
             | Bug::CacheForAllLevels

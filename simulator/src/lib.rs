@@ -197,6 +197,13 @@ mod tests {
     }
 
     #[test]
+    fn a_few_seeds_with_full_nodes() {
+        for options in [Options::of_log(1, 9), Options::of_log_on_disk(2, 9)] {
+            assert_eq!(run(&options.with_full_nodes(), Planted::default()).violation, None);
+        }
+    }
+
+    #[test]
     fn the_same_seed_gives_the_same_run() {
         for seed in [7, 8] {
             let [first, second] = [0, 1].map(|_| run(&Options::draw(seed, 10).with_planes(), Planted::default()));

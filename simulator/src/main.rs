@@ -79,6 +79,9 @@ struct Args {
     /// With `--replication log --disks`: the directories of any nodes go back to any earlier moment.
     #[arg(long, requires = "disks")]
     rewinds: bool,
+    /// Under the log: the memory of some nodes is at its limit; with `--disks` their disks are full.
+    #[arg(long, conflicts_with_all = ["week", "busy", "rewinds"])]
+    full: bool,
     /// Instances that start together and found a cluster, instead.
     #[arg(long)]
     founding: bool,
@@ -114,6 +117,7 @@ struct Args {
 impl Args {
     fn usual_seconds(&self) -> u64 {
         match self.replication {
+            Mode::Log if self.full => 20,
             Mode::Log if !self.week => 15,
             Mode::Switch => 30,
             _ => 60,
@@ -126,7 +130,7 @@ impl Args {
 
     /// Whether enough must happen in a run.
     fn is_full(&self) -> bool {
-        !self.week && self.seconds() >= self.usual_seconds()
+        !self.week && !self.full && self.seconds() >= self.usual_seconds()
     }
 
     fn bugs(&self) -> Vec<Bug> {
@@ -135,6 +139,8 @@ impl Args {
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
             Mode::Log if self.busy => Bug::OF_BUSY.to_vec(),
             Mode::Log if self.rewinds => Bug::OF_REWINDS.to_vec(),
+            Mode::Log if self.full && self.disks => Bug::OF_FULL_DISKS.to_vec(),
+            Mode::Log if self.full => Bug::OF_FULL_MEMORY.to_vec(),
             Mode::Log if self.collections => Bug::OF_COLLECTIONS.to_vec(),
             Mode::Log if self.cache => Bug::OF_CACHE.to_vec(),
             Mode::Log if self.disks => Bug::OF_DISK.to_vec(),
@@ -153,8 +159,8 @@ fn main() -> ExitCode {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy || args.cache || args.collections || args.rewinds) && args.replication != Mode::Log {
-        eprintln!("--busy, --cache, --collections and --rewinds need --replication log");
+    if (args.busy || args.cache || args.collections || args.full || args.rewinds) && args.replication != Mode::Log {
+        eprintln!("--busy, --cache, --collections, --full and --rewinds need --replication log");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -254,6 +260,7 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options = draw_world_of_strings(seed, args);
     let options = if args.busy { options.with_busy_cores() } else { options };
     let options = if args.rewinds { options.with_rewinds() } else { options };
+    let options = if args.full { options.with_full_nodes() } else { options };
     if args.collections { options.with_collections() } else { options }
 }
 

@@ -6,12 +6,14 @@
 
 mod busy;
 mod disks;
+mod full;
 mod log;
 
 use gridkv_engine::Millis;
 
 pub use self::busy::BusyCompany;
 pub use self::disks::{DirectoryPart, DiskDamage, DiskOptions};
+pub use self::full::FullOptions;
 pub use self::log::{LogOptions, MOST_KEYS};
 use crate::random::Random;
 use gridkv_cluster::map::Stage;
@@ -91,6 +93,24 @@ pub enum Kind {
         /// Time from the answer to the crash.
         after_ms: Millis,
         /// For how long the messages are held back.
+        ms: Millis,
+    },
+    /// The disk of a node is full.
+    FullDisk {
+        /// The node.
+        node: usize,
+        /// The bytes that its logs may still take.
+        room: u64,
+        /// For how long.
+        ms: Millis,
+    },
+    /// A node has a memory limit near its use.
+    FullMemory {
+        /// The node.
+        node: usize,
+        /// The bytes between the two.
+        spare: u64,
+        /// For how long.
         ms: Millis,
     },
     /// A process dies, and its next life finds a spoilt directory.
@@ -215,6 +235,8 @@ impl Kind {
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
             Kind::PowerCut { node: Some(_), .. } => "power cut",
             Kind::PowerCut { node: None, .. } => "power cut of all",
+            Kind::FullDisk { .. } => "full disk",
+            Kind::FullMemory { .. } => "full memory",
             Kind::CrashAtAnswer { .. } => "crash at an answer",
             Kind::BadDisk { damage: DiskDamage::Empty, .. } => "empty disk",
             Kind::BadDisk { damage: DiskDamage::FlippedBit, .. } => "flipped bit",

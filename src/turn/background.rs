@@ -36,6 +36,7 @@ pub(crate) fn start(core: &CoreRc) {
             close_clients(&awake);
             awake.count_cached_reads();
             feed::tidy(&mut awake.state.borrow_mut(), unix_ms());
+            awake.state.borrow_mut().store.count_views();
             report_refused(&awake, &mut refused);
             lag::report_faults(&awake, &mut faults);
             let held = awake.state.borrow().store.entries().held_bytes();

@@ -3,6 +3,7 @@
 mod big_keys;
 mod client_memory;
 mod control_group;
+mod kept_alive;
 mod long_commands;
 mod memory;
 mod robustness;

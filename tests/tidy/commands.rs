@@ -22,8 +22,8 @@ const FOR_COMMANDS: [(&str, &str); 6] = [
     ),
     (
         "room for a write or a result",
-        "foresee result_room room_for_edits budget.admit_deadline budget.check_write budget.longest_value \
-         entries.free_dropped_trees",
+        "foresee foresee_all result_room room_for_edits budget.admit_deadline budget.check_write budget.grant_rest \
+         budget.longest_value entries.free_dropped_trees",
     ),
     (
         "long commands, and events",

@@ -8,7 +8,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
-use crate::ids::LogPosition;
+use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;
 use crate::quorum::Level;
 
@@ -66,6 +66,38 @@ pub enum RequestError {
     ReplyLost,
 }
 
+/// Which changes the disk of a core still has room for; the most first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DiskRoom {
+    /// All.
+    #[default]
+    Plenty,
+    /// Those that remove keys or elements.
+    Removals,
+    /// Those that empty a shard.
+    Clearing,
+    /// None.
+    Nothing,
+}
+
+impl DiskRoom {
+    /// From the lowest two bits.
+    pub(super) fn from_bits(bits: u64) -> DiskRoom {
+        [DiskRoom::Plenty, DiskRoom::Removals, DiskRoom::Clearing, DiskRoom::Nothing][bits as usize & 3]
+    }
+}
+
+/// Why a shard refuses writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct DiskShortage {
+    /// What it still takes.
+    pub room: DiskRoom,
+    /// The node that has no more room.
+    pub node: NodeNo,
+}
+
 /// The recent records of a shard, as a request may see them. `WATCH` needs them for keys that are absent.
 pub trait ShardHistory {
     /// The index of the last record that the store shows.
@@ -73,6 +105,11 @@ pub trait ShardHistory {
 
     /// Whether a later record than `index` has changed the key. Also true if those records are not kept any more.
     fn has_changed(&self, key: &[u8], index: u64) -> bool;
+
+    /// For judges: whether the request is a read that does not wait for the commit of changes of other keys.
+    fn is_passing(&self) -> bool {
+        false
+    }
 
     /// The records themselves; `None` on a solo core, which writes none.
     fn records(&self) -> Option<&dyn ShardRecords> {
@@ -135,6 +172,15 @@ pub trait RequestRunner {
     fn writer(&mut self, _token: u64) -> Option<u64> {
         None
     }
+
+    /// Appends the reply to a write that cannot run during this shortage, and returns true. One that may only remove
+    /// data can run as long as there is room for removals.
+    fn refuse_for_disk(&mut self, _request: &[u8], _shortage: DiskShortage, _reply: &mut Vec<u8>) -> bool {
+        false
+    }
+
+    /// If the store has refused a write for lack of memory or disk, has its reply name the node that lacks it.
+    fn name_full_node(&mut self, _request: &[u8], _memory: NodeNo, _disk: NodeNo, _reply: &mut Vec<u8>) {}
 
     /// A request of this core has ended. Called once for each.
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>);
@@ -247,6 +293,8 @@ pub struct ReplicationStats {
     pub sync_speed: u64,
     /// How often a new copy had to wait, because this core's memory was full.
     pub times_full: u64,
+    /// Copies that get only removals, because this core's disk is full.
+    pub left_behind: u64,
     /// Bytes of uncommitted records and their undo, on primaries.
     pub tail_bytes: u64,
     /// Bytes of all records that are kept.

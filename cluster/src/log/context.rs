@@ -7,8 +7,9 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::record::prefetch_to_write;
 use gridkv_engine::store::Store;
 
-use super::api::{LogLimits, ReplicationStats};
+use super::api::{DiskShortage, LogLimits, ReplicationStats};
 use super::cold_reads::ColdReads;
+use super::disk_room::{DiskWatch, logged};
 use super::early::UndoneWrites;
 use super::hot::HotKeyCache;
 use super::links::{CoreLinks, LinkIndex};
@@ -16,7 +17,7 @@ use super::wire::LogSection;
 use crate::ids::{NodeNo, Now};
 use crate::map::Placement;
 use crate::outbox::Outbox;
-use crate::planted::Planted;
+use crate::planted::{Bug, Planted};
 use crate::view::View;
 
 /// How long a machine waits for an answer before it asks again.
@@ -89,6 +90,9 @@ pub(super) struct LogCommons {
     pub(super) disk: Option<NoteWriter>,
     /// The output of this turn must wait for a sync.
     pub(super) wants_sync: bool,
+    pub(super) disks: DiskWatch,
+    /// The node whose memory limit this core's primaries meet before their own.
+    pub(super) fullest: Option<NodeNo>,
     pub(super) cold: ColdReads,
     pub(super) hot: HotKeyCache,
     pub(super) undone: UndoneWrites,
@@ -148,5 +152,29 @@ impl<'a> ShardContext<'a> {
     #[inline]
     pub(super) fn send(&mut self, link: LinkIndex, section: &LogSection<'_>) {
         self.core.links.send(link, self.shard, self.term, section);
+    }
+}
+
+/// Room on disks.
+impl ShardContext<'_> {
+    /// The shortage of a write that needs a commit, and so many copies.
+    #[inline]
+    pub(super) fn shortage(&self, need: usize) -> Option<DiskShortage> {
+        if !self.core.disks.is_any_short || self.core.planted.has(Bug::FullDiskUntold) {
+            return None;
+        }
+        self.core.disks.shortage(&self.core.links, self.view, self.shard, need)
+    }
+
+    /// Whether the log on disk takes so many bytes of changes, and has `kept` bytes left then.
+    #[inline]
+    pub(super) fn has_room_in_log(&self, bytes: usize, kept: u64) -> bool {
+        self.store.budget().room_in_log() > kept + logged(bytes)
+    }
+
+    /// Takes that room, so that the shards of one turn do not all count on the same.
+    #[inline]
+    pub(super) fn take_room_in_log(&mut self, bytes: usize) {
+        self.store.budget_mut().take_room_in_log(logged(bytes));
     }
 }

@@ -197,7 +197,8 @@ impl LogFollower {
             let asks = std::mem::take(&mut self.is_due) || asks;
             // A primary that is back from disk does not know its commit before that of its term.
             let told = if commit < term_start && cx.core.disk.is_some() { 0 } else { commit };
-            let append = Append { prev, offset: next.offset, commit: told, commits, asks, bytes };
+            let insists = cx.shortage(0).is_some();
+            let append = Append { prev, offset: next.offset, commit: told, commits, asks, insists, bytes };
             cx.send(self.link, &LogSection::Append(append));
             (next, self.told_commit) = (end, commit);
         }

@@ -5,8 +5,9 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
-use super::api::{CheckProgress, RequestError, RequestRun, RequestRunner};
+use super::api::{CheckProgress, DiskShortage, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
+use crate::ids::NodeNo;
 
 /// Their tokens. Those of the driver are lower.
 pub(super) const CHECK_TOKEN: u64 = 1 << 63;
@@ -57,6 +58,14 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         self.runner.refuse_as_too_large(reply);
+    }
+
+    fn refuse_for_disk(&mut self, request: &[u8], shortage: DiskShortage, reply: &mut Vec<u8>) -> bool {
+        self.runner.refuse_for_disk(request, shortage, reply)
+    }
+
+    fn name_full_node(&mut self, request: &[u8], memory: NodeNo, disk: NodeNo, reply: &mut Vec<u8>) {
+        self.runner.name_full_node(request, memory, disk, reply);
     }
 
     #[inline]

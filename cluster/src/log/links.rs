@@ -12,6 +12,7 @@
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
+use super::api::DiskRoom;
 use super::wire::{BatchHead, LogSection};
 use crate::busy::NOTICE_MS;
 use crate::ids::NodeNo;
@@ -31,6 +32,26 @@ const MESSAGE_BYTES: usize = 256 << 10;
 /// The place of a link in [`CoreLinks`], until the next map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkIndex(u32);
+
+/// What a core says about its disk.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DiskReport {
+    pub(super) room: DiskRoom,
+    /// The shards whose records it cannot confirm for lack of room, sorted.
+    pub(super) left_behind: Vec<u16>,
+}
+
+impl DiskReport {
+    pub(super) fn room_for(&self, shard: ShardId) -> DiskRoom {
+        let is_left = self.room != DiskRoom::Plenty && self.left_behind.binary_search(&shard.0).is_ok();
+        if is_left { DiskRoom::Nothing } else { self.room }
+    }
+
+    /// Takes the payload of a `LeftBehind`.
+    pub(super) fn on_left_behind(&mut self, shards: &[u8]) {
+        self.left_behind = shards.as_chunks().0.iter().map(|shard| u16::from_le_bytes(*shard)).collect();
+    }
+}
 
 /// One core of another node.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +93,8 @@ pub(super) struct CoreLink {
     pub(super) ceiling: Option<u64>,
     /// The last [`BatchHead::room`] that was sent.
     pub(super) told_room: i64,
+    /// What the peer has last said about its disk.
+    pub(super) disk: DiskReport,
     pub(super) sent_at: Millis,
     /// Time in which this core ran, expected to hear the peer, and did not.
     silent_ms: Millis,
@@ -244,6 +267,10 @@ impl CoreLinks {
         let link = &mut self[link];
         if head.round >= link.heard.0 {
             link.ceiling = (head.room != i64::MAX).then(|| used.saturating_add_signed(head.room));
+            link.disk.room = head.disk;
+            if head.disk == DiskRoom::Plenty {
+                link.disk.left_behind.clear();
+            }
         }
         link.heard = (link.heard.0.max(head.round), link.heard.1.max(head.bytes));
         link.owes_echo |= head.wants_echo;
@@ -290,6 +317,15 @@ impl CoreLinks {
         }
     }
 
+    /// Adds a section about no shard to the next batch of each peer in reach, unless its window is full.
+    pub(super) fn send_to_all(&mut self, section: &LogSection<'_>) {
+        for link in (0..self.links.len() as u32).map(LinkIndex) {
+            if self[link].is_alive && self[link].unechoed() < self.window {
+                self.send(link, ShardId(self[link].shard), 0, section);
+            }
+        }
+    }
+
     #[inline]
     pub(super) fn has_output(&self) -> bool {
         self.links.iter().any(CoreLink::has_output)
@@ -310,7 +346,7 @@ impl CoreLinks {
     }
 
     /// Sends the batches of this round, and begins the next.
-    pub(super) fn flush(&mut self, now: Millis, room: i64, out: &mut Outbox) {
+    pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
         for link in self.links.iter_mut().filter(|link| link.has_output()) {
             let wants_echo = link.wants_echo || !link.sections.is_empty() && link.unechoed() > self.window / 4;
             let (shard, mut start) = (ShardId(link.shard), 0);
@@ -319,7 +355,7 @@ impl CoreLinks {
                 link.sent_bytes += sections.len() as u64;
                 let (to, bytes, (echo_round, echo_bytes)) = (link.node, link.sent_bytes, link.heard);
                 let (round, term) = (self.round, self.term);
-                let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, wants_echo };
+                let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo };
                 out.send_in_place(&[to], Class::Answer, (shard, 0), |message| {
                     message.reserve(BatchHead::LEN + sections.len());
                     head.write(message);

@@ -24,6 +24,7 @@ use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
 use super::shard::LoggedShard;
 use super::wire::LogSection;
 use crate::ids::NodeNo;
+use crate::planted::{Bug, Planted};
 use crate::view::View;
 
 /// The room of a core without a limit, and the ceiling of one whose replicas have none.
@@ -112,7 +113,7 @@ impl SharedMemory {
         now: Millis,
         store: &mut Store,
         links: &mut CoreLinks,
-        (view, shards): (&View, &[LoggedShard]),
+        (view, shards, planted): (&View, &[LoggedShard], Planted),
     ) -> bool {
         if !links.iter().any(|link| link.leads || link.follows) {
             *self = SharedMemory::default();
@@ -121,6 +122,7 @@ impl SharedMemory {
         }
         let own = store.own_limit().unwrap_or(NO_CEILING);
         let counts = |link: &&CoreLink| link.leads && link.is_alive && link.ceiling.is_some_and(|at| at < own);
+        let counts = |link: &&CoreLink| counts(link) && !planted.has(Bug::FullMemoryUntold);
         let fullest = links.iter().filter(counts).min_by_key(|link| link.ceiling);
         let ceiling = fullest.and_then(|link| link.ceiling).unwrap_or(own);
         self.fullest = fullest.map(|link| link.node);

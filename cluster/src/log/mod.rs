@@ -25,6 +25,7 @@
 //! | `internal` | nothing: keeps the log's own requests from the driver |
 //! | `cold`, `cold_reads` | when a request waits for a value on disk |
 //! | `memory` | at which use of memory a primary evicts, or refuses writes |
+//! | `disk_room`, `stuck` | which writes and records are taken when disks are full; which reads go on without a commit |
 //! | `progress` | nothing: how far the full syncs are |
 //! | `tombstones` | when those of a cluster that was leaderless are removed |
 //! | `links`, `wire` | one batch per peer core and turn, its window and its silence; its bytes |
@@ -43,6 +44,7 @@ mod cold_reads;
 mod comparison;
 mod context;
 mod copy;
+mod disk_room;
 mod early;
 mod feed;
 mod followers;
@@ -65,6 +67,7 @@ mod requests;
 mod returning;
 mod shard;
 mod shards;
+mod stuck;
 mod sync;
 #[cfg(test)]
 mod testing;

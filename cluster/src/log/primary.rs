@@ -14,7 +14,7 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::ShardRole;
 
-use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
+use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
 use super::backlog::OriginTable;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
@@ -23,11 +23,15 @@ use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
 use super::record::{LogRecord, RecordKind};
+use super::stuck;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
 use super::wire::{Demand, Forward, LogStanding, ReplyKind};
 use crate::ids::NodeNo;
 use crate::map::majority;
 use crate::planted::Bug;
+
+/// Bytes of the longest reply to a write that is not looked at for a refusal.
+const USUAL_REPLY: usize = 48;
 
 /// See the file's head.
 #[derive(Clone, Debug)]
@@ -288,6 +292,13 @@ impl Primary {
         }
     }
 
+    /// Whether too few replicas confirm records for a commit.
+    #[cold]
+    fn is_stuck(&self, cx: &ShardContext<'_>) -> bool {
+        let confirms = self.followers.reached(|it| (it.is_whole && cx.core.links[it.link].is_alive).into());
+        confirms == 0 && !cx.core.planted.has(Bug::ReadsWaitForRoom)
+    }
+
     #[inline]
     fn read(
         &mut self,
@@ -298,15 +309,26 @@ impl Primary {
         request: &Forward<'_>,
     ) -> bool {
         let is_hasty = cx.core.planted.has(Bug::ServesBeforeFirstCommit) && copy.log.commit() < self.term_start;
-        if !self.is_serving(copy) && !is_hasty {
+        let room = cx.shortage(0).map_or(DiskRoom::Plenty, |shortage| shortage.room);
+        let passes = room != DiskRoom::Plenty && self.is_stuck(cx) && stuck::may_pass(cx, copy, runner, request.bytes);
+        if !self.is_serving(copy) && !is_hasty && !passes {
             return false;
         }
         let link = cx.core.links.find(origin, cx.shard).filter(|_| token.is_none());
+        // Without room for their removal, expired keys are only hidden.
+        let keeps_expired = room > DiskRoom::Removals;
         if link.is_some_and(|link| !cx.core.links.has_room_for_reply(link))
-            || !remove_expired(cx, runner, request.bytes)
+            || passes && !keeps_expired && meets_expired(cx, runner, request.bytes)
+            || !keeps_expired && !remove_expired(cx, runner, request.bytes)
             || !is_at_hand(cx, runner, request.bytes)
         {
             return false;
+        }
+        if passes {
+            let bytes = stuck::read_past_tail(cx, copy, runner, request.bytes, token);
+            let reply = waiting(cx, (origin, request.id), 0, WaiterAnswer::Reply(ReplyKind::Final), bytes);
+            self.waiters.add_passing_read(cx, &self.followers, reply);
+            return true;
         }
         // A `WATCH` must not see these removals as later changes.
         record_upkeep(cx, copy);
@@ -409,7 +431,14 @@ fn write(
         // If the backend fails, so does the request.
         remove_expired(cx, runner, request.bytes);
     }
+    let shortage = cx.shortage(0);
+    let before = shortage.map(|shortage| cx.store.budget_mut().begin_shortage(shortage.room == DiskRoom::Removals));
     let mut reply = copy.run(cx, runner, (request.kind, request.bytes), token);
+    before.into_iter().for_each(|before| cx.store.budget_mut().end_shortage(before));
+    if reply.len() > USUAL_REPLY {
+        let [memory, disk] = [cx.core.fullest, shortage.map(|it| it.node)].map(|node| node.unwrap_or(cx.view.me));
+        runner.name_full_node(request.bytes, memory, disk, &mut reply);
+    }
     let limits = &cx.core.limits;
     if cx.store.recorder().untaken_changes(cx.shard).len() > limits.record_bytes
         || token.is_none() && reply.len() > limits.message_bytes && !cx.core.is_solo

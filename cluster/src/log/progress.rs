@@ -23,6 +23,7 @@ pub(super) struct SyncPace {
 fn left_of(shard: &LoggedShard, view: &View) -> Option<u64> {
     let placement = view.map.placement(shard.id);
     match &shard.copy.sync {
+        Some(sync) if sync.has_gap() => Some(1 << PART_BITS),
         Some(sync) => {
             let in_shard = sync.cursor.0 << view.map.placements.len().trailing_zeros();
             Some((1 << PART_BITS) - (in_shard >> (u64::BITS - PART_BITS)))

@@ -11,7 +11,9 @@ use gridkv_engine::store::{ChangeRehearsal, key_of};
 use super::backlog::{LogCursor, RecordLog};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
+use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
 use super::links::LinkIndex;
+use super::record::LogRecord;
 use super::sync::{SyncPage, is_too_full_to_fill};
 use super::transfer::piece_bytes;
 use super::wire::{Ack, Append, LogSection, unpack_origins};
@@ -25,8 +27,8 @@ pub(super) struct LogReplica {
     verified: u64,
     owes_ack: bool,
     owes_standing: bool,
-    /// Its disk is full, so it has refused the last records.
-    is_refusing: bool,
+    /// Set if its disk is full, so that it has refused the last records: the bytes that it lacked.
+    refused: Option<usize>,
     /// A committed record with long changes of collections, which is not applied yet.
     rehearsal: Option<Box<(LogPosition, ChangeRehearsal)>>,
 }
@@ -34,13 +36,18 @@ pub(super) struct LogReplica {
 impl LogReplica {
     /// It tells the primary where it stands without being asked: the question may have come before the map.
     pub(super) fn new() -> LogReplica {
-        LogReplica { verified: 0, owes_ack: false, owes_standing: true, is_refusing: false, rehearsal: None }
+        LogReplica { verified: 0, owes_ack: false, owes_standing: true, refused: None, rehearsal: None }
     }
 
     /// Whether the primary sends it records.
     #[inline]
     pub(super) fn is_following(&self) -> bool {
-        self.verified > 0 && !self.is_refusing
+        self.verified > 0 && !self.is_refusing()
+    }
+
+    #[inline]
+    pub(super) fn is_refusing(&self) -> bool {
+        self.refused.is_some()
     }
 
     /// Handles a section of the primary.
@@ -70,7 +77,8 @@ impl LogReplica {
             LogSection::Fetch { after, offset } => match copy.log.position(after) {
                 Some(prev) => {
                     let (bytes, _) = copy.log.slice(LogCursor { after, offset }, cx.core.limits.page_bytes);
-                    let append = Append { prev, offset, commit: copy.log.commit(), commits: false, asks: false, bytes };
+                    let (commit, commits, asks, insists) = (copy.log.commit(), false, false, false);
+                    let append = Append { prev, offset, commit, commits, asks, insists, bytes };
                     cx.send(from, &LogSection::Append(append));
                 }
                 None => self.owes_standing = true,
@@ -99,8 +107,8 @@ impl LogReplica {
     #[inline]
     fn on_append(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, append: &Append<'_>) {
         // A change that the journal cannot take would hold up all output of this core.
-        self.is_refusing = !cx.store.budget().has_room_for_removals();
-        if self.is_refusing {
+        self.refused = if cx.store.budget().is_disk_full() { self.lack_for(cx, copy, append) } else { None };
+        if self.is_refusing() {
             self.owes_ack = true;
             return;
         }
@@ -122,6 +130,37 @@ impl LogReplica {
         }
     }
 
+    /// Finds room for an append on a full disk, or else returns the bytes that it needs. Once the others have committed
+    /// more than this copy has, it is left behind instead, and needs no room.
+    #[cold]
+    fn lack_for(&self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, append: &Append<'_>) -> Option<usize> {
+        // A long record comes in parts. One that waits for its commit is noted before, too.
+        let long = LogRecord::length(append.bytes).filter(|_| append.offset == 0).unwrap_or(0);
+        let new = append.bytes.len() * if append.commits { 1 } else { 2 };
+        let bytes = (copy.log.pending_bytes() + new.max(long)).max(self.refused.unwrap_or(0));
+        let kept = if append.insists || bytes == 0 { FOR_NOTES } else { FOR_REMOVALS };
+        if !cx.has_room_in_log(0, FOR_NOTES / 2) {
+            return Some(bytes);
+        }
+        if copy.sync.as_ref().is_some_and(|sync| sync.has_gap()) {
+            return None;
+        }
+        if cx.has_room_in_log(bytes, kept) {
+            cx.take_room_in_log(new);
+            return None;
+        }
+        let was_whole = copy.is_whole();
+        let is_needed = copy.sync.is_none() && (!was_whole || append.commit <= copy.log.last().index);
+        if is_needed || cx.core.planted.has(Bug::FullReplicaIgnoresRemovals) {
+            return Some(bytes);
+        }
+        if was_whole {
+            copy.begin_sync(cx, false);
+        }
+        copy.sync.iter_mut().for_each(|sync| sync.begin_gap(cx, bytes, was_whole));
+        None
+    }
+
     /// Applies what is committed, goes on with a full sync, and answers the primary.
     #[inline]
     pub(super) fn turn(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
@@ -134,7 +173,7 @@ impl LogReplica {
             cx.send(primary, &LogSection::Standing(copy.standing(cx)));
         }
         if std::mem::take(&mut self.owes_ack) {
-            let is_whole = copy.is_whole() && !self.is_refusing || cx.core.planted.has(Bug::SyncingCounts);
+            let is_whole = copy.is_whole() && !self.is_refusing() || cx.core.planted.has(Bug::SyncingCounts);
             let differed = copy.sync.as_ref().is_some_and(|sync| sync.differed);
             cx.send(primary, &LogSection::Ack(Ack { index: self.verified, applied: copy.applied, is_whole, differed }));
         }
@@ -175,6 +214,7 @@ impl LogReplica {
     fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         let Some(sync) = &mut copy.sync else { return };
         self.rehearsal = None;
+        sync.follow_room(cx);
         let has_place = sync.is_running() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
         let overtakes = cx.core.planted.has(Bug::PageOvertakes);
         let is_done = match sync.page_commit().filter(|&commit| self.is_at(commit) || overtakes) {

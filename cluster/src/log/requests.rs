@@ -20,7 +20,7 @@ use std::num::NonZeroU64;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 
-use super::api::{LogRequest, RequestError, RequestKind, RequestRunner};
+use super::api::{DiskRoom, LogRequest, RequestError, RequestKind, RequestRunner};
 use super::cold::is_at_hand;
 use super::context::{LogCommons, RETRY_MS, ShardContext, prefetch_front};
 use super::copy::{ShardCopy, meets_expired, meets_tail};
@@ -508,6 +508,9 @@ impl OwnRequest {
             let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
             return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
         }
+        if cx.core.disks.is_any_short && self.attempts == 0 && self.refuse_for_disk(cx, runner, need) {
+            return self.progress = RequestProgress::Ended(Ok(()));
+        }
         let after = if is_read { seen.index } else { pass.last_write };
         self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.placement().replicas.len());
         let bytes = if self.is_early && self.is_barrier() { &[1] } else { &self.bytes[..] };
@@ -538,6 +541,18 @@ impl OwnRequest {
             cx.core.stats.forwarded += 1;
             self.on_left(cx, RequestProgress::Sent);
         }
+    }
+
+    /// Makes the reply of a write that has never left, if the disks of so many copies have no room for it.
+    #[cold]
+    fn refuse_for_disk(&mut self, cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, need: usize) -> bool {
+        let Some(shortage) = cx.shortage(need).filter(|_| self.kind.may_change()) else { return false };
+        let has_room = self.kind == RequestKind::Clear && shortage.room <= DiskRoom::Clearing;
+        let is_refused = !has_room && runner.refuse_for_disk(&self.bytes, shortage, &mut self.reply);
+        if is_refused {
+            cx.store.budget_mut().refuse_for_disk();
+        }
+        is_refused
     }
 
     #[inline]

@@ -139,6 +139,12 @@ impl LoggedShard {
         self.primary == view.me || self.copy.is_whole() && view.map.placement(self.id).is_readable(view.me)
     }
 
+    /// Whether this copy confirms no record, because its disk is full.
+    pub(super) fn is_left_behind(&self) -> bool {
+        self.copy.sync.as_ref().is_some_and(|sync| sync.has_gap())
+            || matches!(&self.role, LogRole::Replica(replica) if replica.is_refusing())
+    }
+
     /// Whether enough replicas are in reach for a commit.
     pub(super) fn can_commit(&self, view: &View) -> bool {
         self.reachable >= majority(view.map.placement(self.id).replicas.len())
@@ -305,11 +311,11 @@ impl LoggedShard {
                     LogSection::PieceWanted { page, offset, len } => {
                         follower.transfer.on_wanted(cx, follower.link, (page, offset), len)
                     }
-                    LogSection::PageWanted { number, disputes, from, until, versions }
+                    LogSection::PageWanted { number, disputes, only_kept, from, until, versions }
                         if cx.view.shard(from) == self.id =>
                     {
                         let (range, versions) = ((from, until), unpack_versions(versions));
-                        follower.page = Some(Box::new(WantedPage { number, disputes, range, versions }));
+                        follower.page = Some(Box::new(WantedPage { number, disputes, only_kept, range, versions }));
                     }
                     _ => {}
                 }

@@ -13,11 +13,13 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::{KeyListener, KeyStamp, ShardRole, Store};
 
 use super::api::{
-    CheckProgress, CopyState, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind, RequestRunner,
+    CheckProgress, CopyState, DiskRoom, DiskShortage, LogLimits, LogRequest, ReplicaLag, ReplicationStats, RequestKind,
+    RequestRunner,
 };
 use super::awaited::{OwnAwaits, PeerAwaits};
 use super::cold_reads::ColdReads;
 use super::context::{LogCommons, LogUsage, NoteWriter, ShardContext, prefetch_whole};
+use super::disk_room::DiskWatch;
 use super::early::UndoneWrites;
 use super::hot::{CacheableRead, HotEntry, HotKeyCache};
 use super::incoming::can_read_alone;
@@ -100,6 +102,8 @@ impl LogShards {
             disk: None,
             wants_sync: false,
             unfinished: Vec::new(),
+            disks: DiskWatch::default(),
+            fullest: None,
             cold: ColdReads::default(),
             hot: HotKeyCache::default(),
             undone: UndoneWrites::default(),
@@ -327,6 +331,10 @@ impl LogShards {
                     memory::on_reads(store, hashes);
                     continue;
                 }
+                if let LogSection::LeftBehind { shards } = section {
+                    self.core.links[link].disk.on_left_behind(shards);
+                    continue;
+                }
                 if let LogSection::Await { hash, stamp } | LogSection::Changed { hash, stamp } = *section {
                     let (links, view) = (&mut self.core.links, &self.view);
                     match section {
@@ -361,7 +369,7 @@ impl LogShards {
 
     /// When to call [`LogShards::on_deadline`].
     pub fn next_deadline(&self) -> Option<Millis> {
-        let is_needed = self.is_busy || self.core.links.iter().next().is_some();
+        let is_needed = self.is_busy || self.core.disks.is_any_short || self.core.links.iter().next().is_some();
         is_needed.then(|| self.ticked_at + if self.is_busy { BUSY_TICK_MS } else { HEARTBEAT_MS })
     }
 
@@ -376,6 +384,7 @@ impl LogShards {
         self.core.links.on_tick(now.mono, ran_ms);
         self.is_busy = self.core.links.iter().any(|link| link.follows && !link.is_alive);
         self.limit_memory(now, store);
+        self.watch_disks(now, store);
         self.memory.report(now.mono, store, &mut self.core.links, &self.view);
         self.pace.on_tick(now.mono, &self.view, &self.shards);
         let (view, shards) = (&self.view, &self.shards);
@@ -422,6 +431,7 @@ impl LogShards {
         self.core.wanted.drain(..).for_each(|hash| store.entries().prefetch_entry(hash));
         let before = self.core.usage;
         self.limit_memory(now, store);
+        self.watch_disks(now, store);
         loop {
             while let Some(at) = store.recorder_mut().next_changed().and_then(|shard| self.place(shard)) {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
@@ -462,7 +472,7 @@ impl LogShards {
         }
         self.trim(now, store, out);
         let room = self.memory.report(now.mono, store, &mut self.core.links, &self.view);
-        self.core.links.flush(now.mono, room, out);
+        self.core.links.flush(now.mono, room, self.core.disks.own.room, out);
         let (usage, limits) = (self.core.usage, self.core.limits);
         let frees_tail = before.tail_bytes >= limits.core_tail_bytes && usage.tail_bytes < before.tail_bytes;
         if frees_tail || usage.syncs < before.syncs {
@@ -485,7 +495,23 @@ impl LogShards {
 
     #[inline]
     fn limit_memory(&mut self, now: Now, store: &mut Store) {
-        self.is_busy |= self.memory.limit(now.mono, store, &mut self.core.links, (&self.view, &self.shards));
+        let lent = (&self.view, &self.shards[..], self.core.planted);
+        self.is_busy |= self.memory.limit(now.mono, store, &mut self.core.links, lent);
+        self.core.fullest = self.memory.fullest;
+    }
+
+    /// Tells the peers about this core's disk, and holds expiry and eviction back while a quorum cannot log them.
+    #[inline]
+    fn watch_disks(&mut self, now: Now, store: &mut Store) {
+        let LogCommons { disks, links, disk: Some(_), .. } = &mut self.core else { return };
+        let was_short = disks.is_any_short;
+        if disks.look(store, links) || disks.is_due(now.mono) || was_short != disks.is_any_short {
+            let left_behind = self.shards.iter().filter(|shard| shard.is_left_behind()).map(|shard| shard.id.0);
+            disks.tell(now.mono, left_behind.collect(), links, &self.view);
+            let led = self.shards.iter().filter(|shard| shard.as_primary().is_some() && !self.core.is_solo);
+            let least = led.filter_map(|shard| self.disk_shortage(shard.id)).max();
+            store.budget_mut().hold_upkeep(least.is_some_and(|shortage| shortage.room > DiskRoom::Removals));
+        }
     }
 
     /// Keeps the backlog within its bound. Records that a replica in reach still needs go last, and recent ones
@@ -532,6 +558,7 @@ impl LogShards {
         if std::mem::replace(&mut self.core.is_solo, is_solo) == is_solo {
             return;
         }
+        store.budget_mut().hold_upkeep(false);
         for shard in &mut self.shards {
             let role = if is_solo { ShardRole::Unlogged } else { ShardRole::Closed };
             // No record has what is written while the core is solo, nor what has expired since the last turn.
@@ -724,6 +751,7 @@ impl LogShards {
             primaries: self.shards.iter().filter_map(LoggedShard::as_primary).count() as u64,
             syncing: self.shards.iter().filter(|shard| shard.copy.sync.is_some()).count() as u64,
             returning: self.shards.iter().filter(|shard| shard.copy.returned.is_some()).count() as u64,
+            left_behind: self.shards.iter().filter(|shard| shard.is_left_behind()).count() as u64,
             tail_bytes: self.core.usage.tail_bytes as u64,
             backlog_bytes: self.core.usage.backlog_bytes as u64,
             hot_bytes: self.core.hot.bytes as u64,
@@ -736,6 +764,19 @@ impl LogShards {
     /// The node whose memory limit this core's primaries meet before their own.
     pub fn fullest_replica(&self) -> Option<NodeNo> {
         self.memory.fullest
+    }
+
+    /// The nodes in reach that lack room on their disks, this one too. A node may come once for each of its cores.
+    pub fn full_disks(&self) -> impl Iterator<Item = DiskShortage> {
+        let peers = self.core.links.iter().filter(|link| link.is_alive).map(|link| (link.node, link.disk.room));
+        let all = peers.chain([(self.view.me, self.core.disks.own.room)]);
+        all.filter(|(_, room)| *room != DiskRoom::Plenty).map(|(node, room)| DiskShortage { room, node })
+    }
+
+    /// Why a shard of this core refuses writes at the default level, if full disks make it.
+    pub fn disk_shortage(&self, shard: ShardId) -> Option<DiskShortage> {
+        let LogCommons { disks, links, .. } = &self.core;
+        disks.is_any_short.then(|| disks.shortage(links, &self.view, shard, 0)).flatten()
     }
 
     /// How far each other node is behind.

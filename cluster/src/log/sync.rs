@@ -11,6 +11,10 @@
 //! A question lists the versions that the replica has in a range, so only entries that differ travel. A page shows the
 //! committed state at one index, and is installed when exactly the records up to it are applied.
 //!
+//! On a full disk the sync has a **gap**: it leaves out all that adds data. Records then only remove keys, wherever the
+//! cursor is, and the remaining pages only remove what the primary does not have. The sync begins again when there is
+//! room, or when the shard is emptied.
+//!
 //! Not here: when it begins (`replica`, `copy`), collections longer than a page (`transfer`), and how a store makes
 //! a page.
 
@@ -22,6 +26,7 @@ use gridkv_engine::store::{CommittedPage, HashRange, PageObstacle, Store, StoreE
 
 use super::cold;
 use super::context::{LONGEST_WAIT_MS, RETRY_MS, ShardContext};
+use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
 use super::links::LinkIndex;
 use super::transfer::{IncomingTransfer, OutgoingTransfer, TransferState};
 use super::wire::{LogSection, pack_version};
@@ -29,6 +34,8 @@ use crate::ids::LogPosition;
 
 /// A new copy is filled up to this part above the limit, as a divisor.
 const FILL_HEADROOM: u64 = 16;
+/// About what the log on disk takes for the removal of a key.
+const REMOVAL_BYTES: usize = 128;
 
 /// Whether a new copy must wait with its next page: this core is above its limit by more than replicas differ.
 pub(super) fn is_too_full_to_fill(store: &Store) -> bool {
@@ -57,6 +64,15 @@ struct PageQuestion {
 }
 
 /// See the file's head.
+#[derive(Clone, Copy, Debug)]
+struct SyncGap {
+    /// The bytes that had no room.
+    bytes: usize,
+    /// The store has no key that the primary has removed, so no page is needed.
+    is_pruned: bool,
+}
+
+/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct FullSync {
     pub(super) cursor: KeyHash,
@@ -68,6 +84,7 @@ pub(super) struct FullSync {
     pub(super) disputes: bool,
     question: Option<PageQuestion>,
     wait_ms: Millis,
+    gap: Option<SyncGap>,
     /// The long collections at the cursor. There is no question meanwhile.
     pub(super) transfer: Option<IncomingTransfer>,
 }
@@ -76,7 +93,39 @@ impl FullSync {
     pub(super) fn new(store: &Store, shard: ShardId, claim: LogPosition, differed: bool) -> Box<FullSync> {
         let cursor = store.keyspace().first_hash(shard);
         let wait_ms = 2 * RETRY_MS;
-        Box::new(FullSync { cursor, claim, differed, disputes: false, question: None, wait_ms, transfer: None })
+        Box::new(FullSync {
+            cursor,
+            claim,
+            differed,
+            disputes: false,
+            question: None,
+            wait_ms,
+            gap: None,
+            transfer: None,
+        })
+    }
+
+    pub(super) fn has_gap(&self) -> bool {
+        self.gap.is_some()
+    }
+
+    /// So many bytes have no room on the disk. `is_pruned` if the copy has missed no removal so far.
+    pub(super) fn begin_gap(&mut self, cx: &mut ShardContext<'_>, bytes: usize, is_pruned: bool) {
+        self.abandon_page(cx);
+        self.gap = Some(SyncGap { bytes, is_pruned });
+    }
+
+    /// Begins a gap if the pieces of a collection have no room, and ends one if there is twice the room that is kept.
+    pub(super) fn follow_room(&mut self, cx: &mut ShardContext<'_>) {
+        match (self.gap, self.transfer.as_ref().map(IncomingTransfer::waiting_bytes)) {
+            (Some(gap), _) if cx.has_room_in_log(gap.bytes, 2 * FOR_REMOVALS) => self.begin_again(cx),
+            (None, Some(bytes)) if !cx.has_room_in_log(bytes, FOR_REMOVALS) => self.begin_gap(cx, bytes, false),
+            _ => {}
+        }
+    }
+
+    fn begin_again(&mut self, cx: &ShardContext<'_>) {
+        *self = FullSync { disputes: self.disputes, ..*FullSync::new(cx.store, cx.shard, self.claim, self.differed) };
     }
 
     /// Whether a page is expected. No record may be applied meanwhile: the page could be older.
@@ -100,12 +149,37 @@ impl FullSync {
 
     /// Applies the changes of a record, as far as the sync has come.
     pub(super) fn replay(&mut self, cx: &mut ShardContext<'_>, changes: &[u8]) -> Result<(), StoreError> {
+        if self.has_gap() {
+            return self.replay_removals(cx, changes);
+        }
         cx.store.journaled(|store| store.replay(cx.shard, changes, Some(self.cursor)))?;
         // A store that is ahead of its log may have listed versions which the page keeps, and which are gone now.
         let is_cleared = matches!(Changes::new(changes).next(), Some(Ok(JournalChange::Clear { .. })));
         self.question.take_if(|_| is_cleared);
         if self.transfer.as_mut().is_some_and(|transfer| !transfer.defer(cx, self.cursor, changes)) {
             self.abandon_page(cx);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn replay_removals(&mut self, cx: &mut ShardContext<'_>, changes: &[u8]) -> Result<(), StoreError> {
+        let mut is_emptied = false;
+        for change in Changes::new(changes).flatten() {
+            match change {
+                JournalChange::Remove { key } => {
+                    let hash = Some(cx.store.locate(key)).filter(|&hash| cx.view.shard(hash) == cx.shard);
+                    let is_here = hash.is_some_and(|hash| cx.store.describe(hash, key, 0).is_some());
+                    if is_here && make_room_to_remove(cx, REMOVAL_BYTES + key.len())? {
+                        replay_change(cx, change)?;
+                    }
+                }
+                JournalChange::Clear { .. } => is_emptied = replay_change(cx, change).map(|()| true)?,
+                _ => {}
+            }
+        }
+        if is_emptied {
+            self.begin_again(cx);
         }
         Ok(())
     }
@@ -137,13 +211,17 @@ impl FullSync {
         if let Some(transfer) = &mut self.transfer {
             return transfer.ask(cx, primary);
         }
+        if self.gap.is_some_and(|gap| gap.is_pruned) {
+            return;
+        }
         let (mut versions, mut packed) = (Vec::new(), Vec::new());
         let mut look = |hash, version| versions.push((hash, version));
         let until = cx.store.entries_mut().versions(cx.shard, self.cursor, cx.core.limits.page_entries, &mut look);
         versions.sort_unstable();
         versions.iter().for_each(|&(hash, version)| pack_version(&mut packed, hash, version));
-        let (number, disputes) = (cx.core.links.round(), self.disputes);
-        cx.send(primary, &LogSection::PageWanted { number, disputes, from: self.cursor, until, versions: &packed });
+        let (number, disputes, only_kept) = (cx.core.links.round(), self.disputes, self.has_gap());
+        let from = self.cursor;
+        cx.send(primary, &LogSection::PageWanted { number, disputes, only_kept, from, until, versions: &packed });
         let expires_at = cx.now.mono + self.wait_ms;
         self.question = Some(PageQuestion { number, until, versions, expires_at, page: None });
     }
@@ -175,9 +253,23 @@ impl FullSync {
         for (at, (hash, version)) in versions.into_iter().enumerate() {
             let is_kept = page.kept.get(at / 8).is_some_and(|bits| bits >> (at % 8) & 1 != 0);
             if !is_kept && end.is_none_or(|end| hash < end) {
+                if !make_room_to_remove(cx, REMOVAL_BYTES)? {
+                    self.begin_gap(cx, 0, true);
+                    return Ok(false);
+                }
                 cx.store.journaled(|store| store.drop_version(cx.shard, hash, version))?;
             }
         }
+        let bytes = page.changes.len();
+        if !self.has_gap() && (bytes > 0 || page.has_pieces) && !cx.has_room_in_log(bytes, FOR_REMOVALS) {
+            self.begin_gap(cx, bytes, false);
+        }
+        if let Some(gap) = &mut self.gap {
+            let next = end.filter(|&next| cx.view.shard(next) == cx.shard);
+            (self.cursor, self.wait_ms, gap.is_pruned) = (next.unwrap_or(self.cursor), 2 * RETRY_MS, next.is_none());
+            return Ok(false);
+        }
+        cx.take_room_in_log(bytes);
         let entries = cx.store.journaled(|store| store.replay(cx.shard, &page.changes, end))?;
         cx.core.stats.synced_entries += entries as u64;
         cx.core.stats.synced_bytes += page.changes.len() as u64;
@@ -187,11 +279,28 @@ impl FullSync {
     }
 }
 
+fn replay_change(cx: &mut ShardContext<'_>, change: JournalChange<'_>) -> Result<(), StoreError> {
+    let mut bytes = Vec::new();
+    change.write(&mut bytes);
+    cx.store.journaled(|store| store.replay(cx.shard, &bytes, None)).map(drop)
+}
+
+/// Takes the room in the log for a removal. Without it the whole copy goes, which takes a few bytes and lets a snapshot
+/// free the disk; it returns false then.
+fn make_room_to_remove(cx: &mut ShardContext<'_>, bytes: usize) -> Result<bool, StoreError> {
+    if !cx.has_room_in_log(bytes, FOR_NOTES) {
+        return replay_change(cx, JournalChange::Clear { shard: cx.shard }).map(|()| false);
+    }
+    cx.take_room_in_log(bytes);
+    Ok(true)
+}
+
 /// A replica's question, at the primary.
 #[derive(Clone, Debug)]
 pub(super) struct WantedPage {
     pub(super) number: u64,
     pub(super) disputes: bool,
+    pub(super) only_kept: bool,
     pub(super) range: HashRange,
     pub(super) versions: Vec<(KeyHash, Version)>,
 }
@@ -213,6 +322,7 @@ impl WantedPage {
         let mut kept = vec![0u8; self.versions.len().div_ceil(8)];
         let mut has = |hash, version| {
             self.versions.binary_search(&(hash, version)).map(|at| kept[at / 8] |= 1 << (at % 8)).is_ok()
+                || self.only_kept
         };
         let size = (cx.core.limits.page_bytes, cx.core.limits.page_entries, ticket);
         let mut missing = 0;

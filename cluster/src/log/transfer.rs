@@ -74,8 +74,9 @@ impl OutgoingTransfer {
         }
     }
 
+    /// Gives up a transfer that nobody asks for, or that keeps a deleted collection in a full store.
     pub(super) fn expire(&mut self, now: Millis, store: &mut Store) {
-        if self.0.as_ref().is_some_and(|stream| stream.expires_at <= now) {
+        if self.0.as_ref().is_some_and(|stream| stream.expires_at <= now || stream.pending.is_in_vain(store)) {
             self.end(store);
         }
     }
@@ -167,6 +168,11 @@ impl IncomingTransfer {
 
     pub(super) fn is_asking(&self) -> bool {
         self.asked_until.is_some()
+    }
+
+    /// Bytes that have come, and that the store has not got.
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.unapplied.len() + self.deferred_bytes
     }
 
     /// Asks for the next piece, unless one is expected. After the last one, each empty answer brings the next turn.

@@ -77,6 +77,8 @@ impl WaitingReply {
 pub(super) struct WaitingReplies {
     /// Each with the round that must be echoed, or 0. Indexes and rounds rise, but for retries.
     committing: VecDeque<(u64, WaitingReply)>,
+    /// Reads that [pass the tail](super::stuck), each with its round.
+    passing: Vec<(u64, WaitingReply)>,
     /// Those with another demand than the commit.
     others: VecDeque<(Demand, WaitingReply)>,
 }
@@ -84,7 +86,7 @@ pub(super) struct WaitingReplies {
 impl WaitingReplies {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.committing.is_empty() && self.others.is_empty()
+        self.committing.is_empty() && self.passing.is_empty() && self.others.is_empty()
     }
 
     #[inline]
@@ -107,7 +109,7 @@ impl WaitingReplies {
     /// Whether the next reply waits for an echo.
     #[inline]
     pub(super) fn needs_echo(&self) -> bool {
-        self.committing.front().is_some_and(|(round, _)| *round > 0)
+        self.committing.front().is_some_and(|(round, _)| *round > 0) || !self.passing.is_empty()
     }
 
     #[inline]
@@ -126,6 +128,14 @@ impl WaitingReplies {
         let confirms = confirms.filter(|_| !cx.core.planted.has(Bug::UnconfirmedRead));
         confirms.inspect(|followers| ask_for_echo(cx, followers));
         self.committing.push_back((confirms.map_or(0, |_| cx.core.links.round()), reply));
+    }
+
+    /// Adds a read that waits for an echo, and for no commit.
+    #[cold]
+    pub(super) fn add_passing_read(&mut self, cx: &mut ShardContext<'_>, followers: &Followers, reply: WaitingReply) {
+        reply.reserve(cx, true);
+        ask_for_echo(cx, followers);
+        self.passing.push((cx.core.links.round(), reply));
     }
 
     /// Delivers the replies whose wait is over.
@@ -147,6 +157,13 @@ impl WaitingReplies {
             let (_, reply) = self.committing.pop_front().expect("seen just now");
             reply.reserve(cx, false);
             reply.deliver(cx, own);
+        }
+        if !self.passing.is_empty() {
+            let echoed = followers.reached(|follower| cx.core.links[follower.link].confirmed_round);
+            for (_, reply) in self.passing.extract_if(.., |(round, _)| *round <= echoed) {
+                reply.reserve(cx, false);
+                reply.deliver(cx, own);
+            }
         }
         for _ in 0..self.others.len() {
             let (demand, mut reply) = self.others.pop_front().expect("counted just now");
@@ -182,6 +199,7 @@ impl WaitingReplies {
             reply.expires_at > until
         };
         self.committing.retain(|(_, reply)| stays(reply));
+        self.passing.retain(|(_, reply)| stays(reply));
         self.others.retain(|(_, reply)| stays(reply));
     }
 }

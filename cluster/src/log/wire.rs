@@ -18,6 +18,7 @@
 //! | `Forward` | run this request | `Reply` |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `Reads` | these keys were read here | |
+//! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
 //! | `Await` | tell me when this key has another stamp | `Changed` |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
@@ -27,7 +28,7 @@ use gridkv_engine::hlc::{Hlc, Version};
 use rkyv::Archived;
 use rkyv::rancor::Failure;
 
-use super::api::RequestKind;
+use super::api::{DiskRoom, RequestKind};
 use super::backlog::OriginTable;
 use super::record::MAX_ID;
 use super::worth::CopyWorth;
@@ -78,6 +79,8 @@ pub(super) struct BatchHead {
     pub(super) term: u64,
     /// Bytes below the sender's memory limit; negative above it, `i64::MAX` without one.
     pub(super) room: i64,
+    /// In the highest two bits of the flags, which 1152e539 ignores.
+    pub(super) disk: DiskRoom,
     /// The receiver is to answer, even if it has nothing to say.
     pub(super) wants_echo: bool,
 }
@@ -87,7 +90,7 @@ impl BatchHead {
 
     pub(super) fn write(&self, to: &mut Vec<u8>) {
         let small = u64::from(self.to.0) | u64::from(self.shard.0) << 16;
-        let small = small | u64::from(KIND) << 48 | u64::from(self.wants_echo) << 56;
+        let small = small | u64::from(KIND) << 48 | u64::from(self.wants_echo) << 56 | (self.disk as u64) << 62;
         put(to, [self.round, self.echo_round, small, self.bytes, self.echo_bytes, self.term, self.room as u64]);
     }
 
@@ -95,7 +98,8 @@ impl BatchHead {
         let is_ours = is_log_message(message);
         let [round, echo_round, small, bytes, echo_bytes, term, room] = take(message)?;
         let (to, shard, wants_echo) = (NodeNo(small as u16), ShardId((small >> 16) as u16), small >> 56 & 1 != 0);
-        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: room as i64, wants_echo };
+        let (room, disk) = (room as i64, DiskRoom::from_bits(small >> 62));
+        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo };
         is_ours.then_some(head).ok_or(LogWireError)
     }
 }
@@ -124,6 +128,8 @@ pub(super) struct Append<'a> {
     pub(super) commits: bool,
     /// It is to be confirmed even without records.
     pub(super) asks: bool,
+    /// Disks are so full that the shard takes no more data. The receiver is to use its last room. 1152e539 always does.
+    pub(super) insists: bool,
     pub(super) bytes: &'a [u8],
 }
 
@@ -198,10 +204,12 @@ pub(super) enum LogSection<'a> {
         after: u64,
         offset: usize,
     },
-    /// See [`pack_version`]. `disputes`: the sender has had another digest than the primary.
+    /// See [`pack_version`]. `disputes`: the sender has had another digest than the primary. `only_kept`: it has no
+    /// room for entries; 1152e539 sends them all the same.
     PageWanted {
         number: u64,
         disputes: bool,
+        only_kept: bool,
         from: KeyHash,
         until: Option<KeyHash>,
         versions: &'a [u8],
@@ -254,6 +262,10 @@ pub(super) enum LogSection<'a> {
         round: u64,
         index: u64,
     },
+    /// All such shards of the sender's core, in two bytes each, ascending.
+    LeftBehind {
+        shards: &'a [u8],
+    },
 }
 
 const APPLIED: u8 = 15;
@@ -267,8 +279,8 @@ impl<'a> LogSection<'a> {
         };
         let bits = |first: bool, second: bool| u8::from(first) | u8::from(second) << 1;
         let payload: &[u8] = match *self {
-            LogSection::Append(Append { prev, offset, commit, commits, asks, bytes }) => {
-                head(to, 1, bits(commits, asks), bytes.len());
+            LogSection::Append(Append { prev, offset, commit, commits, asks, insists, bytes }) => {
+                head(to, 1, bits(commits, asks) | u8::from(insists) << 7, bytes.len());
                 put(to, [prev.term, prev.index, offset as u64, commit]);
                 bytes
             }
@@ -292,8 +304,8 @@ impl<'a> LogSection<'a> {
                 head(to, 6, 0, 0);
                 return put(to, [after, offset as u64]);
             }
-            LogSection::PageWanted { number, disputes, from, until, versions } => {
-                head(to, 7, bits(until.is_some(), disputes), versions.len());
+            LogSection::PageWanted { number, disputes, only_kept, from, until, versions } => {
+                head(to, 7, bits(until.is_some(), disputes) | u8::from(only_kept) << 7, versions.len());
                 put(to, [number, from.0, until.map_or(0, |until| until.0)]);
                 versions
             }
@@ -339,6 +351,10 @@ impl<'a> LogSection<'a> {
                 head(to, 17, 0, 0);
                 return put(to, [hash.0, stamp]);
             }
+            LogSection::LeftBehind { shards } => {
+                head(to, 24, 0, shards.len());
+                shards
+            }
             LogSection::Where => return head(to, 11, 0, 0),
             LogSection::At { round, index } => {
                 head(to, 12, 0, 0);
@@ -367,7 +383,8 @@ impl<'a> LogSection<'a> {
             1 => {
                 let [prev_term, prev_index, offset, commit] = take(message)?;
                 let (prev, offset, bytes) = (at(prev_term, prev_index)?, offset as u32 as usize, payload(message)?);
-                LogSection::Append(Append { prev, offset, commit, commits: first, asks: second, bytes })
+                let insists = flags >> 7 != 0;
+                LogSection::Append(Append { prev, offset, commit, commits: first, asks: second, insists, bytes })
             }
             2 => {
                 let [index, applied] = take(message)?;
@@ -390,7 +407,8 @@ impl<'a> LogSection<'a> {
             7 => {
                 let [number, from, until] = take(message)?;
                 let (from, until) = (KeyHash(from), first.then_some(KeyHash(until)));
-                LogSection::PageWanted { number, disputes: second, from, until, versions: payload(message)? }
+                let only_kept = flags >> 7 != 0;
+                LogSection::PageWanted { number, disputes: second, only_kept, from, until, versions: payload(message)? }
             }
             8 => {
                 let [number, commit, next, kept] = take(message)?;
@@ -438,6 +456,7 @@ impl<'a> LogSection<'a> {
             }
             16 => take(message).map(|[hash, stamp]| LogSection::Await { hash: KeyHash(hash), stamp })?,
             17 => take(message).map(|[hash, stamp]| LogSection::Changed { hash: KeyHash(hash), stamp })?,
+            24 => LogSection::LeftBehind { shards: payload(message)? },
             _ => return Err(LogWireError),
         };
         Ok((shard, term, section))
@@ -483,7 +502,15 @@ mod tests {
         let (at, bytes) = (LogPosition { term: 3, index: 9 }, &b"thirteen byte"[..]);
         let (hash, demand) = (KeyHash(7), Demand::Copies(2));
         [
-            LogSection::Append(Append { prev: at, offset: 4, commit: 8, commits: true, asks: false, bytes }),
+            LogSection::Append(Append {
+                prev: at,
+                offset: 4,
+                commit: 8,
+                commits: true,
+                asks: false,
+                insists: false,
+                bytes,
+            }),
             LogSection::Ack(Ack { index: 1, applied: 2, is_whole: false, differed: true }),
             LogSection::Probe,
             LogSection::Standing(LogStanding {
@@ -496,7 +523,14 @@ mod tests {
             }),
             LogSection::Restart { base: at, answers: LogPosition::default(), epoch: 5, origins: bytes },
             LogSection::Fetch { after: 1, offset: 2 },
-            LogSection::PageWanted { number: 1, disputes: false, from: hash, until: None, versions: bytes },
+            LogSection::PageWanted {
+                number: 1,
+                disputes: false,
+                only_kept: false,
+                from: hash,
+                until: None,
+                versions: bytes,
+            },
             LogSection::Page { number: 1, commit: 2, next: Some(hash), has_pieces: false, kept: b"k", changes: bytes },
             LogSection::Forward(Forward { id: 1, after: 2, hash, kind: RequestKind::Clear, demand, bytes }),
             LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Skipped, bytes },
@@ -531,7 +565,27 @@ mod tests {
         sections.extend(replies.map(|kind| LogSection::Reply { id: 1, index: 2, kind, bytes: b"" }));
         sections.extend(worths.map(standing).map(LogSection::Standing));
         let (from, until) = (KeyHash(2), Some(KeyHash(3)));
-        sections.push(LogSection::PageWanted { number: 1, disputes: false, from, until, versions: b"" });
+        sections.push(LogSection::PageWanted {
+            number: 1,
+            disputes: false,
+            only_kept: false,
+            from,
+            until,
+            versions: b"",
+        });
+        let (prev, bytes) = (commit, &b""[..]);
+        sections.extend([
+            LogSection::Append(Append { prev, offset: 0, commit: 1, commits: false, asks: true, insists: true, bytes }),
+            LogSection::PageWanted {
+                number: 1,
+                disputes: false,
+                only_kept: true,
+                from: KeyHash(2),
+                until: None,
+                versions: bytes,
+            },
+            LogSection::LeftBehind { shards: &[1, 0, 2, 0] },
+        ]);
         sections
     }
 
@@ -556,9 +610,14 @@ mod tests {
             LogSection::Changed { .. },
             LogSection::Reads { .. },
             LogSection::At { .. },
+            LogSection::LeftBehind { .. },
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
-        let head = BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: -8, wants_echo: true };
+        let disk = DiskRoom::Plenty;
+        let head =
+            BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room: -8, disk, wants_echo: true };
+        let heads = [DiskRoom::Removals, DiskRoom::Clearing, DiskRoom::Nothing].map(|disk| BatchHead { disk, ..head });
+        assert_recorded("log-full-disks-8.txt", &heads, BatchHead::write);
         let parts = Vec::from_iter([None].into_iter().chain(sections().into_iter().map(Some)));
         assert_recorded("log-7.txt", &parts, |part, to| match part {
             None => head.write(to),

@@ -19,6 +19,8 @@ use crate::record::{Meta, Record};
 const LARGE: u8 = 8;
 /// Nodes that a write frees, so that freeing keeps up with any load.
 const FREED_BY_WRITE: usize = 16;
+/// About what a write copies of a collection that has a frozen view.
+const COPIED_BY_WRITE: usize = 4 << 10;
 
 /// The place of a large collection.
 #[inline]
@@ -47,6 +49,8 @@ pub(crate) struct LargeCollections {
     /// By the number of the shard, as far as needed.
     shards: Vec<ShardCollections>,
     pub(crate) bytes: usize,
+    /// Grows by about the bytes that frozen views may have come to hold alone. It wraps.
+    pub(crate) turnover: usize,
     /// Those of cleared shards.
     cleared: Vec<slab::IntoIter<Option<Collection>>>,
     pub(crate) dropped: DroppedNodes,
@@ -75,8 +79,9 @@ impl LargeCollections {
     #[inline]
     fn put(&mut self, shard: ShardId, place: Option<usize>, collection: Collection) -> usize {
         if let Some(replaced) = place.and_then(|place| self.take(shard, place)) {
-            self.dropped.add(replaced);
+            self.give_up(replaced);
         }
+        self.turnover = self.turnover.wrapping_add(COPIED_BY_WRITE);
         if self.shards.len() <= usize::from(shard.0) {
             self.shards.resize_with(usize::from(shard.0) + 1, ShardCollections::default);
         }
@@ -85,6 +90,11 @@ impl LargeCollections {
         let place = place.unwrap_or_else(|| shard.places.insert(None));
         shard.places[place] = Some(collection);
         place
+    }
+
+    fn give_up(&mut self, collection: Collection) {
+        self.turnover = self.turnover.wrapping_add(bytes_of(&collection));
+        self.dropped.add(collection);
     }
 
     /// Call it before a record is replaced or removed.
@@ -98,7 +108,7 @@ impl LargeCollections {
     #[inline(never)]
     fn release_place(&mut self, shard: ShardId, record: &Record) {
         let Some(place) = place_of(record) else { return };
-        self.take(shard, place).into_iter().for_each(|collection| self.dropped.add(collection));
+        self.take(shard, place).into_iter().for_each(|collection| self.give_up(collection));
         let places = &mut self.shards[usize::from(shard.0)].places;
         places.remove(place);
         if places.is_empty() {
@@ -108,7 +118,7 @@ impl LargeCollections {
 
     pub(super) fn clear(&mut self, shard: ShardId) {
         if let Some(shard) = self.shards.get_mut(usize::from(shard.0)).map(std::mem::take).filter(|it| it.bytes > 0) {
-            self.bytes -= shard.bytes;
+            (self.bytes, self.turnover) = (self.bytes - shard.bytes, self.turnover.wrapping_add(shard.bytes));
             self.cleared.push(shard.places.into_iter());
         }
     }
@@ -119,7 +129,7 @@ impl LargeCollections {
 
     /// Frees about so many nodes. Returns whether there are more.
     #[inline]
-    pub(super) fn reclaim(&mut self, nodes: usize) -> bool {
+    pub(crate) fn reclaim(&mut self, nodes: usize) -> bool {
         for _ in 0..nodes.div_ceil(FREED_BY_WRITE) {
             match self.cleared.last_mut().map(Iterator::next) {
                 Some(Some((_, collection))) => collection.into_iter().for_each(|it| self.dropped.add(it)),

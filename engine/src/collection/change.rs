@@ -13,7 +13,7 @@
 //! the key holds.
 //!
 //! A whole collection is a chain of such changes, its *pages*. Only the last gives it its true version, so a part is
-//! never taken for the whole.
+//! never taken for the whole. Pages have the elements in the order of their tree, which the receiver builds tightly.
 
 use super::element::{push_varint, take_varint};
 use super::{Collection, CollectionKind, Element};
@@ -165,6 +165,10 @@ impl CollectionPages {
         self.done == self.collection.view().len()
     }
 
+    pub(crate) fn collection(&self) -> &Collection {
+        &self.collection
+    }
+
     /// The frozen collection.
     pub fn into_collection(self) -> Collection {
         self.collection
@@ -175,13 +179,11 @@ impl CollectionPages {
         let view = Some(self.collection.view()).filter(|view| self.done < view.len())?;
         self.page.clear();
         self.page.extend_from_slice(&head(view.kind(), self.partial(self.done)));
-        for element in view.range(self.done..view.len()) {
+        view.in_order(self.done, |element| {
             CollectionEdit::Put(element).write(view.kind(), &mut self.page);
             self.done += 1;
-            if self.page.len() >= bytes {
-                break;
-            }
-        }
+            self.page.len() < bytes
+        });
         let version = if self.done < view.len() { self.partial(self.done) } else { self.meta.version };
         Some(CollectionChange::record(key, &self.page, Meta { version, ..self.meta }))
     }

@@ -224,6 +224,36 @@ impl<'a> LeafEntry<'a> {
     pub(super) fn element(&self, kind: CollectionKind) -> Element<'a> {
         Element::parse(kind, self.body).expect("this file has written it")
     }
+
+    /// The flags that a leaf needs for it.
+    fn own_flags(&self) -> u8 {
+        self.flags & !WIDE | if self.body.len() > 0xff { WIDE } else { 0 }
+    }
+}
+
+/// The memory of a leaf that needs so many bytes. Allocators have four sizes for each power of two.
+fn allocated(bytes: usize) -> usize {
+    let step = ((bytes + ARC_HEAD).next_power_of_two() / 8).clamp(16, 4096);
+    (bytes + ARC_HEAD).next_multiple_of(step)
+}
+
+/// How many of the first entries make the leaf that wastes least, if each leaf costs `overhead` bytes more. It is a
+/// number that `may_end` allows, and never all.
+pub(super) fn tightest_prefix(
+    entries: &[LeafEntry<'_>],
+    overhead: usize,
+    may_end: impl Fn(usize) -> bool,
+) -> Option<usize> {
+    let (mut bodies, mut flags, mut best) = (0, 0, None);
+    for (count, entry) in (1..entries.len()).zip(entries) {
+        (bodies, flags) = (bodies + entry.body.len(), flags | entry.own_flags());
+        let (width, tag) = widths(flags);
+        let (cost, held) = (allocated(bodies + count * (width + tag) + TRAILER) + overhead, bodies + count);
+        if best.is_none_or(|(_, least, of)| cost * of <= least * held) && may_end(count) {
+            best = Some((count, cost, held));
+        }
+    }
+    best.map(|(count, ..)| count)
 }
 
 /// A leaf in memory of its own. A change copies it if it has clones.
@@ -235,11 +265,10 @@ impl Leaf {
         Leaf(Arc::new([0, 0, (kind as u8) << 4 | u8::from(is_tagged)]))
     }
 
-    /// Zeros. Allocators have four sizes for each power of two, so the rest of such a size is free to use.
+    /// Zeros. The rest of the allocation is free to use.
     fn with_room(bytes: usize) -> Leaf {
         static ZEROS: [u8; 16 << 10] = [0; _];
-        let step = ((bytes + ARC_HEAD).next_power_of_two() / 8).clamp(16, 4096);
-        let room = (bytes + ARC_HEAD).next_multiple_of(step) - ARC_HEAD;
+        let room = allocated(bytes) - ARC_HEAD;
         Leaf(ZEROS.get(..room).map_or_else(|| vec![0; room].into(), Arc::from))
     }
 
@@ -267,8 +296,7 @@ impl Leaf {
 
     /// A leaf of these entries, which are one at least.
     pub(super) fn of(entries: &[LeafEntry<'_>]) -> Leaf {
-        let own = |entry: &LeafEntry<'_>| entry.flags & !WIDE | if entry.body.len() > 0xff { WIDE } else { 0 };
-        Leaf::with_flags(entries, entries.iter().fold(0, |flags, entry| flags | own(entry)))
+        Leaf::with_flags(entries, entries.iter().fold(0, |flags, entry| flags | entry.own_flags()))
     }
 
     fn with_flags(entries: &[LeafEntry<'_>], flags: u8) -> Leaf {
@@ -293,6 +321,12 @@ impl Leaf {
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
         self.0.len() + ARC_HEAD
+    }
+
+    /// Whether a change copies it.
+    #[inline]
+    pub(super) fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
     }
 
     /// Begins to load its counters and so many of its last bytes, so that their cache misses overlap.

@@ -26,6 +26,7 @@ mod change;
 mod draft;
 mod element;
 mod leaf;
+mod mark;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree;
@@ -35,6 +36,7 @@ use std::ops::Range;
 
 use crate::integer::parse_i64;
 use leaf::Leaf;
+use mark::TreeLineage;
 use tree::{Tree, TreeOrder, TreePlace};
 
 pub use crate::kind::CollectionKind;
@@ -43,6 +45,7 @@ pub use change::{CollectionChange, CollectionEdit, CollectionPages};
 pub use draft::CollectionDraft;
 pub use element::Element;
 pub(crate) use leaf::LeafView;
+pub(crate) use mark::{KeptView, TreeMark};
 pub(crate) use tree::BELOW_STOP;
 pub use tree::DroppedNodes;
 pub use view::{CollectionView, Elements};
@@ -76,6 +79,7 @@ struct LargeCollection {
     ranked: Tree,
     /// Of a sorted set: the same elements, by name.
     named: Option<Tree>,
+    lineage: TreeLineage,
 }
 
 /// What putting an element did.
@@ -130,8 +134,10 @@ impl Collection {
     fn remove(&mut self, name: &[u8], old: &mut dyn FnMut(Element<'_>)) -> bool {
         match &mut self.shape {
             CollectionShape::Packed(leaf) => leaf.remove(leaf.view().find(name), old),
-            CollectionShape::Large(LargeCollection { ranked, named: None }) => ranked.remove(Element::plain(name), old),
-            CollectionShape::Large(LargeCollection { ranked, named: Some(named) }) => {
+            CollectionShape::Large(LargeCollection { ranked, named: None, .. }) => {
+                ranked.remove(Element::plain(name), old)
+            }
+            CollectionShape::Large(LargeCollection { ranked, named: Some(named), .. }) => {
                 named.remove(Element::plain(name), &mut |element| _ = ranked.remove(element, old))
             }
         }
@@ -155,7 +161,7 @@ impl Collection {
         }
         match &mut self.shape {
             CollectionShape::Packed(leaf) => leaf.splice(ranks, None),
-            CollectionShape::Large(LargeCollection { ranked, named }) => {
+            CollectionShape::Large(LargeCollection { ranked, named, .. }) => {
                 if let Some(named) = named {
                     Elements::of_tree(ranked, ranks.clone()).for_each(|element| _ = named.remove(element, &mut |_| {}));
                 }
@@ -212,7 +218,7 @@ impl LargeCollection {
             CollectionKind::List => TreeOrder::Inserted,
         };
         let named = (kind == CollectionKind::SortedSet).then(|| Tree::new(kind, TreeOrder::Hashed(seed)));
-        let mut large = LargeCollection { ranked: Tree::new(kind, order), named };
+        let mut large = LargeCollection { ranked: Tree::new(kind, order), named, lineage: TreeLineage::new() };
         for (rank, element) in packed.iter().enumerate() {
             match kind {
                 CollectionKind::List => large.ranked.insert(rank, element),
@@ -223,7 +229,7 @@ impl LargeCollection {
     }
 
     fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
-        let LargeCollection { ranked, named: Some(named) } = self else { return self.ranked.put(element, old) };
+        let LargeCollection { ranked, named: Some(named), .. } = self else { return self.ranked.put(element, old) };
         let outcome = named.put(element, &mut |replaced| _ = ranked.remove(replaced, old));
         if outcome != PutOutcome::Same {
             ranked.put(element, old);

@@ -176,3 +176,23 @@ fn elements_take_little_more_than_their_bytes_and_are_freed_in_slices() {
         assert!(dropped.free(10) && !dropped.free(usize::MAX));
     }
 }
+
+/// A restart and a full sync build a collection from its pages, and it must fit where it has fitted before.
+#[test]
+fn a_collection_is_no_larger_when_it_is_built_from_its_pages() {
+    for (kind, len) in CollectionKind::ALL.into_iter().flat_map(|kind| [8, 60, 200, 1030, 5000].map(|len| (kind, len)))
+    {
+        let (mut dice, mut grown) = (EditDice(0), CollectionDraft::new(Collection::new(kind, 1)));
+        for _ in 0..(400_000 / len).clamp(500, 3000) {
+            let new = (format!("{:len$}", dice.below(1 << 26)).into_bytes(), Vec::new(), -(dice.below(1000) as i64));
+            grown.put(element(kind, &new));
+        }
+        let mut rebuilt = CollectionDraft::new(Collection::new(kind, 1));
+        CollectionPages::new(grown.view().freeze(), Meta::default()).show_all(b"k", &mut |page| {
+            rebuilt.apply(CollectionChange::of(&page).unwrap().edits).unwrap();
+        });
+        let [before, after] = [&grown, &rebuilt].map(|draft| draft.view().memory_bytes());
+        assert!(grown.view() == rebuilt.view());
+        assert!(after <= before + before / 200, "{kind:?} with elements of {len} bytes: {before}, then {after}");
+    }
+}

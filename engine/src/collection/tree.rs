@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::leaf::{ARC_HEAD, Leaf, LeafEntry, LeafView};
+use super::leaf::{ARC_HEAD, Leaf, LeafEntry, LeafView, tightest_prefix};
 use super::{Collection, CollectionKind, CollectionShape, Element, PutOutcome};
 use crate::Millis;
 
@@ -23,6 +23,8 @@ const LEAF_ELEMENTS: usize = 256;
 /// A leaf of so few elements may have so many bytes: with each in its own, the branches would cost too much.
 const FEW_ELEMENTS: usize = 8;
 const BYTES_OF_FEW: usize = (16 << 10) - ARC_HEAD;
+/// What a node takes for each branch. Its vector has half as much again as spare room, on average.
+const BRANCH_BYTES: usize = size_of::<Branch>() * 3 / 2;
 /// The usual directory of a leaf with tags.
 const DIRECTORY_BYTES: usize = 256;
 /// A position in a walk is a hash, and clients may keep it in a double.
@@ -180,8 +182,7 @@ impl TreeRules {
                 }
             }
             TreeNode::Inner(branches) => {
-                // A vector has half as much again as spare room, on average.
-                let own = ARC_HEAD + size_of::<Vec<Branch>>() + branches.len() * size_of::<Branch>() * 3 / 2;
+                let own = ARC_HEAD + size_of::<Vec<Branch>>() + branches.len() * BRANCH_BYTES;
                 (branch.len, branch.bytes, branch.deadline) = branches
                     .iter()
                     .fold((0, own, Millis::MAX), |sum, it| (sum.0 + it.len, sum.1 + it.bytes, sum.2.min(it.deadline)));
@@ -253,7 +254,8 @@ impl TreeRules {
         pieces
     }
 
-    /// A leaf that has grown at an end of the tree stays full: more will come there.
+    /// A leaf that has grown at an end of the tree stays full: more will come there. At the last end it keeps as many
+    /// elements as waste least. So a tree that is built in its order, as from pages, is the smallest of its elements.
     #[cold]
     fn split(self, view: LeafView<'_>, key: u64, edges: TreeEdges, pieces: &mut Vec<Branch>) {
         let mut entries: Vec<LeafEntry<'_>> = view.entries().collect();
@@ -262,10 +264,14 @@ impl TreeRules {
         let at = match (self.order, edges) {
             (TreeOrder::Hashed(_), _) => {
                 entries.sort_by_cached_key(key_of);
-                (len / 2..len).chain(1..len / 2).find(|at| key_of(&entries[at - 1]) != key_of(&entries[*at]))
+                let differs = |at: usize| key_of(&entries[at - 1]) != key_of(&entries[at]);
+                match edges {
+                    (_, true) => tightest_prefix(&entries, BRANCH_BYTES, differs),
+                    _ => (len / 2..len).chain(1..len / 2).find(|at| differs(*at)),
+                }
             }
             (_, (true, _)) => Some(1),
-            (_, (_, true)) => Some(len - 1),
+            (_, (_, true)) => tightest_prefix(&entries, BRANCH_BYTES, |_| true),
             _ => Some(len / 2),
         };
         let Some(at) = at else { return pieces.push(self.branch(key, TreeNode::Leaf(Leaf::of(&entries)))) };
@@ -339,12 +345,14 @@ impl TreeRules {
 pub(super) struct Tree {
     rules: TreeRules,
     root: Branch,
+    /// Bytes of the leaves that it has left to its clones, by copying or cutting them. It never falls.
+    shed: usize,
 }
 
 impl Tree {
     pub(super) fn new(kind: CollectionKind, order: TreeOrder) -> Tree {
         let (rules, leaf) = (TreeRules { kind, order }, Leaf::empty(kind, matches!(order, TreeOrder::Hashed(_))));
-        Tree { rules, root: rules.branch(0, TreeNode::Leaf(leaf)) }
+        Tree { rules, root: rules.branch(0, TreeNode::Leaf(leaf)), shed: 0 }
     }
 
     #[inline]
@@ -365,6 +373,28 @@ impl Tree {
     #[inline]
     pub(super) fn earliest_deadline(&self) -> Millis {
         self.root.deadline
+    }
+
+    pub(super) fn shed_bytes(&self) -> usize {
+        self.shed
+    }
+
+    /// Shows the elements in the tree's order, from the place of this rank on, until `look` returns false. In hashed
+    /// order that differs from the ranks within each leaf.
+    pub(super) fn in_order<'a>(&'a self, mut rank: usize, mut look: impl FnMut(Element<'a>) -> bool) {
+        let mut elements = Vec::new();
+        while rank < self.len() {
+            let (leaf, at) = self.leaf(TreePlace::Rank(rank));
+            elements.extend(leaf.iter().map(|element| (0, element)));
+            if let TreeOrder::Hashed(_) = self.rules.order {
+                elements.iter_mut().for_each(|(hash, element)| *hash = self.rules.key_of(*element));
+                elements.sort_by_key(|(hash, _)| *hash);
+            }
+            if !elements.drain(..).skip(at).all(|(_, element)| look(element)) {
+                return;
+            }
+            rank += leaf.len() - at;
+        }
     }
 
     /// The leaf of a place, and the rank within it.
@@ -449,7 +479,10 @@ impl Tree {
 
     #[inline]
     fn change(&mut self, place: TreePlace<'_>, change: impl FnOnce(&mut Leaf, usize) -> usize) {
-        let mut split = self.rules.change(&mut self.root, place, (true, true), change);
+        let mut split = self.rules.change(&mut self.root, place, (true, true), |leaf, rank| {
+            self.shed += if leaf.is_shared() { leaf.memory_bytes() + BRANCH_BYTES } else { 0 };
+            change(leaf, rank)
+        });
         if !split.is_empty() {
             split.insert(0, self.root.clone());
             self.root = self.rules.inner(split);
@@ -501,7 +534,9 @@ impl Tree {
                 at
             });
         }
+        let before = self.memory_bytes();
         self.rules.cut(&mut self.root, ranks, dropped);
+        self.shed += before.saturating_sub(self.memory_bytes());
         self.lower_root();
     }
 

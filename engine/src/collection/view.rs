@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use super::leaf::{Leaf, LeafView};
+use super::mark::TreeMark;
 use super::tree::{Tree, TreePlace};
 use super::{Collection, CollectionKind, CollectionShape, Element, LargeCollection, ends_with_integer};
 use crate::Millis;
@@ -136,6 +137,21 @@ impl<'a> CollectionView<'a> {
             Large(large) => ElementSource::Tree(&large.ranked),
         };
         Elements { source, ranks: ranks.start..ranks.end.min(self.len()), front: None, back: None }
+    }
+
+    /// Shows the elements behind the `skipped` ones, in the order that builds the smallest tree, while `look` says so.
+    pub(super) fn in_order(&self, skipped: usize, look: impl FnMut(Element<'a>) -> bool) {
+        match self.shape {
+            Packed(leaf) => _ = leaf.iter().skip(skipped).all(look),
+            Large(large) => large.ranked.in_order(skipped, look),
+        }
+    }
+
+    /// Its present state, if it is a tree.
+    pub(crate) fn mark(&self) -> Option<TreeMark> {
+        let Large(large) = self.shape else { return None };
+        let shed = large.ranked.shed_bytes() + large.named.as_ref().map_or(0, Tree::shed_bytes);
+        Some(TreeMark { lineage: large.lineage, shed, bytes: self.memory_bytes() })
     }
 
     /// In a sorted set or a stream: how many elements come before this one, be it there or not.

@@ -196,16 +196,29 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
 pub(super) fn mset(ctx: &mut CommandContext<'_>) {
     let Some(pairs) = pairs(ctx) else { return };
     or_error(ctx, |ctx| {
-        pairs.iter().try_for_each(|[key, value]| ctx.store.budget_mut().check_write(key, value.len()))?;
-        for (done, [key, value]) in pairs.iter().enumerate() {
-            let hash = ctx.store.locate(key);
-            if let Err(refused) = ctx.store.set(hash, key, value, 0, ctx.now) {
-                return Err(if done == 0 { refused.into() } else { CommandFailure::Partly(refused) });
-            }
-        }
+        put_all(ctx, pairs, |_, _| 0)?;
         ctx.out.ok();
         Ok(())
     });
+}
+
+/// Writes each pair with the expiry that its key is to get. A lack of memory refuses all of them or none.
+fn put_all(
+    ctx: &mut CommandContext<'_>,
+    pairs: &[[&[u8]; 2]],
+    expiry: impl Fn(&mut CommandContext<'_>, &[u8]) -> Millis,
+) -> Result<(), CommandFailure> {
+    ctx.store.foresee_all(pairs.iter().map(|[key, value]| (*key, value.len())))?;
+    let written = pairs.iter().enumerate().try_for_each(|(done, [key, value])| {
+        ctx.store.budget_mut().grant_rest(done > 0);
+        let expires_at = expiry(ctx, key);
+        match put(ctx, key, value, expires_at) {
+            Err(CommandFailure::Store(refused)) if done > 0 => Err(CommandFailure::Partly(refused)),
+            written => written,
+        }
+    });
+    ctx.store.budget_mut().grant_rest(false);
+    written
 }
 
 /// `MSETNX (key value)...`: all or none, even if the store refuses one of them.
@@ -263,17 +276,10 @@ pub(super) fn msetex(ctx: &mut CommandContext<'_>) {
                 return Ok(());
             }
         }
-        for (done, [key, value]) in pairs.iter().enumerate() {
-            let hash = ctx.store.locate(key);
-            let expires_at = match options.lifetime {
-                Lifetime::Keep => ctx.store.peek(hash, key, ctx.now).map_or(0, |entry| entry.expires_at),
-                _ => deadline.unwrap_or(0),
-            };
-            match put(ctx, key, value, expires_at) {
-                Err(CommandFailure::Store(refused)) if done > 0 => return Err(CommandFailure::Partly(refused)),
-                written => written?,
-            }
-        }
+        put_all(ctx, pairs, |ctx, key| match options.lifetime {
+            Lifetime::Keep => ctx.store.peek(ctx.store.locate(key), key, ctx.now).map_or(0, |entry| entry.expires_at),
+            _ => deadline.unwrap_or(0),
+        })?;
         ctx.out.integer(1);
         Ok(())
     });
@@ -1001,15 +1007,21 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_half_way_says_that_a_part_was_written() {
+    fn a_lack_of_memory_refuses_all_keys_or_none() {
         let mut console = Console::new();
         console.run("set k old");
         let used = console.store.memory_bytes() as u64;
         console.store.set_max_memory(used);
         assert!(console.run("mset a 1 b 2").starts_with("OOM "));
         console.store.set_max_memory(used + 1);
-        assert!(console.run("mset a 1 b 2").starts_with("UNKNOWN part of the keys was written"));
-        console.script("mget a b => [\"1\", (nil)]");
+        let long = "v".repeat(40_000);
+        for (command, end) in [("mset", ""), ("msetex 3", " ex 100")] {
+            assert!(console.run(&format!("{command} a 1 b {long} c {long}{end}")).starts_with("OOM "), "{command}");
+            console.script("mget a b c => [(nil), (nil), (nil)]");
+        }
+        console.script("mset a 1 b 2 => OK");
+        console.script("mget a b => [\"1\", \"2\"]");
+        assert!(console.run("set c 3").starts_with("OOM "));
     }
 
     #[test]

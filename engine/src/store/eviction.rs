@@ -53,7 +53,7 @@ impl Store {
     /// Frees the memory that writes have taken above the limit, and room for a refused write. Evicts at most
     /// `entries` entries. Returns whether there is more to do.
     pub fn evict(&mut self, now: Millis, entries: usize) -> bool {
-        if !self.budget.owes_room() || !self.budget.has_room_for_removals() {
+        if !self.budget.owes_room() || !self.budget.allows_upkeep() {
             return false;
         }
         self.settle(now);

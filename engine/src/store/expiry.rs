@@ -88,6 +88,7 @@ impl Store {
         };
         let shard = self.entries.shard_of(hash);
         if self.recorder.role(shard) != ShardRole::Closed
+            && self.budget.allows_upkeep()
             && self.entries.facts(hash, &key).is_some_and(|known| !known.meta.tombstone && !lives(known.meta, now))
         {
             // If the backend fails, the next read or sweep tries again. Readers never see the entry.
@@ -117,7 +118,7 @@ impl Store {
     pub fn sweep(&mut self, now: Millis, budget: usize) -> Swept {
         self.settle(now);
         let mut swept = Swept::default();
-        if self.expiry.keeps_expired || self.expiry.is_paused || !self.budget.has_room_for_removals() {
+        if self.expiry.keeps_expired || self.expiry.is_paused || !self.budget.allows_upkeep() {
             return swept;
         }
         let mut expired: Vec<(KeyHash, Vec<u8>)> = Vec::new();

@@ -47,6 +47,17 @@ impl Store {
         if self.budget.evicts() { Ok(()) } else { self.admit(hash, key, len, now) }
     }
 
+    /// For a command that writes values of these lengths, all or none: refuses now if they would end above the
+    /// headroom. It calls [`MemoryBudget::grant_rest`] when the first is written.
+    pub(crate) fn foresee_all<'a>(
+        &mut self,
+        values: impl Iterator<Item = (&'a [u8], usize)> + Clone,
+    ) -> Result<(), StoreError> {
+        values.clone().try_for_each(|(key, len)| self.budget.check_write(key, len))?;
+        let keyspace = self.keyspace();
+        self.budget.admit_all(&mut self.entries, values.map(|(key, len)| (key, key.len() + len)), keyspace)
+    }
+
     /// Checks whether a value of that length may be written now.
     ///
     /// # Errors
@@ -60,6 +71,7 @@ impl Store {
     #[cold]
     #[inline(never)]
     fn admit_when_full(&mut self, hash: KeyHash, key: &[u8], bytes: usize, now: Millis) -> Result<(), StoreError> {
+        self.entries.free_dropped_for(bytes);
         let verdict = self.budget.admit_when_full(&mut self.entries, (hash, key), bytes)?;
         self.follow(verdict, Some(hash), now)
     }
@@ -110,6 +122,7 @@ impl Store {
     /// Tells the pool this store's use, and takes over what the others have told. Call it in each turn.
     #[inline]
     pub fn attend_pool(&mut self) {
+        self.attend_views();
         self.budget.attend_pool(&self.entries);
     }
 }

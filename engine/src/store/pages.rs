@@ -116,6 +116,7 @@ impl Store {
         let page = CommittedPage::default();
         let mut draft = PageDraft { has, page, longest: bytes, bytes, entries, ticket, awaited: 0, damaged: None };
         let next = self.fill_page(shard, range, &mut draft);
+        draft.page.pending.count_in(self);
         let obstacle = match (draft.awaited, draft.damaged) {
             (0, None) => return Ok(CommittedPage { next: draft.page.next.or(next), ..draft.page }),
             (0, Some(key)) => PageObstacle::Damaged(key),
@@ -231,6 +232,7 @@ impl Store {
             true => drop(self.entries.list(shard, hash, 1, &mut look)),
             false => self.entries.by_hash(shard, hash, &mut |entry| look(hash, entry)),
         }
+        self.writes += keys.len() as u64;
         Ok(keys.iter().try_for_each(|key| self.take_out(shard, hash, key).map(drop))?)
     }
 }

@@ -103,6 +103,7 @@ impl Store {
         self.budget.hold_eviction(is_held);
         if !is_held {
             self.budget.end_overdraft();
+            self.collections.stored = None;
         }
         self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
     }

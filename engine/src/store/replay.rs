@@ -64,6 +64,8 @@ impl Store {
                 if change != (JournalChange::Clear { shard }) {
                     return Err(misfit("it belongs in no record of this shard"));
                 }
+                // On a full disk, a snapshot is due only after a write.
+                self.writes += u64::from(self.entries.books(shard).digest.count > 0);
                 self.drop_shard(shard, 0)?;
                 continue;
             };
@@ -115,7 +117,10 @@ impl Store {
                 value[from..to].copy_from_slice(bytes);
                 self.write_anew(hash, key, &value, meta)
             }
-            JournalChange::Remove { key } => Ok(self.take_out(shard, hash, key).map(drop)?),
+            JournalChange::Remove { key } => {
+                self.writes += u64::from(self.take_out(shard, hash, key)?.is_some());
+                Ok(())
+            }
             _ => Err(misfit("its value is on a disk")),
         }
     }

@@ -4,13 +4,15 @@
 //! shard's last key, which no command names. The greatest number in a shard is thus its last change, and each run
 //! knows which one it follows.
 
-use gridkv_cluster::log::{KEPT_REPLY, RequestError, RequestRun, RequestRunner};
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::{DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::store::{Store, StoreError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::ballast::{BALLAST_TOKEN, Ballast};
 use super::collections;
 use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use crate::options::LogOptions;
@@ -18,6 +20,8 @@ use crate::values::{bytes_of, value_of};
 
 /// The length at which a value stops growing.
 const LONGEST: usize = 2000;
+/// The reply to a write that a full store has refused. It is as long as an error.
+const REFUSED: &[u8] = &[b'-'; 64];
 
 /// The keys of a shard.
 #[derive(Clone, Debug, Default)]
@@ -178,8 +182,15 @@ impl CommandRunner<'_> {
     }
 }
 
+fn is_removal(command: LogCommand) -> bool {
+    matches!(command, LogCommand::Erase | LogCommand::Delete)
+}
+
 impl RequestRunner for CommandRunner<'_> {
     fn keys(&mut self, request: &[u8], each: &mut dyn FnMut(&[u8])) {
+        if let Some(ballast) = Ballast::read(request) {
+            return each(&ballast.key);
+        }
         let (_, op) = self.op_of(request);
         let keys = &self.keys[usize::from(op.shard)];
         let named = op.named_keys();
@@ -187,6 +198,9 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn run(&mut self, mut run: RequestRun<'_>, reply: &mut Vec<u8>) {
+        if let Some(ballast) = Ballast::read(run.request) {
+            return ballast.run(run.store, run.wall);
+        }
         let (number, op) = self.op_of(run.request);
         assert_eq!((run.shard.0, run.kind), (op.shard, op.command.kind()), "request {number} has changed on its way");
         let (keys, no, start) = (&self.keys[usize::from(op.shard)], self.history.runs.len() + 1, reply.len());
@@ -202,8 +216,26 @@ impl RequestRunner for CommandRunner<'_> {
             term: self.map.placement(run.shard).term(),
             before: keys.contents_for(run.store, named, wall),
             index: (!self.is_solo).then(|| run.history.index()),
+            is_passing: run.history.is_passing(),
             ..CommandRun::default()
         };
+        let (is_disk_full, is_write) = (run.store.budget().is_disk_full(), run.kind != RequestKind::Read);
+        let has_room = match is_removal(op.command) {
+            _ if !is_write || self.is_solo => true,
+            true => run.store.budget().has_room_for_removals(),
+            false => !is_disk_full && !run.store.is_full(wall),
+        };
+        if !has_room {
+            self.history.runs.push(CommandRun { after: notes.before, may_be_refused: true, ..notes });
+            return reply.extend(REFUSED);
+        }
+        // Even a removal leaves the number of its run.
+        let room = run.store.budget().room_in_log();
+        if is_write {
+            run.store.budget_mut().set_disk_full(false);
+            run.store.budget_mut().set_room_for_removals(u64::MAX);
+            run.store.budget_mut().grant_rest(true);
+        }
         let stamp = (no as u64).to_le_bytes();
         reply.extend(stamp);
         self.execute(&op, &mut notes, &mut run, reply).expect("a store without limits takes every write");
@@ -216,6 +248,9 @@ impl RequestRunner for CommandRunner<'_> {
             run.store.set(hash, key, &stamp, 0, wall).expect("a store without limits takes every write");
             notes.after = keys.contents_for(run.store, named, wall);
         }
+        run.store.budget_mut().set_disk_full(is_disk_full);
+        run.store.budget_mut().set_room_for_removals(room);
+        run.store.budget_mut().grant_rest(false);
         notes.reply = xxh3_64(&reply[start..]);
         self.history.runs.push(notes);
     }
@@ -233,11 +268,28 @@ impl RequestRunner for CommandRunner<'_> {
         Some(token)
     }
 
+    fn refuse_for_disk(&mut self, request: &[u8], shortage: DiskShortage, reply: &mut Vec<u8>) -> bool {
+        let is_refused = shortage.room > DiskRoom::Removals || !is_removal(self.op_of(request).1.command);
+        if is_refused {
+            reply.extend(REFUSED);
+            self.history.named_full.push(shortage.node);
+        }
+        is_refused
+    }
+
+    fn name_full_node(&mut self, _: &[u8], memory: NodeNo, disk: NodeNo, reply: &mut Vec<u8>) {
+        let node = if self.map.is_on_disk() { disk } else { memory };
+        self.history.named_full.extend((reply == REFUSED).then_some(node));
+    }
+
     fn finish(&mut self, token: u64, result: Result<&[u8], RequestError>) {
+        if token == BALLAST_TOKEN {
+            return;
+        }
         let op = token as usize;
         let told = match result {
             Ok([]) if self.history.ops[op].command == LogCommand::Clear => Told::Done,
-            Ok(b"-") | Err(RequestError::Failed(_)) => Told::Failed,
+            Ok(b"-" | REFUSED) | Err(RequestError::Failed(_)) => Told::Failed,
             Ok(reply) => {
                 let no = reply.first_chunk().map_or(0, |no| u64::from_le_bytes(*no) as RunNo);
                 let run = self.history.runs.get(no.wrapping_sub(1));

@@ -171,6 +171,8 @@ pub struct CommandRun {
     pub is_dismissed: bool,
     /// Whether it only repeats an earlier run, whose reply a hot-key cache has kept.
     pub is_cached: bool,
+    /// Whether it is a read that has not waited for the commit of changes of other keys.
+    pub is_passing: bool,
     /// What it found. Those of its own keys that had expired by its clock are absent.
     pub before: ShardContents,
     /// What it left.
@@ -206,6 +208,8 @@ pub struct LogHistory {
     pub runs: Vec<CommandRun>,
     /// When a core has called a write safe that it had answered early, as it would for `WAIT`.
     pub confirmed: std::collections::BTreeMap<usize, u64>,
+    /// The nodes that refusals have called full, until the world has looked at them.
+    pub named_full: Vec<NodeNo>,
 }
 
 impl LogHistory {

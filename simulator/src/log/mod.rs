@@ -2,12 +2,14 @@
 //!
 //! | file | |
 //! |---|---|
+//! | [`ballast`] | the large collections that fill memory |
 //! | [`commands`] | what a request does to a store |
 //! | [`history`] | the requests, their runs and their replies |
 //! | [`serial`] | whether a single copy of each shard explains that history |
 //!
 //! Not here: the driver of a core, and the checks that look into nodes (`world/log/`).
 
+pub mod ballast;
 mod collections;
 pub mod commands;
 pub mod history;

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_cluster::log::{MOST_AGE_MS, RequestKind};
 use gridkv_cluster::quorum::{Level, Quorums};
 
-use super::history::{LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
+use super::history::{CommandRun, LogCommand, LogHistory, LogOp, RunNo, ShardContents, Told};
 use crate::history::{Rule, Violation};
 
 #[cfg(test)]
@@ -97,7 +97,9 @@ fn answers(history: &LogHistory, shard: u16, fate: ShardFate) -> BTreeMap<usize,
             }
             told => told,
         };
-        (number, LogOp { told, end: if told == Told::Nothing { u64::MAX } else { op.end }, ..*op })
+        // It is linearizable for its own keys only, so it is checked with the weak reads, against all their writes.
+        let level = if matches!(told, Told::Reply(run) if history.run(run).is_passing) { Level::One } else { op.level };
+        (number, LogOp { told, level, end: if told == Told::Nothing { u64::MAX } else { op.end }, ..*op })
     };
     history.ops.iter().enumerate().filter(|(_, op)| op.shard == shard).map(answer).collect()
 }
@@ -348,10 +350,10 @@ impl ShardJudge<'_> {
                 let what = format!("{} shows key {key} as it never was in that state", self.history.describe(run));
                 return self.broken(Rule::Committed, op.end, what);
             }
-            if self.history.run(run).is_cached {
-                let is_due = |write: &LogOp| {
-                    write.end + if write.origin == op.origin { 0 } else { MOST_AGE_MS * 1000 } < op.call
-                };
+            let CommandRun { is_cached, is_passing, .. } = *self.history.run(run);
+            if is_cached || is_passing {
+                let age = if is_cached { MOST_AGE_MS * 1000 } else { 0 };
+                let is_due = |write: &LogOp| write.end + if write.origin == op.origin { 0 } else { age } < op.call;
                 let has_changed = |write: &LogOp| match write.told {
                     Told::Reply(run) => self.history.run(run).has_changed(op.named_keys() & write.named_keys()),
                     _ => true,
@@ -359,7 +361,7 @@ impl ShardJudge<'_> {
                 if let Some((write, _)) =
                     writes.iter().find(|(write, at)| rank < *at && is_due(write) && has_changed(write))
                 {
-                    let what = format!("{} from a cache misses {write}", self.history.describe(run));
+                    let what = format!("{} misses {write} of its keys", self.history.describe(run));
                     return self.broken(Rule::OwnWrites, op.end, what);
                 }
                 continue;

@@ -8,7 +8,7 @@ use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
 
-use super::{BusyCompany, Control, DiskOptions, Fault, Gossip, Kind, Options, node, partition};
+use super::{BusyCompany, Control, DiskOptions, Fault, FullOptions, Gossip, Kind, Options, node, partition};
 use crate::random::Random;
 
 /// Most keys of a shard.
@@ -58,6 +58,8 @@ pub struct LogOptions {
     pub other_levels: u64,
     /// The share of writes that edit a collection.
     pub collections: u64,
+    /// Set if disks or memory fill up.
+    pub full: Option<FullOptions>,
     /// Set if the copies are on disk.
     pub disks: Option<DiskOptions>,
 }
@@ -194,6 +196,7 @@ impl LogOptions {
             other_levels: *r.pick(&[0, 200, 600]),
             calm_ms: if r.chance(100) { 12_000 } else { 500 },
             collections: 0,
+            full: None,
             disks: None,
         }
     }

@@ -68,6 +68,8 @@ impl World {
             Kind::BadDisk { node, damage, down_ms } => self.damage_disk(node % nodes, *damage, *down_ms),
             Kind::CopyDirectories => self.copy_directories(),
             Kind::Rewind { node, back, part, down_ms } => self.rewind(node % nodes, *back, *part, *down_ms),
+            Kind::FullDisk { node, room, ms } => self.fill_disk(node % nodes, *room, *ms),
+            Kind::FullMemory { node, spare, ms } => self.fill_memory(node % nodes, *spare, *ms),
             Kind::KillMover { pick, down_ms } => {
                 let map = self.map().clone();
                 let filling =
@@ -152,6 +154,10 @@ impl World {
                 let after = self.random.within(1, 40) * MS;
                 self.push(after, What::Fault { at, tries });
             }
+            *self.stats.faults.entry(kind.name()).or_default() += u64::from(happened);
+            return;
+        }
+        if self.options.log.as_ref().and_then(|log| log.full).is_some_and(|full| full.is_calm) {
             *self.stats.faults.entry(kind.name()).or_default() += u64::from(happened);
             return;
         }

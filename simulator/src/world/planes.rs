@@ -74,6 +74,8 @@ pub(super) enum Note {
     Syncing,
     /// The cores report their health.
     Health,
+    /// The disk is full.
+    Full,
     /// A core doubts these primaries.
     Doubts(Vec<PrimaryDoubt>),
 }
@@ -212,6 +214,7 @@ impl World {
             Note::SwitchReady(ready) => plane.control.on_core_ready(now, ready),
             Note::Wanted(epoch) => plane.control.on_wanted(epoch, &mut plane.out),
             Note::Health => self.report_health(node),
+            Note::Full => _ = plane.control.on_full(now),
             Note::Syncing => plane.control.on_syncing(now),
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),

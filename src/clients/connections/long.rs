@@ -5,7 +5,8 @@
 //! A computation begins when the memory for clients has room for its result. A view costs nothing at first, but keeps
 //! what later writes replace. So it counts as its client's memory once it has waited [`FREE_LOOKS`] times for that
 //! client, which is closed if there is no room. Either counts for a quarter of that memory at most, so that a
-//! collection of any size can be read.
+//! collection of any size can be read. The store counts what the view really keeps, and a client that has waited so
+//! long is also closed if a full store needs that memory.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
@@ -130,10 +131,14 @@ impl Connections {
             reply.looks = reply.looks.saturating_add(u8::from(conn.out.len() >= PIECE));
             // Its client may have more to write before it reads.
             mark(&mut table.marked, conn);
-            let Some(need) = reply.need(&table.budget).filter(|_| reply.looks >= FREE_LOOKS) else { continue };
-            if !table.budget.grant(&mut reply.reserved, need, Urgency::Next) {
+            if reply.looks < FREE_LOOKS {
+                continue;
+            }
+            let (need, is_burden) = (reply.need(&table.budget), reply.rest.is_burden());
+            if is_burden || need.is_some_and(|need| !table.budget.grant(&mut reply.reserved, need, Urgency::Next)) {
                 if let Some(left_out) = table.greedy.due(now) {
-                    let (client, setting) = (&conn.client.label.addr, "maxmemory_clients");
+                    let client = &conn.client.label.addr;
+                    let setting = if is_burden { "maxmemory" } else { "maxmemory_clients" };
                     tracing::warn!(%client, setting, left_out, "closed a client that reads a large collection slowly");
                 }
                 ring.port().close(reply.conn);

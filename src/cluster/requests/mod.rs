@@ -16,6 +16,7 @@
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `plan` | what a command does to the data |
 //! | `memory` | its memory for clients |
+//! | `refusals` | its reply if a node is full |
 //! | `replies` | accounting it, and the way of its reply |
 //!
 //! The mode is chosen for each request. So it may change whenever none is under way.
@@ -25,6 +26,7 @@ mod encoding;
 mod memory;
 mod plan;
 mod polls;
+mod refusals;
 mod replies;
 mod runner;
 mod scratch;

@@ -9,7 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::log::{RequestError, RequestKind, RequestRun, RequestRunner};
+use gridkv_cluster::ids::NodeNo;
+use gridkv_cluster::log::{DiskShortage, RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
 use gridkv_cluster::outbox::Failure;
 use gridkv_engine::Millis;
@@ -24,7 +25,7 @@ use gridkv_net::request::packed::{Transaction, discarded};
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
 use super::plan::{self, CROSS_SLOT, CommandClass};
-use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG};
+use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG, refusals};
 use crate::data::atomic::questions::AnswerShelf;
 use crate::data::atomic::{self, AtomicWork, KeySpan, WorkHalt, WorkReach};
 use crate::data::pace::may_take_long;
@@ -139,6 +140,14 @@ impl RequestRunner for LogRunner<'_> {
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {
         encoding::push_error(reply, TOO_LARGE);
+    }
+
+    fn refuse_for_disk(&mut self, request: &[u8], shortage: DiskShortage, reply: &mut Vec<u8>) -> bool {
+        refusals::refuse_for_disk(&self.map, request, shortage, reply)
+    }
+
+    fn name_full_node(&mut self, request: &[u8], memory: NodeNo, disk: NodeNo, reply: &mut Vec<u8>) {
+        refusals::name_full_node(&self.map, request, [memory, disk], reply);
     }
 
     #[inline]

@@ -257,6 +257,9 @@ impl Runner<'_> {
             }))
         });
         self.accounts.metrics.panics += u64::from(panicked);
+        if let Some(rest) = terms.rest.as_mut().filter(|_| !matches!(self.role, StoreRole::Scratch)) {
+            spec.keys(args).for_each(|at| self.store.keep_view_for(rest, args[at]));
+        }
         aux
     }
 

@@ -1,9 +1,10 @@
 //! Real processes that keep three copies on disk. All of them may stop at once, and any one disk may go bad: no
 //! acknowledged write is lost, and the log says what happened.
 //!
-//! Not here: power cuts, full and hanging disks (`scripts/test-power`), and linearizability (`gridkv-bench chaos`).
+//! Not here: power cuts and hanging disks (`scripts/test-power`), and linearizability (`gridkv-bench chaos`).
 
 mod collections;
+mod full;
 mod old_directories;
 
 use std::fs;

@@ -32,6 +32,28 @@ impl MemoryBudget {
         self.removal_room > FOR_CLEARING
     }
 
+    /// The bytes that the log may still take while the disk is full; far more than any disk has otherwise.
+    #[inline]
+    pub fn room_in_log(&self) -> u64 {
+        self.removal_room
+    }
+
+    /// Takes so many of them for changes that a primary has made.
+    #[inline]
+    pub fn take_room_in_log(&mut self, bytes: u64) {
+        self.removal_room = self.removal_room.saturating_sub(bytes);
+    }
+
+    /// Sets whether expiry and eviction remove nothing by themselves, because replicas could not log that.
+    pub fn hold_upkeep(&mut self, holds: bool) {
+        self.holds_upkeep = holds;
+    }
+
+    /// Whether expiry and eviction may remove entries by themselves.
+    pub(in crate::store) fn allows_upkeep(&self) -> bool {
+        self.has_room_for_removals() && !self.holds_upkeep
+    }
+
     /// Takes the room in the log for the removal of a key.
     #[inline]
     pub(in crate::store) fn admit_removal(&mut self, key: &[u8]) -> Result<(), StoreError> {
@@ -57,11 +79,23 @@ impl MemoryBudget {
         if self.disk_full { Err(self.refuse_for_disk()) } else { Ok(()) }
     }
 
+    /// Counts a write that is refused for a full disk.
     #[cold]
-    pub(super) fn refuse_for_disk(&mut self) -> StoreError {
+    pub fn refuse_for_disk(&mut self) -> StoreError {
         self.counts.refused += 1;
         self.counts.refused_by_disk += 1;
         StoreError::DiskFull
+    }
+
+    /// Refuses writes as on a full disk, and removals too unless it `may_remove`, until
+    /// [`MemoryBudget::end_shortage`]. For a write that the disks of replicas have no room for.
+    pub fn begin_shortage(&mut self, may_remove: bool) -> (bool, Option<u64>) {
+        (std::mem::replace(&mut self.disk_full, true), (!may_remove).then(|| std::mem::take(&mut self.removal_room)))
+    }
+
+    /// Ends that. It gets what the beginning has returned.
+    pub fn end_shortage(&mut self, (disk_full, removal_room): (bool, Option<u64>)) {
+        (self.disk_full, self.removal_room) = (disk_full, removal_room.unwrap_or(self.removal_room));
     }
 
     /// Refuses every write and every removal, until [`MemoryBudget::end_dry_run`].

@@ -20,7 +20,7 @@ mod victims;
 use std::sync::Arc;
 
 use crate::evict::EvictionPolicy;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, Keyspace};
 use crate::record::MAX_KEY_LEN;
 #[cfg(doc)]
 use crate::store::StoreStats;
@@ -101,8 +101,14 @@ pub struct MemoryBudget {
     largest_entry: usize,
     /// See [`MemoryBudget::grant_overdraft`].
     overdraft: usize,
+    /// See [`MemoryBudget::grant_rest`].
+    grants_rest: bool,
+    /// Bytes that frozen views keep alive, as far as they count.
+    viewed: usize,
     /// Writes that need room on disk are refused.
     disk_full: bool,
+    /// See [`MemoryBudget::hold_upkeep`].
+    holds_upkeep: bool,
     /// Bytes that removals may still add to the log.
     removal_room: u64,
     is_tiered: bool,
@@ -126,7 +132,10 @@ impl MemoryBudget {
             longest_write: config.max_value,
             largest_entry: largest_entry(config.max_memory),
             overdraft: 0,
+            grants_rest: false,
+            viewed: 0,
             disk_full: false,
+            holds_upkeep: false,
             removal_room: u64::MAX,
             is_tiered: entries.is_tiered(),
             first_shard: config.owned.start,
@@ -137,10 +146,17 @@ impl MemoryBudget {
         budget
     }
 
-    /// Bytes in use: by the entries, and by eviction itself.
+    /// Bytes in use: by the entries, by frozen views, and by eviction itself.
     #[inline]
     pub(super) fn memory_bytes(&self, entries: &StoredEntries) -> usize {
-        entries.stored_bytes() + self.eviction.memory_bytes()
+        entries.stored_bytes() + self.viewed + self.eviction.memory_bytes()
+    }
+
+    /// Sets how many bytes of frozen views count as used.
+    pub(super) fn set_viewed(&mut self, entries: &StoredEntries, bytes: usize) {
+        if std::mem::replace(&mut self.viewed, bytes) < bytes {
+            self.look_for_room_if_over(entries);
+        }
     }
 
     pub(super) fn set_max_memory(&mut self, bytes: u64) {
@@ -305,9 +321,37 @@ impl MemoryBudget {
         if self.evicts() {
             return Ok(RoomVerdict::EvictFor(takes));
         }
+        self.admit_growth(entries, takes).map(|()| RoomVerdict::Granted)
+    }
+
+    /// Admits a write that begins below the limit, and ends within the headroom.
+    fn admit_growth(&mut self, entries: &mut StoredEntries, takes: u64) -> Result<(), StoreError> {
         let end = self.limit_and_headroom().max(self.bounds.most.saturating_add(LEAST_HEADROOM));
         // Zero would mean no limit.
-        self.admit_within(entries, self.limit.min(end.saturating_sub(takes)).max(1)).map(|()| RoomVerdict::Granted)
+        self.admit_within(entries, self.limit.min(end.saturating_sub(takes)).max(1))
+    }
+
+    /// Decides on several keys with so many bytes each, as on one write. A store that evicts makes room for each later.
+    pub(super) fn admit_all<'a>(
+        &mut self,
+        entries: &mut StoredEntries,
+        writes: impl Iterator<Item = (&'a [u8], usize)> + Clone,
+        keyspace: Keyspace,
+    ) -> Result<(), StoreError> {
+        let most = writes.clone().map(|(_, bytes)| bytes + BESIDES_VALUE).sum();
+        if self.disk_full || self.evicts() || self.fits(entries, most) {
+            return Ok(());
+        }
+        self.draw_on_pool(entries, most);
+        let mut gives = |key| entries.facts(keyspace.locate(key), key).map_or(0, |replaced| replaced.footprint);
+        let takes: usize = writes.map(|(key, bytes)| (bytes + BESIDES_VALUE).saturating_sub(gives(key))).sum();
+        if self.overdraft > takes { Ok(()) } else { self.admit_growth(entries, takes as u64) }
+    }
+
+    /// Sets whether a command has begun to write, and must not end halfway: nothing is refused for lack of memory.
+    #[doc(hidden)]
+    pub fn grant_rest(&mut self, grants: bool) {
+        self.grants_rest = grants;
     }
 
     /// Decides on an entry of so many bytes from another replica, which may use the headroom.
@@ -358,6 +402,7 @@ impl MemoryBudget {
     }
 
     pub(super) fn refuse_unless(&mut self, may: bool) -> Result<(), StoreError> {
+        let may = may || self.grants_rest;
         self.counts.refused += u64::from(!may);
         if may { Ok(()) } else { Err(StoreError::OutOfMemory) }
     }

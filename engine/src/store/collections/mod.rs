@@ -6,7 +6,7 @@
 //!
 //! Not here: applying the changes of a log, and undoing them (`apply.rs`, `rehearsal.rs`); long collections in a walk
 //! (`pending.rs`); computing drafts in slices (`prepared.rs`), and their memory (`results.rs`); the change feed
-//! (`pieces.rs`, `mirrored.rs`).
+//! (`pieces.rs`, `mirrored.rs`); the memory of frozen views (`views.rs`).
 
 mod apply;
 mod expiry;
@@ -19,6 +19,7 @@ mod rehearsal;
 mod results;
 #[cfg(test)]
 mod tests;
+mod views;
 mod writer;
 
 use super::entries::lives;
@@ -93,6 +94,9 @@ pub(super) struct CollectionsInWork {
     prepared: prepared::PreparedWrites,
     /// Those that readers of the feed are copying; the one that was read last is last.
     copied: Vec<pieces::CopiedCollection>,
+    views: views::KeptViews,
+    /// Set once the running transaction or script has stored a result.
+    pub(super) stored: Option<results::StoredResults>,
 }
 
 /// The most that a write adds to a collection.
@@ -306,6 +310,7 @@ impl Store {
             return Err(refusal(TOO_MANY));
         }
         self.check(key, 0)?;
+        self.admit_result(hash, grows)?;
         match grows {
             0 => self.budget.admit_removal(key)?,
             _ => self.admit(hash, key, grows, now)?,

@@ -5,9 +5,13 @@
 //!
 //! A piece has the collection's version less the number of elements that are still missing. So versions ascend, and a
 //! reader treats pieces like all other changes (`mirrored.rs`).
+//!
+//! Not here: how much memory the views may keep (`views.rs`).
 
 use crate::Millis;
-use crate::collection::{Collection, CollectionChange, CollectionEdit, CollectionKind, MAX_ELEMENTS, change_head};
+use crate::collection::{
+    Collection, CollectionChange, CollectionEdit, CollectionKind, MAX_ELEMENTS, TreeMark, change_head,
+};
 use crate::hash::KeyHash;
 use crate::hlc::{Hlc, Version};
 use crate::record::Meta;
@@ -55,6 +59,11 @@ pub(super) struct CopiedCollection {
 }
 
 impl CopiedCollection {
+    /// Its key and its state, if it is a tree.
+    pub(super) fn mark(&self) -> Option<(KeyHash, &[u8], TreeMark)> {
+        Some((self.name.0, &self.key, self.collection.view().mark()?))
+    }
+
     fn piece(&self, from: PiecePlace, room: usize, to: &mut Vec<u8>) -> PieceOutcome {
         let (view, mut place, mut is_last) = (self.collection.view(), from, false);
         let Some(rank) = usize::try_from(from.elements).ok().filter(|rank| *rank <= view.len()) else {
@@ -108,10 +117,14 @@ impl Store {
         // Also after the last piece: its batch may be read again, and others may copy the same view.
         self.collections.copied.push(CopiedCollection { read_at: now, ..view });
         if self.collections.copied.len() > VIEWS_PER_SHARD * self.config.owned.len() {
-            let oldest = self.collections.copied.remove(0);
-            self.entries.free_later(oldest.collection);
+            self.end_view_of_feed(0);
         }
         outcome
+    }
+
+    pub(super) fn end_view_of_feed(&mut self, at: usize) {
+        let view = self.collections.copied.remove(at);
+        self.entries.free_later(view.collection);
     }
 
     fn freeze_version(&mut self, name @ (hash, version): (KeyHash, u64)) -> Option<CopiedCollection> {

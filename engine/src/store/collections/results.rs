@@ -3,11 +3,15 @@
 //! All results of a node together may take what the data leaves of the memory limit, and an eighth of that limit more.
 //! A computation that passes this is refused, and has changed nothing. Nothing is evicted or refused for a result.
 //!
+//! A transaction or a script may store one result after the other under one key. Its undo and its log keep them all
+//! until its end, so they stay counted here.
+//!
 //! Not here: whether a finished result may be stored (`store/limit.rs`).
 
 use std::sync::Arc;
 
 use super::{NO_ROOM_FOR_RESULT, refusal};
+use crate::hash::KeyHash;
 use crate::store::pool::ResultLimit;
 use crate::store::{Store, StoreError};
 
@@ -51,7 +55,36 @@ impl Drop for ResultRoom {
     }
 }
 
+/// The results that one transaction or script has stored.
+#[derive(Debug)]
+pub(in crate::store) struct StoredResults {
+    bytes: usize,
+    /// The use of memory before the first.
+    used_before: usize,
+    /// For what they have replaced.
+    room: ResultRoom,
+}
+
 impl Store {
+    /// Checks that a transaction or a script, if one runs, may store a further result of so many bytes.
+    pub(super) fn admit_result(&mut self, hash: KeyHash, bytes: usize) -> Result<(), StoreError> {
+        if bytes == 0 || !self.budget.is_eviction_held() {
+            return Ok(());
+        }
+        let (used, has_undo) = (self.memory_bytes(), self.recorder.is_open(self.entries.shard_of(hash)));
+        let is_logged = has_undo || self.entries.journal().is_some_and(|journal| journal.is_on());
+        if self.collections.stored.is_some() {
+            // The background task does not run in between.
+            self.entries.free_dropped_trees();
+        }
+        let room = self.result_room();
+        let stored = self.collections.stored.get_or_insert(StoredResults { bytes: 0, used_before: used, room });
+        let replaced = stored.bytes.saturating_sub(used.saturating_sub(stored.used_before));
+        stored.room.hold(replaced * (usize::from(has_undo) + usize::from(is_logged)))?;
+        stored.bytes += bytes;
+        Ok(())
+    }
+
     /// The room for a result that begins empty.
     pub(crate) fn result_room(&mut self) -> ResultRoom {
         ResultRoom { limit: self.budget.result_limit(&self.entries), bytes: 0 }

@@ -10,6 +10,9 @@ use crate::hlc::Version;
 use crate::record::Meta;
 use crate::store::{RemovalCause, Store, StoreError};
 
+/// A write of more bytes takes more memory than each write frees of dropped trees.
+const LONG_WRITE: usize = 8 << 10;
+
 /// The store's own draft, while it has the collection of a key.
 #[derive(Debug)]
 pub(super) struct LentDraft {
@@ -44,6 +47,9 @@ impl Store {
         self.allows_collections()?;
         self.budget.check_write(key, growth.longest)?;
         self.settle(now);
+        if growth.bytes > LONG_WRITE {
+            self.entries.free_dropped_for(growth.bytes);
+        }
         match growth.bytes {
             0 => self.budget.admit_removal(key),
             1..MAX_CHANGE => self.admit(hash, key, growth.bytes, now),

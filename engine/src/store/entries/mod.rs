@@ -45,6 +45,8 @@ pub use walks::Digested;
 
 /// Entries moved at a time, if memory between entries is idle.
 const MOVED_AT_ONCE: usize = 8;
+/// Few leaves of a tree have fewer bytes.
+const LEAST_LEAF: usize = 512;
 
 /// The entries of one core; see the file's head.
 pub struct StoredEntries {
@@ -349,6 +351,14 @@ impl StoredEntries {
     pub fn free_later(&mut self, collection: Collection) {
         if let BackendDispatch::InMemory(tables) = &mut self.backend {
             tables.large.dropped.add(collection);
+        }
+    }
+
+    /// Frees at least so many bytes of the trees that count as free already, before a write takes their place.
+    #[inline]
+    pub(in crate::store) fn free_dropped_for(&mut self, bytes: usize) {
+        if let BackendDispatch::InMemory(tables) = &mut self.backend {
+            tables.large.reclaim(1 + bytes / LEAST_LEAF);
         }
     }
 

@@ -251,6 +251,7 @@ impl World {
         if op.client == LAST {
             return;
         }
+        self.judge_progress(&op);
         let reads = op.command.kind() == RequestKind::Read;
         let attempt = Attempt { node, shard: op.shard, class: usize::from(!reads), call: op.call };
         let served = (how == 0).then_some((true, !reads));

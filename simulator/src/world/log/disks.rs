@@ -192,6 +192,9 @@ impl World {
     /// Begins a snapshot, adds a slice, or ends it. Returns the time until the next step.
     fn step_snapshot(&mut self, node: usize, core: usize) -> u64 {
         let options = self.disk_options();
+        if self.is_disk_full(node) && self.nodes[node].cores[core].driver.disk.snapshot.is_none() {
+            return 100 * MS;
+        }
         // A slice must not contain changes that are not in the log.
         let Core { store, driver, .. } = &mut self.nodes[node].cores[core];
         if store.recorder().has_changes() {

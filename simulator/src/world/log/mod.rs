@@ -11,6 +11,7 @@
 //! | `copies.rs` | the checks that look into the replicas |
 //! | `crashes.rs` | on disk: kills, power cuts, bad disks, and starts |
 //! | `disks.rs` | on disk: output that waits for the journal; snapshots |
+//! | `full.rs` | full disks and memory, and progress meanwhile |
 //! | `losses.rs` | on disk: which losses may be counted, and which may be real |
 //! | `operator.rs` | moves and changes of primaries without a cause; accepted losses |
 //! | `rewinds.rs` | on disk: directories that go back to any moment, and what must hold then |
@@ -24,6 +25,7 @@ mod clients;
 mod copies;
 mod crashes;
 mod disks;
+mod full;
 mod losses;
 mod operator;
 mod rest;
@@ -95,6 +97,7 @@ pub(super) struct LogWorld {
     /// The fault that waits for the answer to a write.
     awaits_answer: Option<usize>,
     status: status::StatusWatch,
+    full: full::FullNodes,
     flaws: losses::CopyFlaws,
     old_directories: BTreeMap<NodeId, crashes::OldDirectory>,
     rewinds: rewinds::DirectoryRewinds,
@@ -183,6 +186,7 @@ impl World {
 
     /// Runs the turns of a core that has work, now or after more inputs.
     pub(super) fn turn_log(&mut self, node: usize, core: usize) {
+        self.limit_core(node, core);
         let (boot, now) = (self.nodes[node].boot, self.nodes[node].now(self.time));
         let Some(Core { shards, store, out, driver, .. }) = self.nodes[node].cores.get_mut(core) else { return };
         let (Some(log), Some(options)) = (shards.log_mut(), &self.options.log) else { return };
@@ -217,6 +221,7 @@ impl World {
         self.look_at_copies(node, core);
         self.look_at_returns(node, core);
         self.look_at_early_writes(node, core, &ended);
+        self.judge_refusals();
         ended.into_iter().for_each(|(op, told, error)| self.emit(node, core, CoreOutput::End(op, told, error)));
     }
 
@@ -224,6 +229,10 @@ impl World {
     pub(super) fn after_sweep(&mut self, node: usize) {
         (0..self.nodes[node].cores.len()).for_each(|core| self.drain(node, core));
         self.look_for_mismatches(node);
+        self.attend_full(node);
+        if self.nodes[node].cores.iter().any(|core| core.store.budget().is_disk_full()) {
+            self.note(node, 1, Note::Full);
+        }
         if self.nodes[node].cores.iter().filter_map(|core| core.shards.log()).any(LogShards::is_catching_up) {
             self.note(node, 1, Note::Syncing);
         }
@@ -259,6 +268,7 @@ impl World {
         let Some(options) = &self.options.log else { return };
         let (life, closes_links) = (self.nodes[node].no, options.closes_links);
         let life_boot = self.nodes[node].plane.as_ref().map_or(0, |plane| plane.control.about().boot);
+        self.log.full.changed_at = self.time;
         self.abandon_requests(node);
         self.close_files(node);
         for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
