@@ -1,7 +1,7 @@
 //! Small names that every machine uses.
 //!
 //! A *node* is known by its [`NodeId`] over all its lives; `boot` numbers these lives, greater each time. A *life* is
-//! known by its [`NodeNo`], which the map gives at admission and never gives again while anybody may remember it. Data
+//! known by its [`NodeNo`], which the map gives at admission, and again only long after that life has ended. Data
 //! is held by lives, not by nodes: a process that restarts has forgotten what it held.
 
 use std::fmt;

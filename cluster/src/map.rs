@@ -19,7 +19,7 @@
 //! **On disk** ([`Map::is_on_disk`]) a new life takes every role of the former one as it is. The log finds out what
 //! its copies are worth: `docs/protocols/disks.md`.
 //!
-//! Invariants, checked by [`Map::check`]: numbers grow and are never reused; placements name only members; no set
+//! Invariants, checked by [`Map::check`]: no two members have one number; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
 //! to the epoch, except a takeover and the end of a fork (`lineage`).
 //!
@@ -30,6 +30,7 @@
 
 mod bytes;
 mod lineage;
+mod numbers;
 mod primaries;
 mod proposal;
 mod queries;
@@ -294,7 +295,7 @@ pub struct Map {
     pub voters: Vec<NodeNo>,
     /// While the voters change: seats that vote as well. Otherwise empty.
     pub next_voters: Vec<NodeNo>,
-    /// The number of the next life.
+    /// The number of the next life. At 65,535 it stays, and numbers are given again.
     pub next_no: u16,
     /// By shard.
     pub placements: Vec<Placement>,
@@ -311,6 +312,9 @@ pub struct Map {
     pub returns: NodeReturns,
     #[doc(hidden)]
     pub lineage: MapLineage,
+    /// Numbers that are not given at their next turn, because their lives have only just left the map.
+    #[doc(hidden)]
+    pub resting: Vec<NodeNo>,
 }
 
 /// A change of one shard's placement.
@@ -366,7 +370,7 @@ pub enum Transition {
 /// The possible changes of a map.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum MapChange {
-    /// Begins a new life of a node.
+    /// Begins a new life of a node. It changes only the epoch if that has no free number for the life.
     Admit(Candidate),
     /// A life has ended, or the cluster continues without it.
     Lose(NodeNo),
@@ -470,6 +474,7 @@ impl Map {
             following: None,
             returns: NodeReturns::default(),
             lineage: MapLineage::default(),
+            resting: Vec::new(),
         }
     }
 
@@ -567,6 +572,7 @@ impl Map {
         next.cancel_switch();
         next.settle_primaries();
         next.forget_lost();
+        next.rest_numbers(self);
         debug_assert_eq!(next.check(), Ok(()));
         Ok(next)
     }
@@ -590,6 +596,8 @@ impl Map {
         }
         let inherits = former.as_ref().is_some_and(|former| self.inherits(candidate, former));
         self.check_storage(candidate.storage, inherits || self.returns.replaced.contains(&candidate.id))?;
+        // The next epoch has another number.
+        let Some(no) = self.take_number() else { return Ok(()) };
         self.returns.replaced.retain(|id| *id != candidate.id);
         // Two nodes cannot listen on one address, so the member that is listed there has ended.
         let gone = self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no);
@@ -604,14 +612,13 @@ impl Map {
         if self.members.len() >= MAX_MEMBERS {
             return Err(MapRefusal::Full);
         }
-        let no = NodeNo(self.next_no);
-        self.next_no = self.next_no.checked_add(1).ok_or(MapRefusal::Full)?;
         let (seat, standing) = match &former {
             Some(former) if former.standing == Standing::Draining => (former.seat, Standing::Draining),
             Some(former) => (former.seat, Standing::Up),
             None => (no, Standing::Up),
         };
-        self.members.push(Member { no, seat, about: candidate.clone(), standing });
+        let at = self.members.partition_point(|member| member.no < no);
+        self.members.insert(at, Member { no, seat, about: candidate.clone(), standing });
         if let Some(former) = former {
             if inherits {
                 self.pass_on(former.no, no);
@@ -853,14 +860,12 @@ impl Map {
         }
         // A later life, or another node at the same address, proves that an earlier life has ended. That holds
         // even if the later one has ended too.
-        let is_named = |m: &&Member| named.contains(&m.no);
-        let proven: Vec<(NodeId, SocketAddr)> =
-            self.members.iter().filter(is_named).map(|m| (m.about.id, m.about.peer)).collect();
-        for (id, peer) in proven {
-            let mut later = self.members.iter().rev();
-            let last = later.find(|m| m.about.id == id || m.about.peer == peer).expect("it is one of them");
-            named.insert(last.no);
-        }
+        let proof = |member: &Member| match self.reuses_numbers() {
+            true => self.last_life_of(member.about.id),
+            false => self.members.iter().rev().find(|other| self.succeeds(other, member)),
+        };
+        let proofs: Vec<&Member> = self.members.iter().filter(|m| named.contains(&m.no)).filter_map(proof).collect();
+        named.extend(proofs.iter().map(|proof| proof.no));
         self.members.retain(|m| m.standing != Standing::Lost || named.contains(&m.no));
     }
 

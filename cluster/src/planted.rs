@@ -123,6 +123,8 @@ pub enum Bug {
     ReadPassesItsWrite,
     /// Only the primary's own memory refuses writes.
     FullMemoryUntold,
+    /// No node is admitted when all numbers have been given once.
+    NumbersRunOut,
     /// The hot-key cache answers linearizable reads, too.
     CacheForAllLevels,
     /// It keeps keys that the log has changed.

@@ -197,6 +197,7 @@ impl Rule {
             Bug::ForksUnnoticed => &[Committed, EqualCopies, Liveness],
             Bug::LostCommitsUncounted => &[Committed],
             Bug::UndoneWritesUnnoticed => &[Durability],
+            Bug::NumbersRunOut => &[Liveness],
             Bug::FillNeverExpires => &[Expiry, Convergence],
             Bug::PageTooLate => &[Durability, Convergence],
             Bug::SwitchesUnequal => &[Durability, Monotonic, Resurrection, Counters, Linearizable, EqualCopies],

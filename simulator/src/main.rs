@@ -20,7 +20,7 @@ const CHECKED: u64 = 5;
 /// The bugs of the control plane that worlds with the log look for, besides the log's own. [`Bug::HastyMove`] does no
 /// harm there: a move ends on the primary's report, and no other replica reads linearizably without asking it.
 /// [`Bug::SameLife`] needs the simulated authority; [`Bug::FillingCounts`] lets a replica without memory count.
-const OF_CONTROL: [Bug; 2] = [Bug::JointUnion, Bug::VoterForgets];
+const OF_CONTROL: [Bug; 3] = [Bug::JointUnion, Bug::VoterForgets, Bug::NumbersRunOut];
 
 /// `--planted` looks for this bug only if `--bug` names it. A test of the control plane shows it.
 const TOO_RARE: Bug = Bug::OldVoterVotes;
@@ -261,6 +261,7 @@ fn draw_world(seed: u64, args: &Args) -> Options {
     let options = if args.busy { options.with_busy_cores() } else { options };
     let options = if args.rewinds { options.with_rewinds() } else { options };
     let options = if args.full { options.with_full_nodes() } else { options };
+    let options = if seed % 4 == 3 { options.aged() } else { options };
     if args.collections { options.with_collections() } else { options }
 }
 

@@ -345,6 +345,8 @@ pub struct Options {
     pub is_week: bool,
     /// Whether the entries of a node outlast its process.
     pub is_on_disk: bool,
+    /// The first epoch, and the number of the second life, if the cluster begins as an old one.
+    pub age: Option<(u64, u16)>,
     /// Whether the history of each key must be linearizable. The clients then never ask for level `one`.
     pub linearizable: bool,
     /// Set if the cluster is founded with the replicated log.
@@ -441,6 +443,7 @@ impl Options {
             gossip: Gossip { probe_ms: 500, suspect_ms: 2000, exchange_ms: 5000, disk_us: 1000 },
             is_week: false,
             is_on_disk: false,
+            age: None,
             linearizable: false,
             log: None,
             switches: false,
@@ -460,6 +463,14 @@ impl Options {
         }
         options.faults = faults(r, &options);
         options
+    }
+
+    /// The same world in a cluster that has at most six unused numbers for lives. Under the log its epochs soon reach
+    /// the turns of those numbers; a leaderless cluster has a version in which they would not rest.
+    #[must_use]
+    pub fn aged(self) -> Options {
+        let epoch = if self.log.is_some() { (1 << 16) - 20 - self.seed % 61 } else { 1 };
+        Options { age: Some((epoch, u16::MAX - (self.seed % 7) as u16)), ..self }
     }
 
     /// The same world with control planes instead of the authority.

@@ -194,6 +194,9 @@ impl Plane {
         };
         let mut control = Control::new(settings, disk.remembered(planted), seed);
         control.plant(planted);
+        if let Some((epoch, next_no)) = options.age {
+            control.found_aged(epoch, next_no);
+        }
         Plane {
             control,
             out: ControlOutput::default(),

@@ -844,7 +844,7 @@ impl ControlDriver {
 /// Logs an event. Names nodes by their addresses.
 fn tell(event: &ClusterEvent, control: &Control) {
     let at = |id: &NodeId| {
-        let member = control.map().and_then(|map| map.members.iter().rev().find(|m| m.about.id == *id));
+        let member = control.map().and_then(|map| map.last_life_of(*id));
         let seen = || control.members().find(|seen| seen.id == *id).map(|seen| seen.peer);
         member.map(|m| m.about.peer).or_else(seen).map_or_else(|| "a former member".to_owned(), |peer| peer.to_string())
     };

@@ -47,8 +47,12 @@ impl Routes {
         for &no in self.cores.keys().filter(|no| others().all(|member| member.no != **no)) {
             self.departed.entry(no).or_insert(now + LAST_ANSWERS_MS);
         }
-        // Only a branch of the map that is abandoned may have ended the life of a member.
-        self.departed.retain(|no, _| others().all(|member| member.no != *no));
+        // A member gets new links if its number has just departed: on a branch of the map that is abandoned, or as
+        // that of another life, before cluster version 8.
+        for member in others() {
+            self.departed.entry(member.no).and_modify(|until| *until = now);
+        }
+        self.leave_departed(now, links);
         self.cores.extend(others().map(|member| (member.no, member.about.cores)));
         for member in others().filter(|_| me != NodeNo(0)) {
             for core in 0..member.about.cores {

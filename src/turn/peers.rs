@@ -79,8 +79,9 @@ impl Peers for PeerEvents<'_> {
     }
 
     fn on_frame(&mut self, links: &mut Links, link: LinkId, body: &[u8]) {
-        let Some(from) = links.peer(link).map(|peer| NodeNo(peer.number)).filter(|no| *no != NodeNo(0)) else { return };
-        if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
+        if let Some(part) = &mut *self.core.cluster_part.borrow_mut()
+            && let Some(from) = links.peer(link).and_then(|peer| part.life_of(&peer))
+        {
             part.on_message(&mut self.core.state.borrow_mut(), links, from, body);
         }
     }

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use crate::support::resp::{Client, Reply, ask};
 use crate::support::{Node, Scratch, cpus, free_address, free_peer_address, node_binary, node_command, until};
+use gridkv_cluster::map::Map;
+use gridkv_cluster::register::slots::{self, Slot};
 use serde_json::Value;
 
 const KEYS: usize = 1000;
@@ -303,6 +305,55 @@ fn a_cluster_on_disk_with_one_copy_upgrades_and_grows_to_three() {
         }
         assert_keys(&nodes[2]);
         assert_eq!(status(&nodes[0])["shards"]["losses"], 0);
+    });
+}
+
+/// Leaves a stopped node that is alone so many numbers for lives, as if it had started very often.
+fn leave_numbers(dir: &Path, numbers: u16) {
+    let [a, b] = ["voter.a", "voter.b"].map(|slot| fs::read(dir.join(slot)).unwrap());
+    let mut voter = slots::recover(&a, &b).unwrap().expect("it has voted");
+    let (_, value) = voter.state.accepted.as_mut().expect("it has accepted a map");
+    let map = Map::decode(value).unwrap();
+    *value = Map { epoch: map.epoch + 400_000, next_no: u16::MAX - numbers, ..map }.encode();
+    let slot = if Slot::of(voter.generation) == Slot::A { "voter.a" } else { "voter.b" };
+    fs::write(dir.join(slot), slots::encode_slot(voter.generation, &voter.state)).unwrap();
+}
+
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_cluster_that_has_used_all_numbers_for_lives_upgrades_node_by_node() {
+    let (released, dir) = (program_of("1152e539"), Scratch::new("upgrade"));
+    let peers = [(); 3].map(|()| free_peer_address().to_string());
+    let machines = [0, 1, 2].map(|n| {
+        let own = dir.at(&n.to_string());
+        let mut flags = vec!["--dir", &own, "--backend", "file"];
+        flags.extend(["--seed", &peers[0]].into_iter().filter(|_| n > 0));
+        Machine::new(&peers[n], 1 + n % 2, &flags)
+    });
+    stop(&mut machines[0].start(&released));
+    leave_numbers(&dir.join("0"), 3);
+    let mut nodes = machines.each_ref().map(|machine| machine.start(&released));
+    until_whole(&nodes);
+    assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+    stop(&mut nodes[2]);
+    assert_refused(machines[2].begin(&released), "which is the most");
+    nodes[2] = machines[2].start(node_binary());
+
+    let (counters, is_over) = ([(); 3].map(|()| AtomicI64::new(0)), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _cleanup = Cleanup(&is_over);
+        for (machine, counter) in machines.iter().zip(&counters) {
+            scope.spawn(|| count(machine, OF_STRING, counter, &is_over));
+        }
+        for (step, n) in [1, 0, 2].into_iter().enumerate() {
+            assert_nothing_lost(&nodes, &counters);
+            if step == 2 {
+                admin(&nodes[0], &["upgrade"]).unwrap();
+            }
+            stop(&mut nodes[n]);
+            nodes[n] = machines[n].start(node_binary());
+        }
+        assert_nothing_lost(&nodes, &counters);
     });
 }
 

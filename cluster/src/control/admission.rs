@@ -12,7 +12,7 @@ use super::life::OwnLife;
 use super::message::{Body, Sender, Ticket};
 use super::proposals::{MapOutcome, result_of};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, Map, MapProposal, MapRefusal};
+use crate::map::{Candidate, LOG_2_VERSION, MAX_MEMBERS, Map, MapProposal, MapRefusal};
 use crate::register::ProposalOutcome;
 
 /// How long a ticket is valid.
@@ -107,6 +107,7 @@ pub(super) fn after_proposal(
     outcome: &MapOutcome,
 ) -> JoinAnswer {
     let refuse = |why| JoinAnswer::Reply(Body::Refused { boot, why });
+    let has_come = |map: &Map| map.last_life_of(id).is_some_and(|last| last.about.boot >= boot);
     match outcome {
         ProposalOutcome::Unavailable | ProposalOutcome::Unknown => JoinAnswer::Wait,
         // The node is already in the map, or its former life is.
@@ -116,8 +117,20 @@ pub(super) fn after_proposal(
                 false => refuse(MapRefusal::Duplicate { id, boot: *known_boot }.to_string()),
             }
         }
-        _ => result_of(outcome).map_or_else(refuse, |()| JoinAnswer::Map),
+        _ => match result_of(outcome) {
+            // That epoch had no number for it.
+            Ok(()) if life.map().is_some_and(|map| map.reuses_numbers() && !has_come(map)) => JoinAnswer::Ticket,
+            Ok(()) => JoinAnswer::Map,
+            Err(why) => refuse(why),
+        },
     }
+}
+
+/// Whether a refusal only means that the older program which sent it has given all numbers once. It calls the cluster
+/// full then. This node asks on, and proposes its admission itself.
+pub(super) fn lacks_numbers(life: &OwnLife, highest: u16, why: &str) -> bool {
+    let has_room = life.map().is_none_or(|map| map.members.len() < MAX_MEMBERS);
+    highest < LOG_2_VERSION && has_room && why == MapRefusal::Full.to_string()
 }
 
 /// The address of the live node with that id, if it is not `at`.

@@ -64,10 +64,16 @@ pub(super) struct Joining {
     join_at: Option<Millis>,
     /// Number of rounds in which it asked to be admitted.
     rounds: u32,
-    /// Since when others report another process with this node's id, and when they did so last.
-    taken: Option<(Millis, Millis)>,
+    /// Since when others report another process with this node's id, when they did so last, and at which address.
+    taken: Option<(Millis, Millis, SocketAddr)>,
     /// Whether [`ClusterEvent::Refused`] was reported.
     refused: bool,
+}
+
+fn taken_by(at: SocketAddr) -> String {
+    format!(
+        "another process with this node's id runs at {at}: stop it, or give this one a directory of its own (--dir)"
+    )
 }
 
 impl Joining {
@@ -219,17 +225,17 @@ impl Joining {
         if !self.waits(life, boot) {
             return;
         }
-        // After a longer silence, the member may no longer see that process.
-        let lately = self.taken.filter(|(_, last)| now.mono <= last + TAKEN_APART_MS);
-        let since = lately.map_or(now.mono, |(since, _)| since);
-        self.taken = Some((since, now.mono));
+        let since = self.lately_taken(now).map_or(now.mono, |(since, ..)| since);
+        self.taken = Some((since, now.mono, at));
         self.rounds = 0;
         if now.mono >= since + TAKEN_MS {
-            let why = format!(
-                "another process with this node's id runs at {at}: stop it, or give this one a directory of its own (--dir)"
-            );
-            self.refuse(why, out);
+            self.refuse(taken_by(at), out);
         }
+    }
+
+    /// After a longer silence, the members may no longer see that process.
+    fn lately_taken(&self, now: Now) -> Option<(Millis, Millis, SocketAddr)> {
+        self.taken.filter(|(_, last, _)| now.mono <= last + TAKEN_APART_MS)
     }
 
     /// Decides whether this node takes a chosen map. A life that the map would never admit gets a later boot.
@@ -370,6 +376,9 @@ impl Joining {
     pub(super) fn waits_for(&self, now: Now, life: &OwnLife) -> Option<String> {
         const START_VOTERS: &str =
             "start them with their former --dir, or see \"Most voters are lost\" in OPERATIONS.md";
+        if let Some((.., at)) = self.lately_taken(now) {
+            return Some(taken_by(at));
+        }
         let cluster = life.cluster();
         match (self.invited, &self.founding) {
             (Some((peer, _)), _) => {

@@ -78,7 +78,7 @@ use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{Candidate, HIGHEST_VERSION, Map, MapChange, MapProposal};
 use crate::membership::{MemberView, Membership, MembershipOutput};
 use crate::outbox::PrimaryDoubt;
-use crate::planted::Planted;
+use crate::planted::{Bug, Planted};
 use crate::register::{ProposerOutput, RegisterMessage};
 use abstention::Abstention;
 use admission::{Admission, JoinAnswer};
@@ -128,6 +128,7 @@ pub struct Control {
     surveys: Surveys,
     survey_answers: SurveyAnswers,
     warnings: ClusterWarnings,
+    planted: Planted,
 }
 
 impl std::fmt::Debug for Control {
@@ -173,6 +174,7 @@ impl Control {
             surveys: Surveys::default(),
             survey_answers: SurveyAnswers::default(),
             warnings: ClusterWarnings::default(),
+            planted: Planted::default(),
             life,
         }
     }
@@ -191,6 +193,13 @@ impl Control {
         self.abstention.plant(planted);
         self.surveys.plant(planted);
         self.forks.plant(planted);
+        self.planted = planted;
+    }
+
+    /// For tests: a cluster that this node founds begins at this epoch, and with this number for its next life.
+    #[doc(hidden)]
+    pub fn found_aged(&mut self, epoch: u64, next_no: u16) {
+        self.versions.age = Some((epoch, next_no));
     }
 
     /// Sets the current addresses of the seeds.
@@ -345,6 +354,11 @@ impl Control {
                 _ => self.maps.send_farewell(now, &self.life, (sender.peer, highest), out),
             };
         }
+        let is_namesake = self.life.map().is_some_and(|map| map.is_namesake(sender.no, sender.id, sender.boot));
+        if is_namesake && !matches!(body, Body::Map(_) | Body::MapWanted) {
+            // One of the two has a map from long ago.
+            return self.maps.on_heard(now, &self.life, &sender, out);
+        }
         self.versions.on_heard(now, &self.life, &sender, highest);
         self.surveys.on_heard(&self.life, &sender, highest, out);
         if let Body::Hello(hello) = &body {
@@ -395,6 +409,7 @@ impl Control {
                 self.answer_joiner(now, joiner, answer, out);
             }
             Body::JoinAgain { boot, ticket } => self.joining.on_ticket(now, &mut self.life, &sender, boot, ticket, out),
+            Body::Refused { why, .. } if admission::lacks_numbers(&self.life, highest, &why) => {}
             Body::Refused { boot, why } => return self.joining.on_refused(&self.life, boot, why, out),
             Body::Taken { boot, at } => return self.joining.on_taken(now, &self.life, boot, at, out),
             Body::Hello(_) => {}
@@ -402,7 +417,7 @@ impl Control {
             Body::Map(bytes) => {
                 if let Ok(map) = Map::decode(&bytes)
                     && map.cluster == self.life.cluster()
-                    && !map.is_farewell(highest)
+                    && !map.is_farewell(highest, sender.id, sender.boot)
                 {
                     self.learn(now, map, out);
                 }
@@ -669,6 +684,10 @@ impl Control {
     }
 
     fn ask(&mut self, now: Now, change: impl Into<MapProposal>, waiter: ProposalWaiter, out: &mut ControlOutput) {
+        let has_run_out = self.planted.has(Bug::NumbersRunOut) && self.map().is_some_and(|map| map.reuses_numbers());
+        if has_run_out && matches!(waiter, ProposalWaiter::Joiner(..) | ProposalWaiter::Nobody) {
+            return;
+        }
         if self.proposals.enqueue(now, change.into(), waiter, out) {
             self.next_proposal(now, out);
         }
@@ -746,6 +765,11 @@ impl Control {
 
     /// Handles a chosen map of this node's branch.
     fn take_map(&mut self, now: Now, map: Map, out: &mut ControlOutput) {
+        if self.life.map_as_member().is_some_and(|last| map.epoch > last.epoch && map.reuses_number_of(last)) {
+            // This life has missed so many maps that its cores would take a member for its namesake.
+            self.life.on_expelled(out);
+            self.on_over(now, out);
+        }
         if !self.joining.takes(&mut self.life, &map, out) {
             return;
         }

@@ -3,6 +3,7 @@
 mod abstention;
 mod failover;
 mod forks;
+mod numbers;
 mod survey;
 
 use std::collections::{BTreeMap, BinaryHeap};
@@ -805,6 +806,14 @@ fn who_was_taken_long_ago_is_not_refused_for_good() {
     assert!(!refused(&[0, 10_500]));
     assert!(!refused(&[0, 500, 10_500, 13_000]));
     assert!(refused(&[0, 3000, 6000, 9000, 10_500]));
+}
+
+#[test]
+fn a_copy_of_a_running_node_says_so_while_it_waits() {
+    let mut control = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
+    let (now, at) = (Now::default(), candidate(8, 0).peer);
+    control.joining.on_taken(now, &control.life, 1, at, &mut ControlOutput::default());
+    assert!(control.waits_for(now).is_some_and(|why| why.contains("another process with this node's id")));
 }
 
 /// The node got its new life while its clock was an hour ahead. Then the clock was corrected, and the process

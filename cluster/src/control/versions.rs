@@ -43,6 +43,8 @@ pub(super) struct PeerVersions {
     /// The instances without a cluster whose programs are older than this one, and the highest version of each.
     old_instances: BTreeMap<SocketAddr, u16>,
     upgrade: Option<UpgradeRound>,
+    /// See [`super::Control::found_aged`].
+    pub(super) age: Option<(u64, u16)>,
 }
 
 impl PeerVersions {
@@ -64,7 +66,8 @@ impl PeerVersions {
 
     /// The first map of the cluster that this node founds.
     pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
-        let map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
+        let mut map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
+        (map.epoch, map.next_no) = self.age.unwrap_or((map.epoch, map.next_no));
         let version = self.old_instances.values().copied().min().unwrap_or(HIGHEST_VERSION);
         match new.replication {
             ReplicationMode::Log if version >= LOG_VERSION => Map { version, ..map.with_log() },

@@ -13,6 +13,7 @@
 
 use gridkv_engine::record::prefetch_to_write;
 
+use super::origins::OriginTable;
 use super::record::{LogRecord, RecordKind};
 use crate::ids::{LogPosition, NodeNo};
 
@@ -20,46 +21,8 @@ use crate::ids::{LogPosition, NodeNo};
 const MAX_BYTES: usize = 1 << 31;
 /// Bytes of the next record whose place is loaded ahead.
 const PREFETCHED: usize = 192;
-/// Ended lives whose last request is still remembered.
-const ENDED_ORIGINS: usize = 8;
 /// Terms that a log knows the beginning of, although it has trimmed that.
 const TRIMMED_TERMS: usize = 32;
-
-/// The id of the last request that each life has in a log. Ids rise, so a retry with a higher one has not run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct OriginTable {
-    /// Sorted by life.
-    pub(super) last: Vec<(NodeNo, u64)>,
-    /// The highest ended life that was dropped from it.
-    pub(super) forgotten: NodeNo,
-}
-
-impl OriginTable {
-    #[inline]
-    pub(super) fn get(&self, origin: NodeNo) -> Option<u64> {
-        self.last.binary_search_by_key(&origin, |known| known.0).ok().map(|at| self.last[at].1)
-    }
-
-    #[inline]
-    pub(super) fn note(&mut self, origin: NodeNo, id: u64) {
-        match self.last.binary_search_by_key(&origin, |known| known.0) {
-            Ok(at) => self.last[at].1 = id,
-            Err(at) => self.last.insert(at, (origin, id)),
-        }
-    }
-
-    /// Drops all but the latest lives that have ended.
-    pub(super) fn prune(&mut self, has_ended: impl Fn(NodeNo) -> bool) {
-        let mut excess = self.last.iter().filter(|known| has_ended(known.0)).count().saturating_sub(ENDED_ORIGINS);
-        self.last.retain(|&(origin, _)| {
-            let goes = excess > 0 && has_ended(origin);
-            if goes {
-                (excess, self.forgotten) = (excess - 1, self.forgotten.max(origin));
-            }
-            !goes
-        });
-    }
-}
 
 /// A place in the bytes of a log: so many bytes into the record after the index `after`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,6 +12,7 @@
 //! | `requests` | where a request of this core runs, and when it is sent again or given up |
 //! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
+//! | `origins` | which requests a log has had |
 //! | `followers` | what each replica is sent, and what is committed |
 //! | `replica`, `sync` | which records a replica takes; how it gets the entries of records that are gone |
 //! | `comparison` | when digests are compared; whether the primary may overrule a replica |
@@ -56,6 +57,7 @@ mod landmarks;
 mod links;
 mod memory;
 mod notes;
+mod origins;
 mod primary;
 mod progress;
 mod promotion;

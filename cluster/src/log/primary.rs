@@ -15,13 +15,13 @@ use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::ShardRole;
 
 use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
-use super::backlog::OriginTable;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
 use super::context::{RETRY_MS, ShardContext, prefetch_whole};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
 use super::landmarks::pack_landmarks;
+use super::origins::{OriginTable, lap_of};
 use super::record::{LogRecord, RecordKind};
 use super::stuck;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply, ask_for_echo};
@@ -84,7 +84,7 @@ impl Primary {
             self.begin_epoch(cx, copy);
         }
         self.followers.on_map(cx);
-        self.origins.prune(|origin| cx.view.map.member(origin).is_none());
+        self.origins.prune(&cx.view.map);
     }
 
     /// A replica that holds this record has all that was committed in earlier shard epochs.
@@ -211,6 +211,7 @@ impl Primary {
             return false;
         }
         let last = self.origins.get(origin).or_else(|| copy.log.origins.get(origin));
+        let last = last.filter(|last| lap_of(*last) == lap_of(request.id));
         let is_forgotten = || origin <= self.origins.forgotten.max(copy.log.origins.forgotten);
         if last.is_none() && is_forgotten() && cx.view.map.member(origin).is_none() {
             return true;

@@ -234,7 +234,7 @@ impl LoggedShard {
         }
         self.link = cx.core.links.find(self.primary, self.id);
         self.is_changing = placement.stage != Stage::Normal || placement.is_filling(me);
-        self.copy.log.origins.prune(|origin| cx.view.map.member(origin).is_none());
+        self.copy.log.origins.prune(&cx.view.map);
         if cx.store.recorder().role(self.id) == ShardRole::Unlogged && !cx.core.is_solo {
             cx.store.set_role(self.id, ShardRole::Closed);
         }

@@ -247,6 +247,9 @@ impl LogShards {
             }
             self.core.links.clear();
         }
+        if self.view.me != me {
+            self.last_id = super::origins::first_id(&map, me, self.last_id);
+        }
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
         let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
         (self.view.map, self.view.me, self.is_busy) = (map, me, true);

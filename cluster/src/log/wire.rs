@@ -29,7 +29,7 @@ use rkyv::Archived;
 use rkyv::rancor::Failure;
 
 use super::api::{DiskRoom, RequestKind};
-use super::backlog::OriginTable;
+use super::origins::OriginTable;
 use super::record::MAX_ID;
 use super::worth::CopyWorth;
 use crate::ids::{LogPosition, NodeNo};

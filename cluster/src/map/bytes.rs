@@ -39,16 +39,22 @@ struct MapAdditionsOf8 {
     /// By shard: the tag of its term, and the epoch of its last loss.
     terms: Vec<(u32, u64)>,
     lineage: MapLineage,
+    resting: Vec<NodeNo>,
 }
 
 impl MapAdditionsOf8 {
     fn of(map: &Map) -> MapAdditionsOf8 {
         let terms = map.placements.iter().map(|p| (p.term_tag, p.loss_epoch)).collect();
-        MapAdditionsOf8 { of_7: MapAdditions::of(map), terms, lineage: map.lineage.clone() }
+        MapAdditionsOf8 {
+            of_7: MapAdditions::of(map),
+            terms,
+            lineage: map.lineage.clone(),
+            resting: map.resting.clone(),
+        }
     }
 
     fn add_to(self, map: &mut Map) -> Result<(), String> {
-        map.lineage = self.lineage;
+        (map.lineage, map.resting) = (self.lineage, self.resting);
         for (placement, term) in map.placements.iter_mut().zip(self.terms) {
             (placement.term_tag, placement.loss_epoch) = term;
         }

@@ -244,6 +244,7 @@ mod tests {
         let (ancestors, abandoned) = (vec![MapStamp { epoch: 3, id: 4 }], vec![MapStamp { epoch: 1, id: 2 }]);
         let mut map = Map { lineage: MapLineage { ancestors, abandoned, reunions: 5 }, ..root() };
         map.placements.truncate(1);
+        map.resting.push(crate::ids::NodeNo(8));
         (map.placements[0].term_tag, map.placements[0].loss_epoch) = (6, 7);
         assert_recorded("lineage-8.txt", &[map], |map, to| to.extend_from_slice(&map.encode()));
     }

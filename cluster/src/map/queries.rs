@@ -101,7 +101,7 @@ macro_rules! queries {
             /// The latest life of a node that the map still names. It may be over. The next one needs a greater boot
             /// number.
             pub fn last_life_of(&self, id: NodeId) -> Option<&Member> {
-                self.members.iter().rev().find(|m| m.about.id == id)
+                self.members.iter().filter(|m| m.about.id == id).max_by_key(|m| m.about.boot)
             }
 
             /// The seat of a node, if it ever was a member.
@@ -121,7 +121,7 @@ macro_rules! queries {
 
             /// The latest life of the node with that seat. It may be over.
             pub fn last_seated(&self, seat: NodeNo) -> Option<&Member> {
-                self.members.iter().rev().find(|m| m.seat == seat)
+                self.members.iter().filter(|m| m.seat == seat).max_by_key(|m| m.about.boot)
             }
 
             /// How many more votes than a majority a group of seats has among the current lives that `counts` accepts.

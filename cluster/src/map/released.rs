@@ -32,7 +32,7 @@ pub struct ReleasedMap {
     pub voters: Vec<NodeNo>,
     /// While the voters change: seats that vote as well. Otherwise empty.
     pub next_voters: Vec<NodeNo>,
-    /// The number of the next life.
+    /// The number of the next life. At 65,535 it stays, and numbers are given again.
     pub next_no: u16,
     /// By shard.
     pub placements: Vec<ReleasedPlacement>,
@@ -111,6 +111,7 @@ impl Map {
             following: None,
             returns: Default::default(),
             lineage: Default::default(),
+            resting: Vec::new(),
         }
     }
 }

@@ -31,6 +31,11 @@ impl NodeReturns {
         self.replaced.drain(..self.replaced.len().saturating_sub(MOST_REPLACED - 1));
         self.replaced.push(id);
     }
+
+    /// All lives that it names.
+    pub(super) fn lives(&self) -> impl Iterator<Item = NodeNo> {
+        self.former.iter().flat_map(|known| [known.0, known.1])
+    }
 }
 
 impl Map {
@@ -38,6 +43,12 @@ impl Map {
     #[doc(hidden)]
     pub fn repairs_disks(&self) -> bool {
         self.is_on_disk() && self.has_log() && self.quorums.n > 1
+    }
+
+    /// The losses that were counted, in all shards.
+    #[doc(hidden)]
+    pub fn losses(&self) -> u64 {
+        self.placements.iter().map(|placement| u64::from(placement.losses)).sum()
     }
 
     /// Whether each shard of a life has a complete copy on another node.

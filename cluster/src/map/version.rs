@@ -6,7 +6,7 @@
 //! Not here: how a node learns what the others speak (`control/versions.rs`).
 
 use super::{Candidate, Map, MapRefusal, Member, invalid};
-use crate::ids::NodeNo;
+use crate::ids::{NodeId, NodeNo};
 
 /// The first cluster version. It has only the leaderless mode.
 pub const LEADERLESS_VERSION: u16 = 6;
@@ -51,14 +51,22 @@ impl Map {
         Map { version: highest, next_no: u16::MAX, ..self.clone() }.encode()
     }
 
-    /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`].
-    pub(crate) fn is_farewell(&self, highest: u16) -> bool {
-        highest < HIGHEST_VERSION && self.next_no == u16::MAX
+    /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`]. It is none
+    /// if it names its sender, the life `boot` of the node `id`, as present: that cluster has really used all numbers.
+    pub(crate) fn is_farewell(&self, highest: u16, id: NodeId, boot: u64) -> bool {
+        highest < HIGHEST_VERSION && self.reuses_numbers() && self.life_of(id).is_none_or(|m| m.about.boot != boot)
     }
 
     /// The map with a new life, whose program speaks versions up to `highest`.
     pub(super) fn admitting(&self, candidate: &Candidate, highest: u16) -> Result<Map, MapRefusal> {
         self.check_program(highest).map_err(invalid)?;
+        if self.reuses_numbers() && highest < LOG_2_VERSION {
+            // Its requests would pass for retries of the life that had the number before.
+            return Err(invalid(
+                "the cluster has had 65,534 starts of nodes, the most for this program: start the node with the newer \
+                 program",
+            ));
+        }
         self.apply(&super::MapChange::Admit(candidate.clone()))
     }
 

@@ -142,10 +142,9 @@ impl Table {
                 is_there: alive.contains(&m.no),
                 is_open: m.standing == Standing::Up && alive.contains(&m.no),
                 successor: match m.standing {
-                    Standing::Lost => map
-                        .life_of(m.about.id)
-                        .filter(|life| life.no > m.no && alive.contains(&life.no))
-                        .and_then(|life| at(life.no)),
+                    Standing::Lost => {
+                        map.life_of(m.about.id).filter(|life| alive.contains(&life.no)).and_then(|life| at(life.no))
+                    }
                     _ => None,
                 },
             })

@@ -517,10 +517,8 @@ fn has_room(map: &Map, view: &PlannerView) -> bool {
 /// Whether a life has certainly ended, and was not only given up: its node runs again as another life, or another
 /// node has its address.
 fn is_dead(map: &Map, no: NodeNo) -> bool {
-    let follows = |other: &Member, m: &Member| {
-        other.no > m.no && (other.about.id == m.about.id || other.about.peer == m.about.peer)
-    };
-    map.member(no).is_some_and(|m| m.standing == Standing::Lost && map.members.iter().any(|other| follows(other, m)))
+    let is_followed = |m: &Member| map.members.iter().any(|other| map.succeeds(other, m));
+    map.member(no).is_some_and(|m| m.standing == Standing::Lost && is_followed(m))
 }
 
 /// Whether nobody can read this set with an epoch before `epoch`. Where one answer is enough for a read, a node that is

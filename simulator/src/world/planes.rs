@@ -126,7 +126,7 @@ impl Votes {
             return Err(format!("two values at the ballot {ballot:?}"));
         }
         let has = |seat: &&NodeNo| {
-            let member = map.members.iter().rev().find(|m| m.seat == **seat);
+            let member = map.last_seated(**seat);
             member.is_some_and(|m| voters.contains(&m.about.id))
         };
         let majority = |group: &[NodeNo]| group.is_empty() || group.iter().filter(has).count() > group.len() / 2;

@@ -64,6 +64,13 @@ impl ClusterPart {
         }
     }
 
+    /// The life that has greeted on a link, unless it is no member, or its number is another life's in the map.
+    #[inline]
+    pub(crate) fn life_of(&self, peer: &PeerIdentity) -> Option<NodeNo> {
+        let (no, map) = (NodeNo(peer.number), &self.shards.view().map);
+        (no != NodeNo(0) && !map.is_namesake(no, NodeId(peer.node), peer.boot)).then_some(no)
+    }
+
     /// A part of a long message has come from a node. Its heartbeats wait behind the rest.
     pub(crate) fn on_partial_message(&mut self, from: NodeNo) {
         let owned = self.shards.view().owned.clone();

@@ -1,0 +1,172 @@
+//! Which number a new life gets. Numbers have 16 bits, and a node that crashes again and again uses them up in days.
+//!
+//! The first 65,534 lives are counted. From then on a life gets the low 16 bits of the epoch that admits it:
+//!
+//! ```text
+//!   epoch    … 196,614   196,615   196,616 …      each number has its turn once in a *lap* of 65,536 epochs
+//!   number         6         7         8
+//!              in use    resting     free         the first two changes admit nobody, and the node asks again
+//! ```
+//!
+//! That needs no new field, so older programs read such a map, and a cluster that has run out can upgrade node by node.
+//!
+//! A number is not given while the map names it, nor, from cluster version 8 on, in the [`REST_EPOCHS`] after that.
+//! What may remember it for longer tells its lives apart: `docs/protocols/map.md` has the list. Numbers no longer say
+//! which of two lives is the later one.
+
+use std::collections::BTreeSet;
+
+use super::{LOG_2_VERSION, Map, Member};
+use crate::ids::{NodeId, NodeNo};
+
+/// For so many epochs a number rests when its life has left the map: nodes still have links and timers for that life.
+const REST_EPOCHS: u16 = 1024;
+/// Laps are counted from 1 to this, and then again.
+const LAPS: u64 = 255;
+
+impl Map {
+    /// Whether all numbers have been given once.
+    #[inline]
+    pub(crate) fn reuses_numbers(&self) -> bool {
+        self.next_no == u16::MAX
+    }
+
+    /// The number for a life that this map admits; `None` if it is not free.
+    pub(super) fn take_number(&mut self) -> Option<NodeNo> {
+        if !self.reuses_numbers() {
+            self.next_no += 1;
+            return Some(NodeNo(self.next_no - 1));
+        }
+        let no = NodeNo(self.epoch as u16);
+        let is_free = !self.named_numbers().contains(&no) && !self.resting.contains(&no);
+        Some(no).filter(|no| is_free && (1..u16::MAX).contains(&no.0))
+    }
+
+    fn named_numbers(&self) -> BTreeSet<NodeNo> {
+        let members = self.members.iter().flat_map(|member| [member.no, member.seat]);
+        let primaries = self.placements.iter().map(|placement| placement.primary);
+        let voters = self.voters.iter().chain(&self.next_voters).copied();
+        members.chain(primaries).chain(voters).chain(self.returns.lives()).chain([self.switch.by]).collect()
+    }
+
+    /// Lets the numbers rest that only the map `before` names, if their turn is near.
+    pub(super) fn rest_numbers(&mut self, before: &Map) {
+        if self.version >= LOG_2_VERSION && self.next_no >= u16::MAX - REST_EPOCHS {
+            let (named, turn) = (self.named_numbers(), self.epoch as u16);
+            self.resting.extend(before.named_numbers().difference(&named));
+            self.resting.retain(|no| no.0.wrapping_sub(turn) <= REST_EPOCHS);
+        }
+    }
+
+    /// The lap of a number's last turn, or of the turn that is so many `ahead`. 0 while lives are counted.
+    pub(crate) fn lap_of(&self, no: NodeNo, ahead: u64) -> u8 {
+        let turns = (self.epoch + (1 << 16) - u64::from(no.0)) >> 16;
+        if self.reuses_numbers() || ahead > 0 { (1 + (turns + ahead) % LAPS) as u8 } else { 0 }
+    }
+
+    /// Whether a process that says that it has this number is another life than the member with that number.
+    #[inline]
+    #[doc(hidden)]
+    pub fn is_namesake(&self, no: NodeNo, id: NodeId, boot: u64) -> bool {
+        self.reuses_numbers() && self.member(no).is_some_and(|m| (m.about.id, m.about.boot) != (id, boot))
+    }
+
+    /// Whether this map gives the number of an older map's member to another life.
+    pub(crate) fn reuses_number_of(&self, older: &Map) -> bool {
+        older.members.iter().any(|m| self.is_namesake(m.no, m.about.id, m.about.boot))
+    }
+
+    /// Whether `other` is known to have begun after `member`, as the same node or at its address.
+    pub(crate) fn succeeds(&self, other: &Member, member: &Member) -> bool {
+        match () {
+            () if other.about.id != member.about.id && other.about.peer != member.about.peer => false,
+            () if !self.reuses_numbers() => other.no > member.no,
+            () if other.about.id == member.about.id => other.about.boot > member.about.boot,
+            // An admission ends the life that has the address.
+            () => !other.is_over(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::map::testing::{candidate, step_all, three};
+    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, Quorums, Transition};
+
+    /// Three nodes that have used all numbers, just before an epoch with these low bits.
+    fn run_out(turn: u16) -> Map {
+        let epoch = (3 << 16) + u64::from(turn) - 1;
+        Map { epoch, next_no: u16::MAX, version: HIGHEST_VERSION, ..three().with_log() }
+    }
+
+    fn admitted(mut map: Map, about: &Candidate) -> (Map, NodeNo) {
+        loop {
+            map = map.apply(&MapChange::Admit(about.clone())).unwrap();
+            if let Some(life) = map.life_of(about.id).filter(|life| life.about == *about) {
+                return (map.clone(), life.no);
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_starts_again_and_again_beyond_the_last_number() {
+        let founder = Map::create(7, 0, 1, Quorums { n: 1, w: 1, r: 1 }, candidate(1, 1));
+        // The turns of the last counted numbers come soon after their lives.
+        let mut map = Map { epoch: (1 << 16) + 63_500, next_no: 64_000, version: HIGHEST_VERSION, ..founder };
+        let mut given = BTreeMap::new();
+        for boot in 1..3000 {
+            let no;
+            (map, no) = admitted(map, &candidate(2, boot));
+            let before = given.insert(no, map.epoch);
+            assert!(before.is_none_or(|epoch| map.epoch > epoch + u64::from(REST_EPOCHS)) && no != NodeNo(1));
+            assert_eq!(map.last_life_of(NodeId(2)).map(|life| life.no), Some(no));
+        }
+        assert!(map.reuses_numbers() && map.members.len() == 2 && map.resting.is_empty());
+    }
+
+    #[test]
+    fn no_life_gets_a_number_that_is_in_use_or_has_just_been() {
+        let (map, no) = admitted(run_out(u16::MAX), &candidate(4, 1));
+        assert_eq!((no, map.epoch as u16), (NodeNo(4), 4), "0 is none, and the members have 1 to 3");
+
+        let map = Map { epoch: 5 << 16, ..map }.apply(&MapChange::Lose(no)).unwrap();
+        assert_eq!((map.member(no), &map.resting[..]), (None, &[no][..]));
+        assert_eq!(Map::decode(&map.encode()).as_ref(), Ok(&map));
+        let (map, no) = admitted(map, &candidate(5, 1));
+        assert_eq!((no, map.resting.len()), (NodeNo(5), 0));
+        assert_eq!(admitted(Map { epoch: 6 << 16, ..map }, &candidate(6, 1)).1, NodeNo(4), "a lap later");
+    }
+
+    #[test]
+    fn a_later_life_may_have_a_lower_number() {
+        let (map, first) = admitted(run_out(900), &candidate(2, 2));
+        let map = step_all(&map, Transition::Filled { node: first });
+        let (map, _) = admitted(map, &candidate(4, 1));
+        let joining = map.life_of(NodeId(4)).map(|life| life.no);
+        let map = step_all(&map, Transition::Begin { joining, leaving: Some(NodeNo(3)) });
+        // The move keeps the first life in its slots.
+        let (map, second) = admitted(Map { epoch: (4 << 16) + 9, ..map }, &candidate(2, 3));
+        let [former, later] = [first, second].map(|no| map.member(no).unwrap());
+        assert!(second < first && map.succeeds(later, former) && !map.succeeds(former, later));
+        assert_eq!((map.last_life_of(NodeId(2)), map.last_seated(NodeNo(2))), (Some(later), Some(later)));
+        assert!(map.apply(&MapChange::Admit(candidate(2, 3))).is_err());
+    }
+
+    #[test]
+    fn the_lives_of_one_number_are_of_different_laps() {
+        let lap = |turn, ahead| run_out(turn).lap_of(NodeNo(7), ahead);
+        assert_eq!([lap(7, 0), lap(7, 1), lap(8, 0), lap(u16::MAX, 0)], [4, 5, 5, 5]);
+        assert_eq!(three().lap_of(NodeNo(2), 0), 0);
+    }
+
+    #[test]
+    fn an_older_program_gets_no_used_number() {
+        let map = Map { version: 7, ..run_out(9) };
+        let admit = |highest| map.after(&MapProposal::Admit { candidate: candidate(4, 1), highest });
+        assert!(admit(7).unwrap_err().to_string().contains("the newer program"));
+        assert!(admit(8).unwrap().member(NodeNo(9)).is_some());
+    }
+}
