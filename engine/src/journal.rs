@@ -426,8 +426,8 @@ pub struct Journal {
     on: bool,
     /// See [`Journal::follow_log`].
     follows_log: bool,
-    /// See [`Journal::keep_unsplit`].
-    is_unsplit: bool,
+    /// How many calls of [`Journal::keep_unsplit`] have not been taken back.
+    unsplit: u32,
     records: Vec<u8>,
     spill: Option<Spill>,
     /// Set from the first change of a collection on. The log on disk shares it, and raises its format by it.
@@ -523,18 +523,19 @@ impl Journal {
         }
     }
 
-    /// Sets whether the next changes must stay in one frame, so that a crash leaves all of them or none.
+    /// Begins or ends changes that must stay in one frame, so that a crash leaves all of them or none. Calls nest.
+    #[inline]
     #[doc(hidden)]
     pub fn keep_unsplit(&mut self, is_unsplit: bool) {
         if is_unsplit && self.records.len() >= MUCH && !self.follows_log {
             self.spill();
         }
-        self.is_unsplit = is_unsplit;
+        self.unsplit = if is_unsplit { self.unsplit + 1 } else { self.unsplit.saturating_sub(1) };
     }
 
     #[cold]
     fn spill(&mut self) {
-        if self.is_unsplit && self.records.len() < MOST_UNSPLIT {
+        if self.unsplit > 0 && self.records.len() < MOST_UNSPLIT {
             return;
         }
         if let Some(mut spill) = self.spill.take() {

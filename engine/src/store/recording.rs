@@ -105,7 +105,14 @@ impl Store {
             self.budget.end_overdraft();
             self.collections.stored = None;
         }
-        self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_held));
+        self.keep_unsplit(is_held);
+    }
+
+    /// Begins or ends changes of which a crash leaves all or none. Calls nest.
+    #[inline]
+    #[doc(hidden)]
+    pub fn keep_unsplit(&mut self, is_unsplit: bool) {
+        self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_unsplit));
     }
 }
 

@@ -229,6 +229,8 @@ impl Runner<'_> {
             }
             _ => None,
         };
+        // A command may change several keys, as `RENAME` does.
+        self.store.keep_unsplit(true);
         let (aux, panicked) = guarded(answer, |answer| {
             if self.store.entries().is_tiered() {
                 cold::bring_values(self.store, spec, args)?;
@@ -256,6 +258,7 @@ impl Runner<'_> {
                 0
             }))
         });
+        self.store.keep_unsplit(false);
         self.accounts.metrics.panics += u64::from(panicked);
         if let Some(rest) = terms.rest.as_mut().filter(|_| !matches!(self.role, StoreRole::Scratch)) {
             spec.keys(args).for_each(|at| self.store.keep_view_for(rest, args[at]));
