@@ -167,6 +167,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
         DirectoryOrder::Restore(backup, dir, until) => {
             let until = until.map(millis);
             let restored = disk::restore(backup, &dir.join(DATA), until).map_err(|error| match error {
+                DiskError::Damaged { ref path, .. } if path.ends_with(disk::SHARDS_FILE) => refused(error),
                 DiskError::Missing(_) | DiskError::Damaged { .. } => {
                     Refusal::new(error.to_string()).with_hint("copy the whole backup again, or use another one")
                 }
@@ -206,7 +207,7 @@ fn copy_file(name: &str, from: &Path, to: &Path) -> Result<(), Refusal> {
 
 /// How many shards the data in a folder has, and how many there are, if it lacks some.
 pub(crate) fn part_of_shards(data: &Path) -> Option<(usize, usize)> {
-    let holdings = std::fs::read_to_string(data.join(disk::SHARDS_FILE)).ok()?;
+    let holdings = disk::read_shards_file(data).ok()??;
     let shards = holdings.lines().find_map(|line| line.strip_prefix("shards = "))?;
     Some((shards.matches('1').count(), shards.len())).filter(|(here, all)| here < all)
 }

@@ -76,6 +76,8 @@ pub(crate) struct Opened {
     pub(crate) boot: u64,
     /// What it remembers of earlier lives.
     pub(crate) remembered: Remembered,
+    /// What its data says about its cluster, if it is a member and remembers no map.
+    pub(crate) lost_map: Option<Holdings>,
     /// Writes votes and maps.
     pub(crate) disk: DiskThread,
 }
@@ -115,7 +117,7 @@ impl Directory {
     ) -> Result<Opened, Error> {
         let Some(dir) = dir else {
             let (id, remembered) = (NodeId(random), Remembered::default());
-            return Ok(Opened { id, boot: wall_ms, remembered, disk: DiskThread::without_directory() });
+            return Ok(Opened { id, boot: wall_ms, remembered, lost_map: None, disk: DiskThread::without_directory() });
         };
         make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
@@ -147,7 +149,7 @@ impl Directory {
 
         let disk =
             DiskThread::start(directory, lock).map_err(|error| Error::os("starting the disk's thread", error))?;
-        Ok(Opened { id, boot, remembered, disk })
+        Ok(Opened { id, boot, remembered, lost_map: None, disk })
     }
 
     fn read_identity(&self) -> Result<Option<StoredIdentity>, Error> {
@@ -411,7 +413,7 @@ fn write(mut directory: Directory, queue: &flume::Receiver<Job>, failed: &Atomic
         }
         if let Some((bytes, holdings)) = &map {
             let noted = holdings.as_ref().map_or(Ok(()), |(data, held)| {
-                replace_file(&data.join(SHARDS_FILE), held.to_string().as_bytes(), FileRole::Private)
+                replace_file(&data.join(SHARDS_FILE), held.text().as_bytes(), FileRole::Private)
             });
             let result = noted.and_then(|()| directory.write_map(bytes));
             if let Err(error) = &result

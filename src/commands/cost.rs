@@ -18,6 +18,12 @@ pub(super) fn of_drain(view: &NodeView, no: NodeNo) -> Option<String> {
 /// The cost of a new number of copies. Its quorums are majorities.
 pub(super) fn of_replicas(view: &NodeView, copies: u8) -> Option<String> {
     let before = view.map.quorums.n;
+    let nodes = view.map.remembering().filter(|member| member.standing != Standing::Draining).count();
+    if usize::from(copies) > nodes && copies >= before {
+        return Some(format!(
+            "a node holds one copy of a shard, so there are {nodes} of {copies} until more nodes join"
+        ));
+    }
     let risk = match (copies, copies - (copies / 2 + 1)) {
         (1, _) if view.map.is_on_disk() => "it stops while its node is away, and is lost with that disk".to_owned(),
         (1, _) => "it is lost with its node".to_owned(),
@@ -138,6 +144,12 @@ mod tests {
         assert_eq!(of_drain(&four(&[1, 2, 3, 4]), NodeNo(3)), None);
         assert!(of_drain(&four(&[1, 2, 3]), NodeNo(3)).unwrap().contains("3 of 3 copies, 2 of them in reach"));
         assert_eq!(of_removal(&four(&[1, 2, 3]), &[NodeNo(4)]), None, "it holds nothing");
+    }
+
+    #[test]
+    fn more_copies_than_nodes_get_a_warning() {
+        assert!(of_replicas(&three(), 5).unwrap().contains("3 of 5 until more nodes join"));
+        assert_eq!(of_replicas(&three(), 3), None);
     }
 
     #[test]

@@ -61,7 +61,12 @@ pub(crate) fn prepare(
     let has_data = storage == NodeStorage::UsedDisk;
     let remembered = opened.remembered.if_founded(if has_data { 0 } else { cluster.expect_nodes.into() }, opened.id);
     let known = remembered.known();
-    if has_data && known.is_none() && cluster.expect_nodes > 0 {
+    let has_lost_map = has_data && opened.lost_map.is_some();
+    if has_lost_map && cluster.seeds.is_empty() {
+        let why = "its data belongs to a cluster, but its file `map` is missing or damaged, and it has no seeds to ask";
+        return refused(why, "set --seed to nodes of that cluster");
+    }
+    if has_data && known.is_none() && cluster.expect_nodes > 0 && !has_lost_map {
         let why = "it has data on disk, which only the founder of a cluster may bring along";
         return refused(why, "start it once without --seed and --expect-nodes, before the others");
     }
@@ -88,6 +93,7 @@ pub(crate) fn prepare(
     let mode = choose_mode(cluster, storage);
     let new = NewCluster { cluster: clock::random_seed().max(1), seed, shards, quorums, replication: mode.mode };
     let start = match cluster.expect_nodes {
+        _ if has_lost_map => Start::Join(seeds.addresses()),
         0 if cluster.seeds.is_empty() => Start::Found(new),
         0 => Start::Join(seeds.addresses()),
         expect => Start::Agree { seeds: seeds.addresses(), expect: expect.into(), new },
@@ -117,7 +123,7 @@ pub(crate) fn prepare(
         highest: HIGHEST_VERSION,
         rules: rules.digest(),
     };
-    let remembered_seed = known.map(|map| map.seed);
+    let remembered_seed = known.map(|map| map.seed).or(opened.lost_map.and_then(|held| held.seed));
     let (verdict_to, verdict) = flume::bounded(4);
     let (events_to, events) = flume::bounded(EVENTS);
     let opening = Opening {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
-use gridkv_engine::disk::{self, DataDirectory, DiskError, FileState, SHARDS_FILE};
+use gridkv_engine::disk::{self, BackupManifest, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{Directory, Opened};
@@ -33,21 +33,25 @@ impl NodeFiles {
     /// [`Error::Start`], with what to do.
     pub(super) fn open(config: &Config, patience: &Patience, seed: u64) -> Result<NodeFiles, Error> {
         config.data.iter().for_each(|data| DataDirectory::make_room_for_start(&data.dir));
-        let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
         let rules = config.together_rules();
-        let open =
-            |of: &ClusterConfig| patience.wait_for(|| Directory::open(of.dir.as_deref(), unix_ms(), random, &rules));
-        let own = config.cluster.as_ref().map(open).transpose()?;
+        let open = |of: &ClusterConfig| patience.wait_for(|| open_own(config, of));
+        let mut own = config.cluster.as_ref().map(open).transpose()?;
         let Some(data) = &config.data else {
             return Ok(NodeFiles { member: own.map(|own| (own, NodeStorage::Memory)), place: None, logged_cluster: 0 });
         };
         let is_scratch = config.backend == SCRATCH_BACKEND;
+        let mut forgotten_cluster = None;
         if !is_scratch {
             check_level(&data.dir)?;
             if DataDirectory::is_half_set_aside(&data.dir) {
                 DataDirectory::set_aside(&data.dir)?;
             }
-            check_shards(&data.dir, config.shards.get().into(), own.as_ref())?;
+            match (read_holdings(&data.dir, own.as_ref())?, &mut own) {
+                (Some(found), Some(own)) if found.is_of(own.id) && own.remembered.known().is_none() => {
+                    forgotten_cluster = Some(own.lost_map.insert(found).cluster);
+                }
+                (found, own) => check_shards(&data.dir, found, config.shards.get().into(), own.as_ref())?,
+            }
         }
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
         let place = patience.wait_for(|| open(&data.dir, config.shards, config.seed, seed).map_err(Error::from))?;
@@ -81,8 +85,31 @@ impl NodeFiles {
                 "start with --replication log, or with an empty --dir",
             ));
         }
-        let logged_cluster = known.filter(Map::has_log).map_or(0, |map| map.cluster);
+        let logged_cluster = known.filter(Map::has_log).map(|map| map.cluster);
+        let logged_cluster = logged_cluster.or(forgotten_cluster.filter(|_| place.has_notes())).unwrap_or(0);
         Ok(NodeFiles { member: own.map(|own| (own, storage)), place: Some(Arc::new(place)), logged_cluster })
+    }
+}
+
+fn open_own(config: &Config, cluster: &ClusterConfig) -> Result<Opened, Error> {
+    let random = u128::from(random_seed()) << 64 | u128::from(random_seed());
+    Directory::open(cluster.dir.as_deref(), unix_ms(), random, &config.together_rules())
+}
+
+/// Reads the file `shards`. A node whose copies the log compares with others can do without it.
+fn read_holdings(data: &Path, own: Option<&Opened>) -> Result<Option<Holdings>, Error> {
+    let path = data.join(SHARDS_FILE);
+    let damaged = || DiskError::Damaged { path, position: 0, why: "it makes no sense".to_owned() };
+    match disk::read_shards_file(data)
+        .and_then(|text| text.map(|it| Holdings::parse(&it).ok_or_else(damaged)).transpose())
+    {
+        Err(error) if error.is_damage() && own.is_some_and(can_be_refilled) => {
+            tracing::warn!(%error, "the file `shards` is damaged, and is written again: check the disk");
+            Ok(None)
+        }
+        // Opening the directory says better what is wrong with it.
+        Err(DiskError::Io { .. }) if !DataDirectory::exists(data) => Ok(None),
+        read => Ok(read?),
     }
 }
 
@@ -95,25 +122,29 @@ fn can_be_refilled(own: &Opened) -> bool {
 /// whether the next start begins empty.
 pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
     let (Some(data), Some(cluster)) = (&config.data, &config.cluster) else { return false };
-    let open = || Directory::open(cluster.dir.as_deref(), unix_ms(), 0, &config.together_rules());
-    let is_refilled = || open().is_ok_and(|own| can_be_refilled(&own));
+    let map_if_refilled = || open_own(config, cluster).ok().filter(can_be_refilled)?.remembered.known();
     let is_damaged = || match disk::check(&data.dir) {
-        Ok(reports) => reports.iter().any(|report| matches!(report.state, FileState::Faulty(_))),
+        Ok(reports) => reports.iter().any(|report| matches!(&report.state, FileState::Faulty(why) if why.is_damage())),
         // Its layout is missing, or makes no sense.
         Err(DiskError::Layout { .. }) => !DataDirectory::is_of_later_format(&data.dir),
-        Err(_) => false,
+        Err(why) => why.is_damage(),
     };
     let is_about_files = matches!(error, Error::Start(why) if why.to_string().contains(&*data.dir.to_string_lossy()));
     let has_files = || fs::read_dir(&data.dir).is_ok_and(|mut files| files.any(|file| file.is_ok_and(is_log)));
-    if !is_about_files || DataDirectory::is_backup(&data.dir) || !has_files() || !is_refilled() || !is_damaged() {
+    if !is_about_files || DataDirectory::is_backup(&data.dir) || !has_files() {
         return false;
     }
+    let Some(map) = map_if_refilled().filter(|_| is_damaged()) else { return false };
     match DataDirectory::set_aside(&data.dir) {
-        Ok(folder) => tracing::error!(
-            %error,
-            ?folder,
-            "the data on disk is damaged: its files are set aside, and this node gets its copies from the others"
-        ),
+        Ok(folder) => {
+            // Without the note the files only stay longer.
+            let _ = DataDirectory::note_losses(&data.dir, map.losses());
+            tracing::error!(
+                %error,
+                ?folder,
+                "the data on disk is damaged: its files are set aside, and this node gets its copies from the others"
+            );
+        }
         Err(why) => tracing::error!(%why, "the damaged files cannot be set aside"),
     }
     !DataDirectory::exists(&data.dir)
@@ -131,6 +162,15 @@ fn check_level(data: &Path) -> Result<(), Error> {
         let hint = "`gridkv-node restore BACKUP NEW` makes a directory for a node of it; then start with `--dir NEW`";
         return Err(Error::directory(backup, "is a backup", hint));
     }
+    let has_parts = |dir: &&Path| {
+        let mut folders = fs::read_dir(dir).into_iter().flatten().flatten();
+        !DataDirectory::exists(data) && folders.any(|folder| BackupManifest::is_in(&folder.path()))
+    };
+    if let Some(gathered) = above.into_iter().chain([data]).find(has_parts) {
+        let hint =
+            "start the node with an empty --dir, and send it the data: `gridkv-node import BACKUP --into ADDRESS`";
+        return Err(Error::directory(gathered, "has the parts of a cluster's backup", hint));
+    }
     match above.into_iter().chain([&*below]).find(|near| DataDirectory::exists(near)) {
         Some(near) if !DataDirectory::exists(data) => Err(Error::directory(
             data,
@@ -143,8 +183,7 @@ fn check_level(data: &Path) -> Result<(), Error> {
 }
 
 /// Checks that a data directory has the shards that the node will serve: all `total`, or those of its last map.
-fn check_shards(data: &Path, total: usize, own: Option<&Opened>) -> Result<(), Error> {
-    let found = fs::read_to_string(data.join(SHARDS_FILE)).ok().as_deref().and_then(Holdings::parse);
+fn check_shards(data: &Path, found: Option<Holdings>, total: usize, own: Option<&Opened>) -> Result<(), Error> {
     let expected = own.and_then(|own| Some(Holdings::of(&own.remembered.known().filter(Map::is_on_disk)?, own.id)));
     let is_refilled = own.is_some_and(can_be_refilled);
     let (problem, hint) = match (found, expected) {

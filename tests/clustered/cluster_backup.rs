@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::support::resp::Reply;
+use crate::support::resp::{Reply, encode};
 use crate::support::{Node, Scratch, cpus, free_peer_address, refused, until};
 use serde_json::Value;
 
@@ -175,6 +175,11 @@ fn parts_that_are_missing_mixed_or_damaged_are_refused_and_a_failed_backup_leave
     };
     both_refuse(&backup.at("0"), "restore PART NEW");
     assert!(fails(&["restore", &backup.at(""), &aside.at("new")]).contains("gridkv-node import"));
+    let node = ["--backend", "file", "--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none"];
+    assert!(fails(&[&node[..], &["--dir", backup.path()]].concat()).contains("has the parts of a cluster's backup"));
+    fs::create_dir_all(aside.at("deep/first")).unwrap();
+    copy(&backup.at("0"), &aside.at("deep/first/monday"));
+    both_refuse(&aside.at("deep"), "move all parts directly into one folder");
     fs::rename(backup.at("2"), aside.at("2")).unwrap();
     both_refuse(&backup.at(""), "has 3 parts; missing are those of: 127.");
     copy(&other.at("2"), &backup.at("2"));
@@ -208,6 +213,22 @@ fn a_backup_is_made_while_one_node_of_three_is_dead() {
     assert!(succeeds(&["check", &backup.at("")]).contains("has all its 2 parts"));
     import(&backup, &target);
     assert_eq!(target.connect().call(&["DBSIZE"]).integer(), 200);
+}
+
+#[test]
+fn the_others_go_on_when_the_node_that_conducts_a_backup_dies() {
+    let mut cluster = DiskCluster::start(3, &[]);
+    // The conductor waits for this node, while the other one has begun.
+    cluster.nodes[2].signal(libc::SIGSTOP);
+    let mut client = cluster.nodes[0].connect();
+    client.send_raw(&encode(&["CLUSTER", "GRIDKV", "BACKUP", "monday"]));
+    until("a part is begun", || (!cluster.backups(1).is_empty()).then_some(()));
+    cluster.nodes[0].signal(libc::SIGKILL);
+    cluster.nodes[0].wait();
+    cluster.nodes[2].signal(libc::SIGCONT);
+    let backup = gather(&cluster.nodes[1], "tuesday");
+    assert!(succeeds(&["check", &backup.at("")]).contains("has all its 2 parts"));
+    assert_eq!([cluster.backups(1), cluster.backups(2)], [["tuesday"], ["tuesday"]]);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod atomic;
 mod blocking;
 mod command_statistics;
+mod damaged_disk;
 mod disk_remedies;
 mod drivers;
 mod faults;

@@ -5,10 +5,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use gridkv::engine::disk::{BackupManifest, DiskError};
+use gridkv::engine::disk::{BackupManifest, DataDirectory, DiskError};
 
-use super::{refused, written};
+use super::{DATA, refused, written};
 use crate::refusal::Refusal;
+
+/// How deep parts are looked for, to tell that they are misplaced: `NODE/data/backups/NAME`.
+const DEEPEST: usize = 4;
 
 /// The parts that were found, in the order of the manifest. They are of one backup, and there is at least one.
 pub(crate) struct BackupParts(pub(crate) Vec<(PathBuf, BackupManifest)>);
@@ -31,6 +34,11 @@ impl BackupParts {
                     .with_hint("remove one of them, and copy each node's part once"));
             }
             parts.push((folder, manifest));
+        }
+        if let Some(deeper) = parts.is_empty().then(|| deeper_part(dir, DEEPEST)).flatten() {
+            let (dir, deeper) = (dir.display(), deeper.display());
+            return Err(Refusal::new(format!("{deeper} is a part of a cluster's backup, but no subfolder of {dir}"))
+                .with_hint("move all parts directly into one folder, and name that folder"));
         }
         parts.sort_by_key(|(_, manifest)| manifest.this);
         Ok((!parts.is_empty()).then_some(BackupParts(parts)))
@@ -72,6 +80,17 @@ fn folders(dir: &Path) -> Vec<PathBuf> {
         entries.map(|entry| entry.path()).filter(|path| BackupManifest::is_in(path)).collect();
     folders.sort();
     folders
+}
+
+/// A part that lies so many levels below `dir` at most, and not in the directory of a node.
+fn deeper_part(dir: &Path, levels: usize) -> Option<PathBuf> {
+    if BackupManifest::is_in(dir) {
+        return Some(dir.to_owned());
+    }
+    if levels == 0 || DataDirectory::exists(dir) || DataDirectory::exists(&dir.join(DATA)) {
+        return None;
+    }
+    fs::read_dir(dir).ok()?.flatten().find_map(|entry| deeper_part(&entry.path(), levels - 1))
 }
 
 /// The refusal for a part that cannot be read.

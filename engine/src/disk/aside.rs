@@ -9,13 +9,16 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::checksum::{read_checked, write_checked};
 use super::cold::is_cold_name;
 use super::names::Name;
-use super::{DataDirectory, DiskError, FileRole, LIST, SHARDS_FILE, lock, make_directory, sync_directory};
+use super::{DataDirectory, DiskError, FileRole, LIST, SHARDS_FILE, lock, make_directory, number_in, sync_directory};
 
 const FOLDER: &str = "damaged";
 /// Its name while files are moved there. A start that finds it goes on with that.
 const UNFINISHED: &str = "damaged.moving";
+/// The file in it with the cluster's count of losses when its first files came.
+const LOSSES: &str = "losses";
 
 #[doc(hidden)]
 impl DataDirectory {
@@ -55,6 +58,21 @@ impl DataDirectory {
     /// The folder with the files that are set aside, if there are any.
     pub fn damaged_files(dir: &Path) -> Option<PathBuf> {
         Some(dir.join(FOLDER)).filter(|folder| folder.exists())
+    }
+
+    /// Notes the cluster's count of losses beside the files that are set aside, unless it is there from earlier ones.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`].
+    pub fn note_losses(dir: &Path, losses: u64) -> Result<(), DiskError> {
+        let (path, has_earlier) = (dir.join(FOLDER).join(LOSSES), dir.join(FOLDER).join("2").exists());
+        if has_earlier { Ok(()) } else { write_checked(&path, &format!("{LOSSES} = {losses}\n")) }
+    }
+
+    /// Whether the files that are set aside may have what the cluster has lost, now that it counts so many losses.
+    pub fn may_have_lost_data(dir: &Path, losses: u64) -> bool {
+        let noted = read_checked(&dir.join(FOLDER).join(LOSSES)).ok();
+        noted.and_then(|text| number_in(&text, LOSSES)).unwrap_or(0) != losses
     }
 
     /// Removes that folder.

@@ -19,6 +19,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use super::checksum::{read_checked, read_shards_file, write_checked};
 use super::cold::is_cold_name;
 use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest};
@@ -106,7 +107,11 @@ impl DataDirectory {
         // A process that was killed in this function may have left it empty.
         let _ = fs::remove_dir(&path);
         if path.symlink_metadata().is_ok() {
-            return Err(DiskError::Layout { path, why: "there is a backup of this name already".to_owned() });
+            let why = match path.join(LIST).exists() {
+                true => "there is a backup of this name already",
+                false => "it is there already, and is no whole backup: remove it, or choose another name",
+            };
+            return Err(DiskError::Layout { path, why: why.to_owned() });
         }
         make_directory(&path, FileRole::Data).map_err(DiskError::io("making", &path))?;
         let linked = match cuts() {
@@ -119,11 +124,20 @@ impl DataDirectory {
         linked
     }
 
-    /// Removes backups whose names begin with `prefix`, except the last `kept` by name.
+    /// Removes backups whose names begin with `prefix`, except the last `kept` by name, and what a crash has left of
+    /// such backups: their links would hold the space of replaced files for ever.
     ///
     /// # Errors
     /// [`DiskError`]; the rest is removed next time.
     pub fn remove_backups(&self, prefix: &str, kept: usize) -> Result<(), DiskError> {
+        let unfinished: Vec<PathBuf> = {
+            // No backup is being made meanwhile.
+            let _unchanged = self.lock_changes();
+            self.folders(prefix)?.into_iter().filter(|path| is_unfinished(path)).collect()
+        };
+        for path in unfinished {
+            fs::remove_dir_all(&path).map_err(DiskError::io("removing", &path))?;
+        }
         let backups = self.backups(prefix)?;
         backups[..backups.len().saturating_sub(kept)].iter().try_for_each(|path| remove(path))
     }
@@ -152,14 +166,18 @@ impl DataDirectory {
 
     /// The folders of backups whose names begin with `prefix`, in order.
     fn backups(&self, prefix: &str) -> Result<Vec<PathBuf>, DiskError> {
+        Ok(self.folders(prefix)?.into_iter().filter(|path| path.join(LIST).exists()).collect())
+    }
+
+    /// The same with all else of such a name.
+    fn folders(&self, prefix: &str) -> Result<Vec<PathBuf>, DiskError> {
         let folder = self.dir.join(FOLDER);
         let read = || fs::read_dir(&folder)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>();
         let mut found = match read() {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(DiskError::io("reading", &folder))?,
         };
-        let begins = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
-        found.retain(|path| begins(path) && path.join(LIST).exists());
+        found.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix)));
         found.sort();
         Ok(found)
     }
@@ -210,14 +228,24 @@ impl DataDirectory {
             // Every release passes over a line with `=` that it does not know.
             list += &format!("{FUNCTIONS_FILE} = 1\n");
         }
-        let layout = self.dir.join("layout");
-        let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
+        let text = self.layout_text()?;
         write_whole(&to.join("layout"), &text)?;
         let format = FORMATS[usize::from(FormatFeature::Collections.is_in(&text) || FormatFeature::Rules.is_in(&text))];
         // Without its list the folder is no backup.
-        write_whole(&to.join(LIST), &format!("format = {format}\n{list}"))?;
+        write_checked(&to.join(LIST), &format!("format = {format}\n{list}"))?;
         Ok(summary)
     }
+}
+
+/// Whether a folder has no list, and only files that a scheduled backup gets before its list. So it is none of an
+/// operator's, such as one with the gathered parts of a cluster's backup.
+fn is_unfinished(folder: &Path) -> bool {
+    let is_early = |name: &str| {
+        let is_small = ["layout", SHARDS_FILE, FUNCTIONS_FILE].contains(&name) || name.ends_with(".new");
+        is_small || Name::parse(name).is_some() || is_cold_name(name)
+    };
+    fs::read_dir(folder)
+        .is_ok_and(|mut files| files.all(|file| file.is_ok_and(|file| file.file_name().to_str().is_some_and(is_early))))
 }
 
 fn remove(backup: &Path) -> Result<(), DiskError> {
@@ -228,8 +256,8 @@ fn remove(backup: &Path) -> Result<(), DiskError> {
 
 /// Copies [`SHARDS_FILE`] and [`FUNCTIONS_FILE`], as far as they exist.
 pub(super) fn copy_small_files(from: &Path, to: &Path) -> Result<(), DiskError> {
-    for (name, bytes) in [(SHARDS_FILE, read_small(&from.join(SHARDS_FILE))?), (FUNCTIONS_FILE, read_functions(from)?)]
-    {
+    let shards = read_shards_file(from)?.map(String::into_bytes);
+    for (name, bytes) in [(SHARDS_FILE, shards), (FUNCTIONS_FILE, read_functions(from)?)] {
         let (Some(bytes), path) = (bytes, to.join(name)) else { continue };
         replace_file(&path, &bytes, FileRole::Data).map_err(DiskError::io("writing", &path))?;
     }
@@ -253,6 +281,14 @@ pub fn read_functions(dir: &Path) -> Result<Option<Vec<u8>>, DiskError> {
     match read_small(&path)? {
         None if is_listed() => Err(DiskError::Missing(path)),
         bytes => Ok(bytes),
+    }
+}
+
+/// The text of a backup's list; empty if the directory is no backup.
+pub(super) fn list_in(dir: &Path) -> Result<String, DiskError> {
+    match read_checked(&dir.join(LIST)) {
+        Err(DiskError::Missing(_)) => Ok(String::new()),
+        read => read,
     }
 }
 

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backup::{self, listed_files, make_empty};
+use super::checksum::read_shards_file;
 use super::cold::{ColdFiles, has_cold_files};
 use super::log::Log;
 use super::names::{FileKind, Newest};
 use super::old_keys::StrayRecords;
 use super::read::{CountedShards, LogFrames, shard_of};
 use super::snapshot::{Snapshot, SnapshotStep};
-use super::{DataDirectory, DiskError, reopen, write_whole};
+use super::{DataDirectory, DiskError, SHARDS_FILE, reopen, write_whole};
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::cold::{ColdPlace, ColdShape, ColdValues};
 use crate::hlc::Hlc;
@@ -74,7 +75,7 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
     let mut cold = ColdCheck { files: cold_values(&place)?, reports: BTreeMap::new() };
     let names = place.names()?;
     let newest = Newest::new(&names);
-    let (mut reports, list) = (Vec::new(), fs::read_to_string(dir.join(backup::LIST)).unwrap_or_default());
+    let (mut reports, list) = (Vec::new(), backup::list_in(dir)?);
     let of_backup = listed_files(dir, &list).unwrap_or_default();
     for name in names.iter().filter(|name| !newest.is_obsolete(name)) {
         let mut report = FileReport { path: place.path(name), bytes: 0, records: 0, state: FileState::Whole };
@@ -88,12 +89,16 @@ pub fn check(dir: &Path) -> Result<Vec<FileReport>, DiskError> {
             _ => {}
         };
         let least = of_backup.iter().find(|(file, _)| *file == name.to_string()).map_or(0, |(_, length)| *length);
+        let least = least.max(place.listed_length(name));
         if let Err(error) = examine((name.kind, least), LogFrames::open(&place, name), look, &mut report) {
             report.state = FileState::Faulty(error);
         }
         reports.push(report);
     }
     reports.extend(cold.reports.into_values());
+    if let Err(error) = read_shards_file(dir) {
+        reports.push(FileReport { path: dir.join(SHARDS_FILE), bytes: 0, records: 0, state: FileState::Faulty(error) });
+    }
     for fault in place.faults()? {
         let (DiskError::Missing(path) | DiskError::Damaged { path, .. }) = &fault else { return Err(fault) };
         match reports.iter_mut().find(|report| report.path == *path) {
@@ -162,7 +167,7 @@ fn examine(
         return Err(DiskError::damaged(&report.path, to, "the snapshot is incomplete"));
     }
     if to < least {
-        return Err(DiskError::damaged(&report.path, to, "the data there belongs to the backup, and cannot be read"));
+        return Err(DiskError::damaged(&report.path, to, "the data there was on disk, and cannot be read"));
     }
     if to < len && !frames.is_closed(to, len)? {
         frames.require_torn(to, len)?;
@@ -182,8 +187,7 @@ fn examine(
 pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskError> {
     let old = Arc::new(reopen(from)?);
     make_empty(to)?;
-    let layout = from.join("layout");
-    write_whole(&to.join("layout"), &fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?)?;
+    write_whole(&to.join("layout"), &old.layout_text()?)?;
     let place = Arc::new(reopen(to)?);
     let keyspace = place.keyspace();
     let (backend, max_memory) =
@@ -194,7 +198,11 @@ pub fn salvage(from: &Path, to: &Path, beyond: bool) -> Result<Salvaged, DiskErr
     let (mut log, _) = Log::open(&place, &mut store, || {})?;
 
     let mut cold = cold_values(&old)?;
-    let missing = old.faults()?.len() as u64;
+    let missing = match old.faults() {
+        // The list of a backup is damaged, and its files may be whole.
+        Err(DiskError::Damaged { .. }) => 1,
+        faults => faults?.len() as u64,
+    };
     let (mut salvaged, mut hlc) = (Salvaged { missing, ..Salvaged::default() }, Hlc::ZERO);
     let names = old.names()?;
     let newest = Newest::new(&names);

@@ -14,11 +14,11 @@
 //!
 //! The headers of the files say 1 in all of them.
 
-use std::fs;
 use std::path::Path;
 use std::sync::PoisonError;
 
-use super::{DataDirectory, DiskError, number_in, write_whole};
+use super::checksum::{read_checked, write_checked};
+use super::{DataDirectory, DiskError, number_in};
 
 pub(super) const LAST_FORMAT: u64 = 16;
 
@@ -45,21 +45,21 @@ impl FormatFeature {
 }
 
 fn layout_of(dir: &Path) -> String {
-    fs::read_to_string(dir.join("layout")).unwrap_or_default()
+    read_checked(&dir.join("layout")).unwrap_or_default()
 }
 
 impl DataDirectory {
     /// Raises the format, if that is needed, and syncs it.
     pub(super) fn allow(&self, feature: FormatFeature) -> Result<(), DiskError> {
         let (_one, path) = (self.shortening.lock().unwrap_or_else(PoisonError::into_inner), self.dir.join("layout"));
-        let text = fs::read_to_string(&path).map_err(DiskError::io("reading", &path))?;
+        let text = self.layout_text()?;
         if feature.is_in(&text) {
             return Ok(());
         }
         let _loan = self.lend_for_append();
         let format = feature.format_of(&text, true);
         let others = text.lines().filter(|line| !line.starts_with("format")).flat_map(|line| [line, "\n"]);
-        write_whole(&path, &format!("format = {format}\n{}", others.collect::<String>()))
+        write_checked(&path, &format!("format = {format}\n{}", others.collect::<String>()))
     }
 
     pub(super) fn allows(&self, feature: FormatFeature) -> bool {

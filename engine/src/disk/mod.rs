@@ -37,6 +37,7 @@
 mod aside;
 mod backup;
 mod check;
+mod checksum;
 mod cold;
 mod cpus;
 mod device;
@@ -73,6 +74,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub use self::backup::read_functions;
 pub use self::backup::{BackupSummary, LogCut, is_backup_name};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
+#[doc(hidden)]
+pub use self::checksum::{read_shards_file, with_checksum};
 pub use self::cold::has_cold_files;
 pub use self::direct::{BlockFile, FileRead};
 #[doc(hidden)]
@@ -99,6 +102,7 @@ pub use self::upkeep::DiskUpkeep;
 #[doc(hidden)]
 pub use self::{DataDirectory as Place, SnapshotStep as Step};
 
+use self::checksum::{has_checksum, read_checked, write_checked};
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
 use self::format::{FormatFeature, LAST_FORMAT};
@@ -177,6 +181,16 @@ impl DiskError {
         DiskError::Damaged { path: path.to_owned(), position, why: why.into() }
     }
 
+    /// Whether the files are at fault, and not the rights or the resources of this process.
+    #[doc(hidden)]
+    pub fn is_damage(&self) -> bool {
+        match self {
+            DiskError::Missing(_) | DiskError::Damaged { .. } => true,
+            DiskError::Io { source, .. } => source.raw_os_error() == Some(libc::EIO),
+            _ => false,
+        }
+    }
+
     /// Advice for the operator.
     pub fn hint(&self) -> String {
         match self {
@@ -203,6 +217,14 @@ impl DiskError {
             DiskError::TooNew { .. } => "use an older backup".into(),
             DiskError::Missing(path) if path.ends_with("layout") => {
                 "copy this file from a backup; without it no file in the directory can be read".into()
+            }
+            DiskError::Damaged { path, .. } if path.ends_with("layout") => {
+                "copy this file from the newest backup; without one, correct its lines and remove `format_checksum`"
+                    .into()
+            }
+            DiskError::Damaged { path, .. } if path.ends_with(SHARDS_FILE) => {
+                "remove this file, if you know that the directory has all shards that it should; no data is in it"
+                    .into()
             }
             DiskError::Missing(_) | DiskError::Damaged { .. } => {
                 "restore the directory from a backup; without one, `gridkv-node salvage DIR NEW` saves what can be read"
@@ -251,6 +273,11 @@ impl DataDirectory {
             return Err(fault);
         }
         place.remove_unfinished()?;
+        let (path, layout) = (dir.join("layout"), place.layout_text()?);
+        if !has_checksum(&layout) {
+            // An earlier release has written it. On a full disk the next start tries again.
+            let _ = write_checked(&path, &layout);
+        }
         space::trim_logs(dir);
         (place.history, place.reserve) = (FileHistory::found_in(dir), DiskReserve::found_in(dir));
         place.cut_unfinished_joints()?;
@@ -267,16 +294,13 @@ impl DataDirectory {
         let lock = lock(dir)?;
         let path = dir.join("layout");
         let new = Keyspace { seed: seed.unwrap_or(random), shards, by_slots: true };
-        let keyspace = match fs::read_to_string(&path) {
+        let keyspace = match read_checked(&path) {
             // A cluster refuses a start for its number of shards only after the directory was made.
             Ok(text) if has_other_shards(&text, shards) && is_unused(dir)? => write_layout(&path, new)?,
             Ok(text) => layout(&path, &text, shards, seed)?,
             // Never begin anew where data is.
-            Err(error) if error.kind() == ErrorKind::NotFound && !names_in(dir)?.is_empty() => {
-                return Err(DiskError::Missing(path));
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => write_layout(&path, new)?,
-            Err(error) => return Err(DiskError::io("reading", &path)(error)),
+            Err(DiskError::Missing(_)) if names_in(dir)?.is_empty() => write_layout(&path, new)?,
+            Err(error) => return Err(error),
         };
         let listed = match read_list(&dir.join(LIST)) {
             // It is one of the faults, and no data is lost with it.
@@ -335,6 +359,10 @@ impl DataDirectory {
         Ok(!names.iter().all(is_empty))
     }
 
+    fn layout_text(&self) -> Result<String, DiskError> {
+        read_checked(&self.dir.join("layout"))
+    }
+
     /// Where the threads of the calling core run.
     fn writer_cpus(&self) -> WriterCpus {
         WriterCpus::of_this_core(self.cpus)
@@ -353,10 +381,9 @@ impl DataDirectory {
         faults.extend(read_list(&self.dir.join(LIST)).err());
         let mut needed: Vec<_> = listed.needed(&newest).map(|(name, least)| (self.path(name), least)).collect();
         let of_backup = self.dir.join(backup::LIST);
-        if let Ok(list) = fs::read_to_string(&of_backup) {
-            let files = backup::listed_files(&of_backup, &list)?;
-            needed.extend(files.into_iter().map(|(name, least)| (self.dir.join(name), least)));
-        }
+        let list = backup::list_in(&self.dir)?;
+        let files = backup::listed_files(&of_backup, &list)?;
+        needed.extend(files.into_iter().map(|(name, least)| (self.dir.join(name), least)));
         for (path, least) in needed {
             match fs::metadata(&path) {
                 Ok(about) if about.len() >= least => {}
@@ -374,6 +401,12 @@ impl DataDirectory {
     /// Notes that a file must be there with at least this length.
     fn list(&self, name: &Name, least: u64) -> Result<(), DiskError> {
         self.change_list(|list| list.add(*name, least))
+    }
+
+    /// How many bytes of a log the list knows to have been on disk. The frame that closes it has no changes.
+    fn listed_length(&self, name: &Name) -> u64 {
+        let listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        listed.files().find(|file| file.0 == *name).map_or(0, |(_, least)| least.saturating_sub(FRAME_HEAD as u64))
     }
 
     /// Notes that a file may be missing from now on.
@@ -506,12 +539,12 @@ fn read_list(path: &Path) -> Result<FileList, DiskError> {
 /// Opens a directory with the settings that it was made with.
 fn reopen(dir: &Path) -> Result<DataDirectory, DiskError> {
     let path = dir.join("layout");
-    let text = fs::read_to_string(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => {
+    let text = read_checked(&path).map_err(|error| match error {
+        DiskError::Missing(path) => {
             let why = "it is missing, and nothing can be read without it; copy that of a backup".to_owned();
-            DiskError::Layout { path: path.clone(), why }
+            DiskError::Layout { path, why }
         }
-        _ => DiskError::io("reading", &path)(error),
+        error => error,
     })?;
     let shards = number_in(&text, "shards").and_then(|shards| ShardCount::new(u32::try_from(shards).ok()?));
     let wrong = || DiskError::Layout { path, why: "the number 'shards' makes no sense".to_owned() };
@@ -558,7 +591,7 @@ fn is_unused(dir: &Path) -> Result<bool, DiskError> {
 fn write_layout(path: &Path, keyspace: Keyspace) -> Result<Keyspace, DiskError> {
     let (seed, shards) = (keyspace.seed, keyspace.shards.get());
     // The last number is one that must be there: a text that was cut off is noticed.
-    write_whole(path, &format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n"))?;
+    write_checked(path, &format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n"))?;
     Ok(keyspace)
 }
 

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -14,6 +14,7 @@ use memchr::memmem;
 use super::backup::{self, listed_files};
 use super::cold::ColdFiles;
 use super::names::{Age, FileKind, Name, Newest};
+use super::space::is_full;
 use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::cold::ColdShape;
 use crate::hash::Keyspace;
@@ -93,7 +94,7 @@ pub(super) fn replay(
 ) -> Result<Hlc, DiskError> {
     let (names, path) = (place.names()?, place.dir.join(backup::LIST));
     // The last logs of a backup have grown since.
-    let list = fs::read_to_string(&path).unwrap_or_default();
+    let list = backup::list_in(&place.dir)?;
     let mut ends = listed_files(&path, &list)?;
     let chains = if ends.is_empty() { place.unclosed_chains()? } else { Vec::new() };
     let cuts: Vec<_> = place.joint_cuts(&chains)?.iter().map(|(name, end)| (name.to_string(), *end)).collect();
@@ -224,7 +225,7 @@ impl<'a> DiskReading<'a> {
                     && !self.follows(name, length, &path)?
                 {
                     // The records before it are lost, so this log cannot be used either.
-                    return self.settle(&frames, HEAD as u64, HEAD as u64);
+                    return self.settle((name, &frames), HEAD as u64, HEAD as u64);
                 }
                 if let JournalChange::End { entries } = change {
                     end = Some(entries);
@@ -244,7 +245,7 @@ impl<'a> DiskReading<'a> {
             if closed && frames.position == frames.len {
                 return Ok(());
             }
-            return self.settle(&frames, vouched, frames.position);
+            return self.settle((name, &frames), vouched, frames.position);
         }
         if frames.position < frames.len || end != Some(entries) {
             return Err(DiskError::damaged(&path, frames.position, "the snapshot is incomplete"));
@@ -265,9 +266,13 @@ impl<'a> DiskReading<'a> {
     ///
     /// Cuts off the rest, if it may be missing. A killed process left its last writes to the operating system, and
     /// after a failed sync the page cache differs from the disk. So the bytes from `vouched` on, which no frame
-    /// confirms as synced, are written again in place. Then an empty frame says that all of it is on disk. Cores
-    /// that share a log take turns, and the first one does the work.
-    fn settle(&mut self, frames: &LogFrames, vouched: u64, to: u64) -> Result<(), DiskError> {
+    /// confirms as synced, are written again in place. Then an empty frame says that all of it is on disk, and so
+    /// does the list of files: a fault may take that frame together with the changes before it. Cores that share a log
+    /// take turns, and the first one does the work.
+    fn settle(&mut self, (name, frames): (&Name, &LogFrames), vouched: u64, to: u64) -> Result<(), DiskError> {
+        if to < self.place.listed_length(name) {
+            return Err(DiskError::damaged(&frames.path, to, "the data there was on disk, and cannot be read"));
+        }
         if let ReadingEffect::Looks { .. } = self.effect {
             return frames.require_torn(to, frames.len);
         }
@@ -297,7 +302,12 @@ impl<'a> DiskReading<'a> {
             file.write_all_at(&end.to_bytes(), to)?;
             file.sync_data()
         };
-        again().map_err(DiskError::io("syncing", &frames.path))
+        again().map_err(DiskError::io("syncing", &frames.path))?;
+        match self.place.list(name, to + FRAME_HEAD as u64) {
+            // The list only helps to notice a later loss.
+            Err(DiskError::Io { source, .. }) if is_full(&source) => Ok(()),
+            listed => listed,
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::backup::{self, BackupSummary, copy_small_files, listed_files, make_empty};
+use super::checksum::read_checked;
 use super::cold::cold_names;
 use super::history::{former_cold_files, step_of};
 use super::names::{FileKind, Name, Newest};
@@ -47,8 +48,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     }
     copy_small_files(backup, to)?;
     sync_directory(to).map_err(DiskError::io("syncing", to))?;
-    let layout = backup.join("layout");
-    let text = fs::read_to_string(&layout).map_err(DiskError::io("reading", &layout))?;
+    let text = read_checked(&backup.join("layout"))?;
     // A node starts only where there is a layout, so not in half of a copy.
     write_whole(&to.join("layout"), &text)?;
     let place = reopen(to)?;
@@ -73,9 +73,9 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
 /// When a backup was made, and the files of that moment.
 fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError> {
     let path = backup.join(backup::LIST);
-    let list = fs::read_to_string(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => DiskError::NoBackup(backup.to_owned()),
-        _ => DiskError::io("reading", &path)(error),
+    let list = read_checked(&path).map_err(|error| match error {
+        DiskError::Missing(_) => DiskError::NoBackup(backup.to_owned()),
+        error => error,
     })?;
     let format = number_in(&list, "format");
     if !backup::FORMATS.map(Some).contains(&format) {

@@ -7,10 +7,9 @@
 //!
 //! Backups, restores and salvages copy the layout. Reading entries needs no rules: each inner key names its group.
 
-use std::fs;
-
+use super::checksum::write_checked;
 use super::format::FormatFeature;
-use super::{DataDirectory, DiskError, number_in, write_whole};
+use super::{DataDirectory, DiskError, number_in};
 use crate::together::TogetherRules;
 
 const RULES: &str = "together = ";
@@ -49,12 +48,12 @@ impl DataDirectory {
     #[doc(hidden)]
     pub fn offer_rules(&self, rules: &TogetherRules) -> Result<TogetherRules, DiskError> {
         let path = self.dir.join("layout");
-        let layout = fs::read_to_string(&path).map_err(DiskError::io("reading", &path))?;
+        let layout = self.layout_text()?;
         let stored = rules_in(&layout).map_err(|why| DiskError::Layout { path: path.clone(), why })?;
         if stored.placement() == rules.placement() || !self.keyspace.by_slots || self.has_changes()? {
             return Ok(stored);
         }
-        write_whole(&path, &with_rules(&layout, rules))?;
+        write_checked(&path, &with_rules(&layout, rules))?;
         Ok(rules.clone())
     }
 }

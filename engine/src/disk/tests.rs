@@ -1,6 +1,7 @@
 //! Stores whose files are killed, torn, damaged and read again, compared with their former contents.
 
 mod collections;
+mod damage;
 mod joint;
 mod space;
 

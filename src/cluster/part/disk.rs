@@ -3,6 +3,8 @@
 //! Not here: the notes themselves ([`gridkv_cluster::log`]), and the gate that holds all output for them
 //! ([`crate::data::gate`]).
 
+use std::path::Path;
+
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{LogRecovery, LogShards};
 use gridkv_cluster::map::Map;
@@ -52,7 +54,7 @@ impl ClusterPart {
     }
 
     /// Prepares the directory for a map with the log, before this core adopts it.
-    pub(super) fn prepare_disk(&mut self, state: &CoreState, map: &Map, me: NodeNo) {
+    pub(super) fn prepare_disk(&self, state: &CoreState, map: &Map, me: NodeNo) {
         let known = &self.shards.view().map;
         if map.lineage.reunions > known.lineage.reunions && known.epoch > 0 && state.store.owned().start == 0 {
             tracing::warn!(
@@ -64,25 +66,24 @@ impl ClusterPart {
         if !self.is_logged() {
             log.allow_notes();
         }
-        // A copy stops filling only when its disk has it. After a loss the files may have what is missing.
+        // A copy stops filling only when its disk has it.
         let last = &self.shards.view().map;
         let is_filling = |map: &Map| map.placements.iter().any(|placement| placement.is_filling(me));
-        let has_lost = last.placements.iter().zip(&map.placements).any(|(before, now)| now.losses > before.losses);
-        self.may_have_damaged_files &= !has_lost || last.epoch == 0;
-        if self.may_have_damaged_files && me != NodeNo(0) && is_filling(last) && !is_filling(map) {
-            self.may_have_damaged_files = false;
-            let dir = log.place().dir().to_owned();
-            let remove = move || match DataDirectory::damaged_files(&dir)
-                .map(|_| DataDirectory::remove_damaged_files(&dir))
-            {
-                Some(Ok(())) => tracing::info!("this node has all its copies again: the damaged files are removed"),
-                Some(Err(error)) => tracing::warn!(%error, "the damaged files are not needed any more: remove them"),
-                None => {}
-            };
-            if state.store.owned().start == 0 {
-                // Without a thread the files stay, which `admin status` shows.
-                let _ = std::thread::Builder::new().name("gridkv-tidy".to_owned()).spawn(remove);
-            }
+        if state.store.owned().start == 0 && me != NodeNo(0) && is_filling(last) && !is_filling(map) {
+            let (dir, losses) = (log.place().dir().to_owned(), map.losses());
+            // Without a thread the files stay, which `admin status` shows.
+            let _ = std::thread::Builder::new().name("gridkv-tidy".to_owned()).spawn(move || tidy(&dir, losses));
         }
+    }
+}
+
+/// Removes the files that were set aside, unless the cluster has counted a loss since: they may have what is missing.
+fn tidy(dir: &Path, losses: u64) {
+    if DataDirectory::damaged_files(dir).is_none() || DataDirectory::may_have_lost_data(dir, losses) {
+        return;
+    }
+    match DataDirectory::remove_damaged_files(dir) {
+        Ok(()) => tracing::info!("this node has all its copies again: the damaged files are removed"),
+        Err(error) => tracing::warn!(%error, "the damaged files are not needed any more: remove them"),
     }
 }

@@ -75,8 +75,6 @@ pub(crate) struct ClusterPart {
     /// [`Replication::times_full`] at the last look, and when to look again.
     times_full: u64,
     look_for_room_at: Millis,
-    /// Whether damaged files may wait for the end of a refill.
-    may_have_damaged_files: bool,
     /// Whether sessions must wait, because the disk is behind.
     is_disk_behind: bool,
     requests: Requests,
@@ -147,7 +145,6 @@ impl ClusterPart {
             waiting_map: None,
             times_full: 0,
             look_for_room_at: 0,
-            may_have_damaged_files: true,
             is_disk_behind: false,
             requests: Requests::new(scratch, timeout_ms),
             replies: RequestReplies::default(),

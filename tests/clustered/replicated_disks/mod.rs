@@ -349,6 +349,61 @@ fn a_flipped_bit_is_repaired() {
 }
 
 #[test]
+fn a_damaged_layout_is_repaired() {
+    DiskCluster::of_three(FILE, 100).assert_repaired("layout is damaged", |dir| {
+        let (path, text) = (dir.join("data/layout"), fs::read_to_string(dir.join("data/layout")).unwrap());
+        fs::write(path, text.replace("format = 2", "format = 3")).unwrap();
+    });
+}
+
+#[test]
+fn a_damaged_list_of_shards_is_written_again() {
+    let mut cluster = DiskCluster::of_three(FILE, 10);
+    cluster.end(2, libc::SIGTERM);
+    let path = cluster.dir(2).join("data/shards");
+    let damaged = fs::read_to_string(&path).unwrap().replace("cluster = ", "cluster = 0");
+    fs::write(&path, &damaged).unwrap();
+    cluster.start(&[2]);
+    until_logged(&cluster.nodes[2], "the file `shards` is damaged");
+    until("it is whole", || (!fs::read_to_string(&path).unwrap().contains("cluster = 0")).then_some(()));
+    cluster.assert_no_loss();
+}
+
+/// Of two nodes only the first votes, so the second has no other copy of the map.
+#[test]
+fn a_member_that_has_lost_its_map_founds_no_second_cluster() {
+    let mut cluster = DiskCluster::alone(FILE, 10);
+    cluster.add();
+    cluster.end(1, libc::SIGTERM);
+    let dir = cluster.dir(1);
+    fs::write(dir.join("map"), "damage").unwrap();
+    let flags = ["--peer-listen", &cluster.peers[1], "--dir", dir.to_str().unwrap(), "--shards", "32"];
+    let ended = support::refused(&[&flags, FILE, &["--listen", "127.0.0.1:0", "--http", "none"]].concat());
+    assert!(!ended.status.success() && ended.output.contains("set --seed"), "{}", ended.output);
+    cluster.start(&[1]);
+    cluster.assert_no_loss();
+}
+
+/// The files are from before a loss that an earlier process has seen. A later refill is no reason to remove them.
+#[test]
+fn files_that_are_set_aside_stay_once_a_loss_is_counted() {
+    let mut cluster = DiskCluster::of_three(INTERVAL, 10);
+    let kept = cluster.dir(2).join("data/damaged");
+    fs::create_dir(&kept).unwrap();
+    cluster.end_all(libc::SIGKILL);
+    cluster.start(&[0, 1, 2]);
+    cluster.assert_all();
+    assert_ne!(status(&cluster.nodes[0])["shards"]["losses"], 0);
+    cluster.end(2, libc::SIGTERM);
+    fs::remove_file(files(&cluster.dir(2), "log").pop().expect("a log")).unwrap();
+    cluster.start(&[2]);
+    until_logged(&cluster.nodes[2], "the data on disk is damaged");
+    cluster.assert_all();
+    cluster.end(2, libc::SIGTERM);
+    assert!(kept.join("2/layout").exists());
+}
+
+#[test]
 fn a_missing_file_is_repaired() {
     DiskCluster::of_three(FILE, KEYS).assert_repaired("the data on disk is damaged", |dir| {
         fs::remove_file(files(dir, "log").pop().expect("a log")).unwrap();

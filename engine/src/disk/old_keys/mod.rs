@@ -89,7 +89,7 @@ impl KeyMarks {
         if place.keyspace.by_slots {
             return Ok(KeyMarks { until: Some(Hlc::ZERO), migrated: Some(Hlc::ZERO), decided: Some(Hlc::ZERO) });
         }
-        let text = layout_text(place)?;
+        let text = place.layout_text()?;
         let mark = |name| number_in(&text, &format!("{}{name}", KeyMarks::PREFIX)).map(Hlc);
         Ok(KeyMarks { until: mark("until"), migrated: mark("migrated"), decided: mark("decided") })
     }
@@ -102,14 +102,9 @@ impl KeyMarks {
                 writeln!(text, "{}{name} = {mark}", KeyMarks::PREFIX).expect("a String takes everything");
             }
         }
-        text.extend(layout_text(place)?.split_inclusive('\n').filter(|line| !line.starts_with(KeyMarks::PREFIX)));
+        text.extend(place.layout_text()?.split_inclusive('\n').filter(|line| !line.starts_with(KeyMarks::PREFIX)));
         write_whole(&place.dir.join("layout"), &text)
     }
-}
-
-fn layout_text(place: &DataDirectory) -> Result<String, DiskError> {
-    let path = place.dir.join("layout");
-    fs::read_to_string(&path).map_err(DiskError::io("reading", &path))
 }
 
 /// The key of a change, if it begins with `0xFF`, and the version that the change gives it.
