@@ -7,6 +7,7 @@
 //! | `compare` | GridKV and other servers under the same load, in turn, round after round |
 //! | `idle` | how long a sleeping node takes for one request; fails if that is too long |
 //! | `growth` | pauses while a table grows to ten times its keys |
+//! | `stalls` | for how long each long command holds up the nodes of a cluster |
 //! | `embed` | the engine inside this process, compared with concurrent maps |
 //! | `embed callers` | the same from an application's tokio tasks and threads |
 //! | `scale` | work, hops and waiting for each number of cores, and a projection for more |
@@ -37,7 +38,9 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::figures::interrupt;
-use crate::measure::{cluster, compare, echo, growth, hostile, idle, refill, resp, secure, storage, transports};
+use crate::measure::{
+    cluster, compare, echo, growth, hostile, idle, long_commands, refill, resp, secure, storage, transports,
+};
 #[cfg(feature = "embedded")]
 use crate::measure::{embed, hitrate, memory, scale};
 
@@ -59,6 +62,7 @@ enum Command {
     Compare(compare::CompareArgs),
     Idle(idle::IdleArgs),
     Growth(growth::GrowthArgs),
+    Stalls(long_commands::StallsArgs),
     Cluster(cluster::ClusterArgs),
     Refill(refill::RefillArgs),
     Storage(storage::StorageArgs),
@@ -89,6 +93,7 @@ fn main() -> ExitCode {
         Command::Compare(args) => compare::run(args),
         Command::Idle(args) => idle::run(args),
         Command::Growth(args) => growth::run(args),
+        Command::Stalls(args) => long_commands::run(args),
         Command::Cluster(args) => cluster::run(args),
         Command::Refill(args) => refill::run(args),
         Command::Storage(args) => storage::run(args),

@@ -61,6 +61,18 @@ impl std::fmt::Debug for LongReply {
     }
 }
 
+type PartsWriter<'a> = dyn FnMut(&mut dyn Reply) + 'a;
+
+/// Turns parts of a reply into the bytes of a protocol, for a receiver that needs the whole reply at once.
+#[derive(Clone, Copy, Debug)]
+#[doc(hidden)]
+pub struct ReplyEncoder {
+    /// As [`Reply::is_resp3`] of that receiver.
+    pub is_resp3: bool,
+    /// Appends what the last argument writes. The first one is `is_resp3`.
+    pub append: fn(bool, &mut Vec<u8>, &mut PartsWriter<'_>),
+}
+
 /// Whether a receiver wants more of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
@@ -128,6 +140,12 @@ pub trait Reply {
     #[doc(hidden)]
     fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
         Some(rest)
+    }
+
+    /// Takes parts that a [`ReplyEncoder`] of its protocol has written. Returns false if it takes no bytes at all.
+    #[doc(hidden)]
+    fn encoded(&mut self, _bytes: &[u8]) -> bool {
+        false
     }
 
     /// The status `OK`.

@@ -1,10 +1,14 @@
 //! Computations that can pause: futures that wait for nothing, and yield after each few elements.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
 /// Elements between two chances to pause.
 pub(crate) const STEP: usize = 128;
+/// Up to so many elements a command runs at once.
+pub(crate) const SHORT_WORK: usize = 1024;
+/// The same for its arguments. They take a few milliseconds, and are faster in place, where no leaf is copied.
+pub(crate) const MANY_ITEMS: usize = if cfg!(test) { SHORT_WORK } else { 4096 };
 
 /// Counts the work of a computation.
 #[derive(Debug, Default)]
@@ -15,9 +19,38 @@ impl WorkMeter {
     #[inline]
     pub(crate) fn tick(&mut self) -> impl Future<Output = ()> + use<> {
         self.0 += 1;
-        let mut pauses = self.0.is_multiple_of(STEP);
+        WorkMeter::pause_if(self.0.is_multiple_of(STEP))
+    }
+
+    /// The computation pauses here, after work that is worth a whole step.
+    pub(crate) fn pause() -> impl Future<Output = ()> + use<> {
+        WorkMeter::pause_if(true)
+    }
+
+    #[inline]
+    fn pause_if(mut pauses: bool) -> impl Future<Output = ()> + use<> {
         std::future::poll_fn(move |_| if std::mem::take(&mut pauses) { Poll::Pending } else { Poll::Ready(()) })
     }
+}
+
+/// Counts that an element is read or written. Tests judge by that how long a core is held.
+#[inline(always)]
+pub(crate) fn count_touch() {
+    #[cfg(test)]
+    TOUCHES.set(TOUCHES.get() + 1);
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static TOUCHES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// The result, if the computation ends within so many steps.
+pub(crate) fn advance<T>(mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>, steps: usize) -> Option<T> {
+    (0..steps).find_map(|_| match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
+    })
 }
 
 /// Runs such a computation to its end.

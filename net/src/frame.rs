@@ -668,6 +668,13 @@ impl<'a> Frame<'a> {
     pub fn status(&self) -> ReplyStatus {
         u8::try_from(self.head.a).ok().and_then(ReplyStatus::from_u8).unwrap_or(ReplyStatus::Error)
     }
+
+    /// Whether a `Reply` frame goes on in the next of its batch's [rests](Batch::rests).
+    #[inline]
+    #[doc(hidden)]
+    pub fn has_rest(&self) -> bool {
+        self.head.aux == HAS_REST && self.status() == ReplyStatus::Encoded
+    }
 }
 
 /// A key of a [`FrameKind::Group`].

@@ -134,7 +134,7 @@ impl ColdRequests {
     pub(crate) fn waits(&self, store: &mut Store, now: Millis, hash: KeyHash, request: &Request<'_>) -> bool {
         self.may_hold(store) && self.must_wait(store, hash, request)
             || matches!(request, Request::Command(spec, args, _)
-                if spec.may_be_prepared() && spec.is_prepared(args, store, now) == Some(false))
+                if spec.may_be_prepared(args) && spec.is_prepared(args, store, now, None) == Some(false))
     }
 
     /// A computation has ended, or left its place.
@@ -280,7 +280,7 @@ pub(crate) fn is_prepared(store: &mut Store, now: Millis, requests: &Batch) -> b
         (store.entries().has_large_collections() || requests.bytes().len() > Spec::SHORT_PAYLOAD, Vec::new());
     let mut frames = requests.frames().flatten().filter(|frame| frame.kind == FrameKind::Command);
     let look = |frame| match Request::read(&frame, &mut args) {
-        Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now)),
+        Ok(Request::Command(spec, args, _)) => spec.is_prepared(args, store, time_of(frame.head.level, now), None),
         _ => None,
     };
     !has_any || frames.find_map(look) != Some(false)

@@ -24,8 +24,9 @@ use std::task::{Poll, Waker};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::KeyStamp;
-use gridkv_net::frame::{Batch, FrameHead, Frames};
+use gridkv_net::frame::{Batch, Frame, FrameHead, Frames};
 
 use crate::data::buffers;
 use crate::data::replies::OwnedReply;
@@ -70,7 +71,7 @@ enum ExchangeCargo {
     Nothing,
 }
 
-/// What only further callers and the read cache need.
+/// What only further callers, the read cache and long replies need.
 #[derive(Debug, Default)]
 struct ExchangeLists {
     /// The replies before the last ones.
@@ -83,12 +84,15 @@ struct ExchangeLists {
     watched: Batch,
     /// For each of them in order; empty if the core gives none.
     stamps: Vec<Option<KeyStamp>>,
+    /// The rests of long replies, with their seats.
+    rests: Vec<(u8, LongReply)>,
 }
 
 impl ExchangeLists {
     fn clear(&mut self) {
         self.earlier.drain(..).for_each(ReplyBuffer::recycle);
         self.places.clear();
+        self.rests.clear();
         self.watched.clear(MOST_BYTES);
         self.stamps.clear();
         self.stamps.shrink_to(MOST_CALLERS.into());
@@ -131,7 +135,7 @@ impl ReplyBuffer {
             }
             _ => Bytes::copy_from_slice(&self.bytes()[value]),
         };
-        OwnedReply { status, aux, bytes }
+        OwnedReply { status, aux, bytes, rest: None }
     }
 }
 
@@ -200,12 +204,13 @@ impl CallExchange {
     }
 
     /// Ends the exchange and wakes its callers. Without the `last` replies, none will come.
-    fn end(&self, earlier: Vec<Batch>, last: Option<Batch>) {
+    fn end(&self, mut earlier: Vec<Batch>, last: Option<Batch>) {
         thread_local! {
             static WAKERS: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
         }
         let (mut state, mut wakers) = (self.state(), Vec::new());
-        let last = last.filter(|_| state.taken > 0);
+        let mut last = last.filter(|_| state.taken > 0);
+        earlier.iter_mut().chain(&mut last).for_each(|replies| state.keep_rests(replies));
         if state.seats > 1 {
             let (seats, lists) = (state.seats, &mut *state.lists);
             if let Some(last) = &last {
@@ -243,6 +248,17 @@ impl ExchangeState {
         (self.seats, self.taken) = (seat + 1, self.taken + 1);
         self.is_listed |= seat > 0 || !watches.is_empty();
         (seat, watches)
+    }
+
+    #[inline]
+    fn keep_rests(&mut self, replies: &mut Batch) {
+        if !replies.rests().is_empty() {
+            let (rests, long) = (std::mem::take(replies.rests()), replies.frames().flatten().filter(Frame::has_rest));
+            self.lists
+                .rests
+                .extend(long.map(|frame| if self.seats > 1 { frame.head.index as u8 } else { 0 }).zip(rests));
+            self.is_listed = true;
+        }
     }
 
     fn clear_lists(&mut self) {
@@ -313,11 +329,13 @@ impl ReplyTicket {
     /// The reply to a single request, and its stamp if it has one. `None`: the core has ended without a reply.
     pub(crate) fn into_reply(self) -> Option<(OwnedReply, Option<KeyStamp>)> {
         let watch = self.watches.clone().next();
-        self.collect(|ExchangeState { cargo, seats, taken, lists, .. }, seat| {
+        self.collect(|ExchangeState { cargo, seats, taken, is_listed, lists, .. }, seat| {
             let ExchangeCargo::Replies(last) = cargo else { return None };
             let stamp = watch.and_then(|at| *lists.stamps.get(at)?);
+            let rest = is_listed.then(|| lists.rests.iter().position(|(of, _)| *of == seat)).flatten();
+            let rest = rest.map(|at| Box::new(lists.rests.swap_remove(at).1));
             if *seats == 1 {
-                return Some((last.reply(0), stamp));
+                return Some((OwnedReply { rest, ..last.reply(0) }, stamp));
             }
             let (buffer, at) = lists.places[usize::from(seat)];
             let buffer = lists.earlier.get_mut(usize::from(buffer)).unwrap_or(last);
@@ -327,7 +345,7 @@ impl ReplyTicket {
                 // The first caller fetches the replies of all.
                 batch.prefetch(batch.bytes().len());
             }
-            Some((buffer.reply(at as usize), stamp))
+            Some((OwnedReply { rest, ..buffer.reply(at as usize) }, stamp))
         })
     }
 

@@ -26,6 +26,7 @@ mod space;
 pub(crate) mod terms;
 pub(crate) mod values;
 pub(crate) mod waiters;
+pub(crate) mod whole_reply;
 mod work;
 
 use std::sync::Arc;

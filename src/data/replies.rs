@@ -1,7 +1,7 @@
 //! Writes the reply to a request: for a client, into a frame, for the replicated log, or into memory of its own.
 
 use bytes::Bytes;
-use gridkv_engine::reply::Reply;
+use gridkv_engine::reply::{LongReply, Reply};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, ReplyStatus};
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::{Protocol, Writer};
@@ -252,11 +252,18 @@ pub(crate) struct OwnedReply {
     pub(crate) status: ReplyStatus,
     pub(crate) aux: i64,
     pub(crate) bytes: Bytes,
+    /// What the caller must still write of a long reply in RESP.
+    pub(crate) rest: Option<Box<LongReply>>,
 }
 
 impl OwnedReply {
     pub(crate) fn copied(frame: &Frame<'_>) -> OwnedReply {
-        OwnedReply { status: frame.status(), aux: frame.head.aux, bytes: Bytes::copy_from_slice(frame.payload) }
+        OwnedReply {
+            status: frame.status(),
+            aux: frame.head.aux,
+            bytes: Bytes::copy_from_slice(frame.payload),
+            rest: None,
+        }
     }
 
     #[inline]
@@ -304,7 +311,7 @@ impl ReplySink for OwnedReply {
     fn put_command(&mut self, run: impl FnOnce(&mut dyn Reply) -> Result<i64, String>) -> Result<i64, String> {
         let mut reply = Scalar::default();
         let aux = run(&mut reply)?;
-        *self = OwnedReply { status: reply.status, aux: reply.aux, bytes: Bytes::from(reply.bytes) };
+        *self = OwnedReply { status: reply.status, aux: reply.aux, bytes: Bytes::from(reply.bytes), rest: None };
         Ok(aux)
     }
     fn put_encoded(&mut self, write: impl FnOnce(&mut Vec<u8>)) {

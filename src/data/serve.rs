@@ -337,7 +337,11 @@ fn one_of<'f>(
         }
         _ => {
             let budget = room.as_ref().filter(|_| is_limited).map(|room| room.budget);
-            let terms = ReplyTerms::new(budget, is_limited).with_promise(need.bytes);
+            // The others go on writing: the step for blocking commands, and the thread of the application.
+            let takes_rest = is_limited
+                || blocked::is_attempt(head)
+                || from.is_none() && matches!(request, Request::Command(.., Some(_)));
+            let terms = ReplyTerms::new(budget, takes_rest).with_promise(need.bytes);
             runner.sender = CallSender::of(head, *from);
             answer(runner, (head, request), terms, buffer, replies);
         }

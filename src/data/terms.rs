@@ -158,6 +158,11 @@ impl Reply for ReplyOnTerms<'_, '_> {
     fn verbatim(&mut self, text: &str) {
         self.part(text.len(), |out| out.verbatim(text));
     }
+    fn encoded(&mut self, bytes: &[u8]) -> bool {
+        let mut takes = true;
+        self.part(bytes.len(), |out| takes = out.encoded(bytes));
+        takes
+    }
     fn is_resp3(&self) -> bool {
         self.out.is_resp3()
     }

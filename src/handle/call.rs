@@ -7,11 +7,13 @@
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::time::Instant;
 
 use bytes::Bytes;
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::reply::LongReply;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::request::{
     AdmittedCall, CallEnd, ClientAccess, CommandPart, Gathering, NodeRules, PartIndex, RemoteAnswer, Request,
@@ -23,8 +25,10 @@ use crate::clients::Caller;
 use crate::cluster::requests::level_word;
 use crate::cores::inbox::CoreMessage;
 use crate::data::flush::{NO_FLUSH, empties};
+use crate::data::pace::SLICE;
 use crate::data::replies::OwnedReply;
 use crate::data::run::{CallSender, CoreAccounts, account};
+use crate::data::whole_reply::WholeReply;
 use crate::data::{LOCAL, buffers};
 use crate::handle::on_core::CoreHandle;
 use crate::handle::{check_key, check_value};
@@ -118,6 +122,15 @@ pub(super) fn next(bytes: &Bytes, at: &mut usize) -> Option<Result<CommandReply,
             }
         },
     }))
+}
+
+/// Writes the rest of a long reply on the caller's thread, so that it holds no core.
+async fn with_rest(bytes: Vec<u8>, rest: LongReply) -> Result<Vec<u8>, Error> {
+    let mut reply = WholeReply::new(bytes, PROTOCOL, rest, false);
+    while reply.write_slice(None, Instant::now() + SLICE).map_err(|text| Error::from_reply(text.as_bytes()))? {
+        futures_lite::future::yield_now().await;
+    }
+    Ok(reply.bytes)
 }
 
 /// Has a core account what has ended on a thread of the application.
@@ -240,7 +253,10 @@ impl<'a> CommandCall<'a> {
             Ok(RequestPlan::Owner(hash)) => {
                 let key = words[spec.keys(words).next().expect("it has an owner")];
                 let request = Request::Command(spec, words, Some(PROTOCOL));
-                return CommandReply::of(db.hop((owners.owner_of(hash), hash, key), level, &request, false).await?.0);
+                match db.hop((owners.owner_of(hash), hash, key), level, &request, false).await?.0 {
+                    OwnedReply { bytes, rest: Some(rest), .. } => with_rest(bytes.into(), *rest).await?,
+                    reply => return CommandReply::of(reply),
+                }
             }
             Ok(RequestPlan::Wait) => db.block(spec, words, level).await?,
             Ok(RequestPlan::Split(merge)) => {

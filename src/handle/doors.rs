@@ -186,10 +186,10 @@ fn read_reply(from: &mut impl BufRead) -> String {
 macro_rules! ask {
     ($handle:expr, $words:expr) => {{
         let (handle, words): (_, Vec<&[u8]>) = ($handle, $words.iter().map(Vec::as_slice).collect());
-        let done = |status, aux| OwnedReply { status, aux, bytes: Bytes::new() };
+        let done = |status, aux| OwnedReply { status, aux, bytes: Bytes::new(), rest: None };
         let reply = match words[..] {
             [b"GET", key] => handle.get(key).await.map(|found| match found {
-                Some(bytes) => OwnedReply { status: ReplyStatus::Value, aux: 0, bytes },
+                Some(bytes) => OwnedReply { status: ReplyStatus::Value, aux: 0, bytes, rest: None },
                 None => done(ReplyStatus::Nil, 0),
             }),
             [b"SET", key, value] => handle.set(key, value).await.map(|()| done(ReplyStatus::Done, 0)),

@@ -60,7 +60,8 @@ pub(crate) fn start(core: &CoreRc) {
                 {
                     let state = &mut *core.state.borrow_mut();
                     state.metrics.note_traffic(Instant::now());
-                    let freeing = state.store.entries_mut().reclaim(SLICE_ENTRIES);
+                    let entries = state.store.entries_mut();
+                    let freeing = entries.reclaim(SLICE_ENTRIES) || entries.remove_stale_names(SLICE_ENTRIES / 2);
                     let sweeping = state.settings.active_expire && state.store.sweep(unix_ms(), SLICE_ENTRIES).more;
                     let tidying = !freeing && state.store.entries_mut().tidy(SLICE_ENTRIES);
                     let evicting = state.free_room();

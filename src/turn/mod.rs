@@ -31,7 +31,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use gridkv_net::frame::{Batch, HAS_REST, Mark, ReplyStatus};
+use gridkv_net::frame::{Batch, Mark};
 use gridkv_net::mesh::{CoreId, REPLIES_PER_TURN, WakeWhen};
 
 use crate::clients::connections::Connections;
@@ -162,13 +162,13 @@ impl Core {
         let mut connections = self.connections.borrow_mut();
         for frame in replies.frames() {
             let frame = frame.expect("batches inside a node are whole");
+            let rest = frame.has_rest().then(|| rests.next()).flatten();
             if is_attempt(&frame.head) {
-                self.state.borrow_mut().on_attempt_reply(&frame);
+                self.state.borrow_mut().on_attempt_reply(&frame, rest);
             } else if frame.head.conn == LOCAL {
                 self.state.borrow_mut().waiters.answer(&frame);
             } else if let Some(connections) = &mut *connections {
-                let has_rest = frame.head.aux == HAS_REST && frame.status() == ReplyStatus::Encoded;
-                match has_rest.then(|| rests.next()).flatten() {
+                match rest {
                     None => connections.answer(&self.parts(), &frame),
                     Some(rest) => connections.answer_in_part(frame.head.conn, frame.head.slot, frame.payload, rest),
                 }

@@ -621,3 +621,18 @@ fn a_program_serves_the_pages_on_its_own_socket() {
         assert!(reply.starts_with(&format!("HTTP/1.1 {status}")) && reply.ends_with(end), "{reply}");
     }
 }
+
+/// The callers share one exchange with the core, and each writes the rest of its own reply.
+#[test]
+fn long_replies_of_commands_reach_their_own_callers() {
+    let db = node("1");
+    let items = || (0..10_000).map(|number| number.to_string());
+    assert_eq!(db.command("RPUSH").arg("list").args(items()).wait().unwrap().as_i64(), Some(10_000));
+    let from = |first: usize| db.command("LRANGE").args(["list", &first.to_string(), "-1"]).into_future();
+    let all = future::zip(future::zip(from(0), from(9998)), from(5000));
+    let ((long, short), other) = future::block_on(all);
+    for (reply, first) in [(long, 0), (short, 9998), (other, 5000)] {
+        let expected = items().skip(first).map(|item| CommandReply::Value(item.into())).collect();
+        assert!(reply.unwrap() == CommandReply::List(expected), "from {first} on");
+    }
+}

@@ -46,7 +46,6 @@ fn combines_in_slices(node: &Node, tag: &str) {
     let (mut writer, mut other, count) = (node.connect(), node.connect(), 30_000);
     fill(&mut writer, "SADD", &format!("{tag}set"), (count, 8));
     for line in ["ZUNIONSTORE #all 2 #set #set", "ZINTERCARD 2 #all #set"] {
-        // A replica that lags passes a read to the primary, which answers it in one piece.
         until(line, || {
             send(&mut writer, &[&line.replace('#', tag), &format!("ZCARD {tag}all")]);
             let mut served = 0;

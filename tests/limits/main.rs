@@ -7,5 +7,6 @@ mod kept_alive;
 mod long_commands;
 mod memory;
 mod robustness;
+mod slices;
 #[path = "../support/mod.rs"]
 mod support;

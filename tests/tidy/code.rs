@@ -152,10 +152,7 @@ const CIRCLES: &[(&str, &str)] = &[
     ("bench/src/measure/embed/callers", "cluster crew stores"),
     ("cluster/src/leaderless", "purge replica sync"),
     ("engine/src/backend", "collections memory tiered"),
-    (
-        "engine/src/command",
-        "bitfield bits blocking counter double dump elements geo hash hash_expiry list long movable number parts ranking set sort sort_patterns sorted_set stream string table",
-    ),
+    ("engine/src/command", "double number"),
     ("engine/src/disk", "backup check cold history joint log old_keys read space writers"),
     ("net/src/resp", "decode skip"),
     ("net/src/ring", "kernel listen poll uring"),

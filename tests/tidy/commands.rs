@@ -17,13 +17,13 @@ const FOR_COMMANDS: [(&str, &str); 6] = [
     ),
     (
         "writes",
-        "clear delete draft_of edit expire_before_write install mirror new_draft rename set set_expiry \
-         write_collection",
+        "clear delete draft_of edit expire_before_write install install_all mirror new_draft rename \
+         rename_collection set set_expiry write_collection",
     ),
     (
         "room for a write or a result",
-        "foresee foresee_all result_room room_for_edits budget.admit_deadline budget.check_write budget.grant_rest \
-         budget.longest_value entries.free_dropped_trees",
+        "foresee foresee_all logged_bytes result_room room_for_edits room_for_items budget.admit_deadline \
+         budget.check_write budget.grant_rest budget.longest_value entries.free_dropped_trees",
     ),
     (
         "long commands, and events",

@@ -11,6 +11,7 @@ pub(crate) mod growth;
 pub(crate) mod hitrate;
 pub(crate) mod hostile;
 pub(crate) mod idle;
+pub(crate) mod long_commands;
 #[cfg(feature = "embedded")]
 pub(crate) mod memory;
 pub(crate) mod refill;

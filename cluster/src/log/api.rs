@@ -135,6 +135,16 @@ pub struct RequestRun<'a> {
     pub history: &'a dyn ShardHistory,
 }
 
+/// Tells one read from all others. A reply that was begun under this name may answer it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadName {
+    pub(super) shard: ShardId,
+    pub(super) term: u64,
+    pub(super) origin: NodeNo,
+    pub(super) id: u64,
+    pub(super) is_linearizable: bool,
+}
+
 /// The driver's commands.
 pub trait RequestRunner {
     /// Calls `each` with every key that the request may look at.
@@ -143,13 +153,26 @@ pub trait RequestRunner {
     /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 
+    /// The same for a read, whose reply may take several turns. Until it is whole, this returns false and appends
+    /// nothing, and the driver calls [`LogShards::on_prepared`](super::LogShards::on_prepared) at its end. The reply
+    /// shows the store as it was at an earlier call with this name, or as it is.
+    fn read(&mut self, run: RequestRun<'_>, _name: ReadName, reply: &mut Vec<u8>) -> bool {
+        self.run(run, reply);
+        true
+    }
+
+    /// Whether it has begun replies to reads, and not yet given them to the log.
+    fn has_long_reads(&self) -> bool {
+        false
+    }
+
     /// Whether a write can run without a long computation, and spoils none. If not, the driver calls
     /// [`LogShards::on_prepared`](super::LogShards::on_prepared) when that may have changed.
     fn is_prepared(&mut self, _store: &mut Store, _shard: ShardId, _request: &[u8], _wall: Millis) -> bool {
         true
     }
 
-    /// Whether a write may need such a computation, and so more time.
+    /// Whether a request may need such a computation, or such a reply, and so more time.
     fn may_be_prepared(&mut self, _request: &[u8]) -> bool {
         false
     }

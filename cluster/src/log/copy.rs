@@ -10,10 +10,10 @@
 
 use gridkv_engine::digest::Digest;
 use gridkv_engine::journal::Changes;
-use gridkv_engine::store::{ShardRole, key_of};
+use gridkv_engine::store::{ChangeRehearsal, ShardRole, key_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::api::{RequestKind, RequestRun, RequestRunner, ShardHistory};
+use super::api::{ReadName, RequestKind, RequestRun, RequestRunner, ShardHistory};
 use super::backlog::RecordLog;
 use super::context::ShardContext;
 use super::feed::ShardRecords;
@@ -21,7 +21,7 @@ use super::record::RecordKind;
 use super::sync::FullSync;
 use super::wire::LogStanding;
 use super::worth::ReturnedCopy;
-use crate::ids::LogPosition;
+use crate::ids::{LogPosition, NodeNo};
 use crate::planted::Bug;
 
 /// The digest of a shard in one word.
@@ -39,6 +39,8 @@ pub(super) struct ShardCopy {
     pub(super) returned: Option<Box<ReturnedCopy>>,
     /// The end of the tail that the journal has last got.
     pub(super) noted: LogPosition,
+    /// The next record to apply, while its long changes of collections are rehearsed.
+    pub(super) rehearsal: Option<Box<(LogPosition, ChangeRehearsal)>>,
 }
 
 impl ShardCopy {
@@ -75,7 +77,7 @@ impl ShardCopy {
     pub(super) fn begin_sync(&mut self, cx: &mut ShardContext<'_>, differed: bool) {
         let claim = self.sync.as_ref().map_or(self.log.last(), |sync| sync.claim);
         self.sync.iter_mut().for_each(|sync| sync.abandon_page(cx));
-        self.sync = Some(FullSync::new(cx.store, cx.shard, claim, differed));
+        (self.sync, self.rehearsal) = (Some(FullSync::new(cx.store, cx.shard, claim, differed)), None);
         self.note_state(cx.store, cx.core, cx.shard);
     }
 
@@ -86,7 +88,7 @@ impl ShardCopy {
         self.begin_sync(cx, true);
     }
 
-    /// Applies the committed records up to an index.
+    /// Applies the committed records up to an index, all at once.
     #[inline]
     pub(super) fn apply_until(&mut self, cx: &mut ShardContext<'_>, index: u64) {
         while self.applied < index.min(self.log.commit()) {
@@ -144,21 +146,28 @@ impl ShardCopy {
         reply
     }
 
-    /// The same for a read. Without a `token` it is another node's, and its reply must fit into a message.
+    /// The same for the read of an origin with an id; `None` while its reply is written. Without a `token` it is
+    /// another node's, and its reply must fit into a message.
     #[inline]
     pub(super) fn read(
         &self,
         cx: &mut ShardContext<'_>,
         runner: &mut impl RequestRunner,
-        request: &[u8],
-        token: Option<u64>,
-    ) -> Vec<u8> {
-        let mut reply = self.run(cx, runner, (RequestKind::Read, request), token);
+        (origin, id, token): (NodeNo, u64, Option<u64>),
+        (request, is_linearizable): (&[u8], bool),
+    ) -> Option<Vec<u8>> {
+        let (mut reply, shard, wall, kind) = (cx.core.buffer(), cx.shard, cx.now.wall, RequestKind::Read);
+        let history: &dyn ShardHistory = if cx.core.is_solo { &Unrecorded } else { self };
+        let name = ReadName { shard, term: cx.term, origin, id, is_linearizable };
+        if !runner.read(RequestRun { store: cx.store, shard, kind, request, wall, token, history }, name, &mut reply) {
+            cx.core.recycle(reply);
+            return None;
+        }
         if token.is_none() && reply.len() > cx.core.limits.message_bytes {
             reply = Vec::new();
             runner.refuse_as_too_large(&mut reply);
         }
-        reply
+        Some(reply)
     }
 
     pub(super) fn invariants(&self) {

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
+use gridkv_engine::command::Spec;
 use gridkv_engine::hash::ShardId;
 
 use super::api::{RequestKind, RequestRunner};
@@ -59,6 +60,9 @@ impl IncomingRequests {
     /// Adds a `Forward`, or the round of a `Where`.
     #[inline]
     pub(super) fn add(&mut self, cx: &mut ShardContext<'_>, from: NodeNo, term: u64, asks: Result<Forward<'_>, u64>) {
+        if asks.is_ok_and(|request| request.bytes.len() > Spec::SHORT_PAYLOAD && self.renew(cx, from, term, &request)) {
+            return;
+        }
         // Half of the room is for shards with a short queue, so that one that is stuck does not stop the others.
         let (all, limits) = (cx.core.usage.incoming_bytes, &cx.core.limits);
         if all >= limits.core_tail_bytes || all >= limits.core_tail_bytes / 2 && self.bytes >= limits.shard_tail_bytes {
@@ -89,6 +93,18 @@ impl IncomingRequests {
         self.queue.iter_mut().for_each(|request| request.expires_at += ms);
     }
 
+    /// Lets a request that waits here stand for its repetition, so that copies of a long one do not take all the room.
+    /// Returns false if it is not here.
+    #[cold]
+    fn renew(&mut self, cx: &ShardContext<'_>, from: NodeNo, term: u64, again: &Forward<'_>) -> bool {
+        let is_same = |known: &&mut IncomingRequest| {
+            (known.from, known.term) == (from, term)
+                && known.asks.is_ok_and(|it| (it.id, it.after, it.demand) == (again.id, again.after, again.demand))
+        };
+        let known = self.queue.iter_mut().find(is_same);
+        known.map(|known| known.expires_at = cx.now.mono + cx.core.limits.timeout_ms).is_some()
+    }
+
     /// Whether a read repeats one that has waited here. Each copy would get its own reply, and long replies would then
     /// make further reads wait for the window, and be repeated.
     fn has_read(&self, cx: &ShardContext<'_>, from: NodeNo, term: u64, read: &Forward<'_>) -> bool {
@@ -101,7 +117,8 @@ impl IncomingRequests {
             })
     }
 
-    /// Runs requests in their order, until one must wait. Reads pass writes that wait for a computation.
+    /// Runs requests in their order, until one must wait. A write that waits for a computation only holds up the
+    /// later writes of its origin, and a read whose reply is being written holds up nothing.
     #[inline]
     pub(super) fn turn(
         &mut self,
@@ -110,14 +127,14 @@ impl IncomingRequests {
         mut primary: Option<&mut Primary>,
         runner: &mut impl RequestRunner,
     ) {
-        let mut held = 0;
+        let (mut held, mut held_origins) = (0, Vec::new());
         while let Some(next) = self.queue.get(held) {
             let is_write = next.asks.is_ok_and(|request| request.kind != RequestKind::Read);
             let asks = next.asks.map(|request| Forward { bytes: &next.bytes, ..request });
             let is_over = next.expires_at <= cx.now.mono
                 || asks.is_ok_and(|request| read_alone(cx, copy, runner, next, &request))
                 || match (&mut primary, asks) {
-                    _ if next.term > cx.term || is_write && held > 0 => false,
+                    _ if next.term > cx.term || is_write && held_origins.contains(&next.from) => false,
                     (Some(primary), Ok(request)) => primary.serve(cx, copy, runner, (next.from, None), &request),
                     (Some(primary), Err(round)) => {
                         primary.on_where(cx, copy, next.from, round);
@@ -125,7 +142,8 @@ impl IncomingRequests {
                     }
                     (None, _) => cx.placement().primary != cx.view.me,
                 };
-            if !is_over && is_write && cx.store.is_preparing() {
+            if !is_over && if is_write { cx.store.is_preparing() } else { runner.has_long_reads() } {
+                held_origins.extend(Some(next.from).filter(|from| is_write && !held_origins.contains(from)));
                 held += 1;
                 continue;
             } else if !is_over {
@@ -163,7 +181,9 @@ fn read_alone(
     else {
         return false;
     };
-    let reply = copy.read(cx, runner, request.bytes, None);
+    let Some(reply) = copy.read(cx, runner, (incoming.from, request.id, None), (request.bytes, false)) else {
+        return false;
+    };
     cx.send(link, &LogSection::Reply { id: request.id, index: 0, kind: ReplyKind::Final, bytes: &reply });
     cx.core.recycle(reply);
     true

@@ -5,7 +5,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
-use super::api::{CheckProgress, DiskShortage, RequestError, RequestRun, RequestRunner};
+use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 use crate::ids::NodeNo;
 
@@ -37,6 +37,17 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
             None => self.runner.run(run, reply),
             Some(question) => question.answer(run, self.runner, reply),
         }
+    }
+
+    #[inline]
+    fn read(&mut self, run: RequestRun<'_>, name: ReadName, reply: &mut Vec<u8>) -> bool {
+        let Some(question) = RefreshQuestion::read(run.request) else { return self.runner.read(run, name, reply) };
+        question.answer(run, self.runner, reply);
+        true
+    }
+
+    fn has_long_reads(&self) -> bool {
+        self.runner.has_long_reads()
     }
 
     fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {

@@ -38,6 +38,7 @@
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
 mod api;
+mod applying;
 mod awaited;
 mod backlog;
 mod cold;

@@ -47,6 +47,8 @@ pub(super) struct Primary {
     pub(super) counted_tail: usize,
     comparisons: DigestComparisons,
     echo_at: Millis,
+    /// Long writes that were not prepared when the runner was last asked. Asking takes a pass through their bytes.
+    pub(super) unprepared: Vec<(NodeNo, u64)>,
 }
 
 impl Primary {
@@ -66,6 +68,7 @@ impl Primary {
             counted_tail: 0,
             comparisons: DigestComparisons::default(),
             echo_at: 0,
+            unprepared: Vec::new(),
         };
         primary.begin_epoch(cx, copy);
         primary.followers.on_map(cx);
@@ -135,7 +138,7 @@ impl Primary {
             copy.log.commit_until(held);
         }
         cx.store.commit(cx.shard, copy.log.commit());
-        copy.apply_until(cx, u64::MAX);
+        copy.apply_slice(cx, u64::MAX);
         let role = match () {
             _ if cx.core.is_solo => ShardRole::Unlogged,
             _ if self.is_serving(copy) && copy.is_whole() && self.has_room(cx, copy) => ShardRole::Open,
@@ -230,11 +233,16 @@ impl Primary {
         if request.kind == RequestKind::Conditional && !is_at_hand(cx, runner, request.bytes) {
             return false;
         }
-        if (cx.store.entries().has_large_collections() || request.bytes.len() > Spec::SHORT_PAYLOAD)
+        let is_long = request.bytes.len() > Spec::SHORT_PAYLOAD;
+        if (cx.store.entries().has_large_collections() || is_long || cx.store.is_preparing())
             && matches!(request.kind, RequestKind::Blind | RequestKind::Conditional)
-            && !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall)
         {
-            return false;
+            if self.unprepared.contains(&(origin, request.id)) {
+                return false;
+            } else if !runner.is_prepared(cx.store, cx.shard, request.bytes, cx.now.wall) {
+                self.unprepared.extend(is_long.then_some((origin, request.id)));
+                return false;
+            }
         }
         let (index, answer, bytes) = match request.kind {
             RequestKind::Barrier | RequestKind::Sync => {
@@ -333,8 +341,10 @@ impl Primary {
         }
         // A `WATCH` must not see these removals as later changes.
         record_upkeep(cx, copy);
-        let bytes = copy.read(cx, runner, request.bytes, token);
+        let bytes =
+            copy.read(cx, runner, (origin, request.id, token), (request.bytes, request.demand == Demand::Commit));
         record_upkeep(cx, copy);
+        let Some(bytes) = bytes else { return false };
         let index = if is_hasty { 0 } else { copy.applied };
         let reply = waiting(cx, (origin, request.id), index, WaiterAnswer::Reply(ReplyKind::Final), bytes);
         let confirms = request.demand == Demand::Commit || cx.view.isolated;

@@ -112,6 +112,7 @@ impl NotedCopy {
             sync: self.claim.map(|claim| FullSync::new(store, shard, claim, false)),
             returned: Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure: self.sure, shown })),
             log: self.log,
+            rehearsal: None,
         }
     }
 }

@@ -3,10 +3,10 @@
 //! It takes nothing of another term. So once it has told a new primary where its log stands, no former primary can
 //! commit with it.
 //!
-//! Not here: which records conflict (`backlog`), and pages (`sync`).
+//! Not here: which records conflict (`backlog`), how many are applied at once (`applying`), and pages (`sync`).
 
 use gridkv_engine::journal::Changes;
-use gridkv_engine::store::{ChangeRehearsal, key_of};
+use gridkv_engine::store::key_of;
 
 use super::backlog::{LogCursor, RecordLog};
 use super::context::ShardContext;
@@ -15,9 +15,7 @@ use super::disk_room::{FOR_NOTES, FOR_REMOVALS};
 use super::links::LinkIndex;
 use super::record::LogRecord;
 use super::sync::{SyncPage, is_too_full_to_fill};
-use super::transfer::piece_bytes;
 use super::wire::{Ack, Append, LogSection, unpack_origins};
-use crate::ids::LogPosition;
 use crate::planted::Bug;
 
 /// A replica in one term.
@@ -29,14 +27,14 @@ pub(super) struct LogReplica {
     owes_standing: bool,
     /// Set if its disk is full, so that it has refused the last records: the bytes that it lacked.
     refused: Option<usize>,
-    /// A committed record with long changes of collections, which is not applied yet.
-    rehearsal: Option<Box<(LogPosition, ChangeRehearsal)>>,
+    /// It has left committed records to further turns.
+    is_applying: bool,
 }
 
 impl LogReplica {
     /// It tells the primary where it stands without being asked: the question may have come before the map.
     pub(super) fn new() -> LogReplica {
-        LogReplica { verified: 0, owes_ack: false, owes_standing: true, refused: None, rehearsal: None }
+        LogReplica { verified: 0, owes_ack: false, owes_standing: true, refused: None, is_applying: false }
     }
 
     /// Whether the primary sends it records.
@@ -179,41 +177,16 @@ impl LogReplica {
         }
     }
 
-    /// Applies the committed records, up to one that needs further turns.
     #[inline]
     fn apply(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy) {
-        while copy.applied < copy.log.commit() {
-            let index = copy.applied + 1;
-            if copy.log.records(copy.applied, index).len() <= cx.core.limits.page_bytes {
-                copy.apply_until(cx, index);
-            } else if !self.apply_long(cx, copy, index) {
-                return cx.core.unfinished.push(cx.shard);
-            }
-        }
-    }
-
-    /// Rehearses a slice of a long record, and applies the record after the last one. Returns whether it has.
-    #[cold]
-    fn apply_long(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, index: u64) -> bool {
-        let position = copy.log.position(index).expect("what is not applied is in the log");
-        let begun = self.rehearsal.take().filter(|begun| begun.0 == position);
-        let (was_begun, mut rehearsal) = (begun.is_some(), begun.map(|begun| begun.1).unwrap_or_default());
-        if !cx.store.rehearse(&mut rehearsal, copy.log.record(index).changes, piece_bytes(cx)) {
-            self.rehearsal = Some(Box::new((position, rehearsal)));
-            return false;
-        }
-        cx.store.offer_rehearsal(rehearsal);
-        copy.apply_until(cx, index);
-        cx.store.offer_rehearsal(ChangeRehearsal::default());
+        let (before, is_done) = (copy.applied, copy.apply_slice(cx, u64::MAX));
         // A write may wait until all replicas have applied it.
-        self.owes_ack |= was_begun;
-        true
+        self.owes_ack |= std::mem::replace(&mut self.is_applying, !is_done) && copy.applied > before;
     }
 
     #[cold]
     fn sync(&mut self, cx: &mut ShardContext<'_>, copy: &mut ShardCopy, primary: Option<LinkIndex>) {
         let Some(sync) = &mut copy.sync else { return };
-        self.rehearsal = None;
         sync.follow_room(cx);
         let has_place = sync.is_running() || cx.core.usage.syncs < cx.core.limits.syncs_at_once;
         let overtakes = cx.core.planted.has(Bug::PageOvertakes);
@@ -221,7 +194,9 @@ impl LogReplica {
             Some(commit) => {
                 if !overtakes {
                     copy.log.commit_until(commit);
-                    copy.apply_until(cx, commit);
+                    if !copy.apply_slice(cx, commit) {
+                        return;
+                    }
                 }
                 copy.sync.as_mut().map_or(Ok(false), |sync| sync.install(cx))
             }
@@ -244,7 +219,7 @@ impl LogReplica {
         if copy.sync.as_ref().is_some_and(|sync| sync.is_asking()) {
             return;
         }
-        copy.apply_until(cx, u64::MAX);
+        self.apply(cx, copy);
         let primary = primary.filter(|&primary| has_place && self.is_following() && cx.core.links[primary].is_alive);
         if let (Some(sync), Some(primary)) = (&mut copy.sync, primary) {
             // A copy that is only behind goes on: its sync also removes entries.

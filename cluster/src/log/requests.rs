@@ -39,7 +39,7 @@ use crate::view::View;
 /// Bytes that a busy link moves in a millisecond, at least.
 const SENT_PER_MS: usize = 32_000;
 
-/// A write that may be computed in slices gets so many timeouts more, and so do the requests behind it.
+/// A request whose work may go in slices gets so many timeouts more, and so do the requests behind such a write.
 const TIMEOUTS_TO_PREPARE: Millis = 20;
 
 /// See the file's head.
@@ -78,6 +78,8 @@ struct OwnRequest {
     stuck_in: Option<NonZeroU64>,
     /// The term in which it last left.
     term: u64,
+    /// Whether its work may go in slices, once the runner was asked.
+    may_be_long: Option<bool>,
     /// Its reply has come, and holds when the copy has committed this index. Only a new term takes that back.
     holds_at: Option<NonZeroU64>,
     /// The round in which it last left, and when it is sent again.
@@ -170,6 +172,7 @@ impl OwnRequests {
             is_extended: false,
             stuck_in: None,
             term: 0,
+            may_be_long: None,
             holds_at: None,
             round: 0,
             retry_at: 0,
@@ -450,22 +453,30 @@ impl OwnRequest {
             // It needs a timeout of its own afterwards.
             self.deadline = cx.now.mono + cx.core.limits.timeout_ms;
         }
-        pass.is_preparing |= is_served
+        let may_wait = is_served
             && route.reachable.min(heard.count()) >= majority(replicas.len())
             && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
-            && self.kind == RequestKind::Conditional
-            && runner.may_be_prepared(&self.bytes);
-        pass.is_preparing
+            && matches!(self.kind, RequestKind::Conditional | RequestKind::Read)
+            && (pass.is_preparing || self.may_be_long(runner));
+        // Nothing waits behind a read.
+        pass.is_preparing |= may_wait && self.kind != RequestKind::Read;
+        pass.is_preparing || may_wait
     }
 
-    /// Runs a read on this core's copy, unless it must wait for the disk.
+    fn may_be_long(&mut self, runner: &mut impl RequestRunner) -> bool {
+        *self.may_be_long.get_or_insert_with(|| runner.may_be_prepared(&self.bytes))
+    }
+
+    /// Runs a read on this core's copy, unless it must wait for the disk or for the end of its reply.
     #[inline]
     fn read_here(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, runner: &mut impl RequestRunner) {
         if !is_at_hand(cx, runner, &self.bytes) {
             return;
         }
-        self.reply = copy.read(cx, runner, &self.bytes, Some(self.token));
-        self.progress = RequestProgress::Ended(Ok(()));
+        let is_cleared = matches!(self.progress, RequestProgress::Cleared(_));
+        if let Some(reply) = copy.read(cx, runner, (cx.view.me, self.id, Some(self.token)), (&self.bytes, is_cleared)) {
+            (self.reply, self.progress) = (reply, RequestProgress::Ended(Ok(())));
+        }
     }
 
     /// What its level means now, and how many replicas that needs.

@@ -26,6 +26,7 @@ use crate::planted::Bug;
 use crate::view::View;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request of a primary a cache miss")]
 enum LogRole {
     /// This node has no copy.
     Outside,
@@ -324,6 +325,13 @@ impl LoggedShard {
         }
     }
 
+    /// Writes that were not prepared may be now.
+    pub(super) fn on_prepared(&mut self) {
+        if let LogRole::Primary(primary) = &mut self.role {
+            primary.unprepared.clear();
+        }
+    }
+
     /// Makes a record of what expiry and eviction have changed.
     pub(super) fn on_upkeep(&mut self, cx: &mut ShardContext<'_>) {
         assert!(self.as_primary().is_some(), "only a primary opens its shard");
@@ -334,7 +342,7 @@ impl LoggedShard {
     #[inline]
     pub(super) fn settle(&mut self, cx: &mut ShardContext<'_>) {
         if let LogRole::Promoting(promotion) = &mut self.role {
-            self.copy.apply_until(cx, u64::MAX);
+            self.copy.apply_slice(cx, u64::MAX);
             if promotion.turn(cx, &mut self.copy) {
                 self.role = LogRole::Primary(Primary::new(cx, &mut self.copy, &promotion.answers));
             }

@@ -183,9 +183,11 @@ impl LogShards {
         }
     }
 
-    /// Writes of this shard that were not [prepared](RequestRunner::is_prepared) may be now.
+    /// Writes of this shard that were not [prepared](RequestRunner::is_prepared) may be now, or the reply to a
+    /// [read](RequestRunner::read) may be whole.
     pub fn on_prepared(&mut self, shard: ShardId) {
         if let Some(at) = self.place(shard) {
+            self.shards[at].on_prepared();
             self.mark(at);
         }
     }

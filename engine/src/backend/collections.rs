@@ -2,9 +2,12 @@
 //!
 //! The value of a large collection's record is `place:u32 flags:u8`, with the kind in the high four bits of the flags,
 //! as in a leaf. Each shard has its own places, so that it is cleared without a walk. A dropped collection counts as
-//! free at once, and [`Backend::reclaim`](super::Backend::reclaim) frees it.
+//! free at once, and [`Backend::reclaim`](super::Backend::reclaim) frees it. The stale names of a sorted set count
+//! until they are removed.
 //!
 //! Not here: the journal's records of collections, which the store notes (`store/collections.rs`).
+
+use std::collections::BTreeSet;
 
 use slab::Slab;
 
@@ -54,6 +57,8 @@ pub(crate) struct LargeCollections {
     /// Those of cleared shards.
     cleared: Vec<slab::IntoIter<Option<Collection>>>,
     pub(crate) dropped: DroppedNodes,
+    /// The shards and places of all sorted sets with stale names, and perhaps others.
+    with_stale_names: BTreeSet<(u16, usize)>,
 }
 
 impl LargeCollections {
@@ -85,9 +90,12 @@ impl LargeCollections {
         if self.shards.len() <= usize::from(shard.0) {
             self.shards.resize_with(usize::from(shard.0) + 1, ShardCollections::default);
         }
-        let (shard, bytes) = (&mut self.shards[usize::from(shard.0)], bytes_of(&collection));
+        let (number, shard, bytes) = (shard.0, &mut self.shards[usize::from(shard.0)], bytes_of(&collection));
         (shard.bytes, self.bytes) = (shard.bytes + bytes, self.bytes + bytes);
         let place = place.unwrap_or_else(|| shard.places.insert(None));
+        if collection.has_stale_names() {
+            self.with_stale_names.insert((number, place));
+        }
         shard.places[place] = Some(collection);
         place
     }
@@ -95,6 +103,18 @@ impl LargeCollections {
     fn give_up(&mut self, collection: Collection) {
         self.turnover = self.turnover.wrapping_add(bytes_of(&collection));
         self.dropped.add(collection);
+    }
+
+    /// Removes at most so many stale names of sorted sets. Returns whether there may be more.
+    pub(crate) fn remove_stale_names(&mut self, most: usize) -> bool {
+        if let Some((shard, place)) = self.with_stale_names.pop_first()
+            && self.shards[usize::from(shard)].places.contains(place)
+            && let Some(mut collection) = self.take(ShardId(shard), place)
+        {
+            collection.remove_stale_names(most);
+            self.put(ShardId(shard), Some(place), collection);
+        }
+        !self.with_stale_names.is_empty()
     }
 
     /// Call it before a record is replaced or removed.

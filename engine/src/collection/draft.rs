@@ -9,6 +9,7 @@ use super::change::{CHANGE_HEAD, MALFORMED_EDIT, head};
 use super::{Collection, CollectionEdit, CollectionKind, CollectionView, DroppedNodes, Element, PutOutcome};
 use crate::hlc::Version;
 use crate::journal::MalformedChange;
+use crate::work::{STEP, WorkMeter};
 
 /// Beyond so many bytes of inverses, or elements in one cut, a frozen view is cheaper.
 const INVERSE_BYTES: usize = 16 << 10;
@@ -62,6 +63,21 @@ impl CollectionDraft {
             inverses: InverseEdits::default(),
             is_changed: false,
         }
+    }
+
+    /// A draft whose change builds all of a collection, in at most so many bytes.
+    pub(crate) async fn noting_all(collection: Collection, bytes: usize) -> CollectionDraft {
+        let (view, mut change, mut done) = (collection.view(), Vec::with_capacity(bytes), 0);
+        change.extend_from_slice(&head(view.kind(), Version::ZERO));
+        while done < view.len() {
+            view.in_order(done, |element| {
+                CollectionEdit::Put(element).write(view.kind(), &mut change);
+                done += 1;
+                !done.is_multiple_of(STEP)
+            });
+            WorkMeter::pause().await;
+        }
+        CollectionDraft { change, ..CollectionDraft::new(collection) }
     }
 
     /// Begins a change of the collection that it has now.
@@ -196,8 +212,7 @@ impl CollectionDraft {
         self.note(CollectionEdit::Insert(rank, Element::plain(item)));
     }
 
-    /// Removes the elements of these ranks. That takes logarithmic time, but in a part of a sorted set for each
-    /// element.
+    /// Removes the elements of these ranks. That takes logarithmic time.
     ///
     /// # Panics
     /// In a hash or a set, whose ranks differ between replicas; or beyond the end.

@@ -20,6 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{CollectionKind, Element, PutOutcome};
 use crate::Millis;
 use crate::record::{byte_sum, prefetch};
+use crate::work::count_touch;
 
 const TAGGED: u8 = 1;
 /// A length has four bytes.
@@ -129,6 +130,7 @@ impl<'a> LeafView<'a> {
     /// The element whose body has these bytes.
     #[inline(always)]
     pub(super) fn element(&self, body: Range<usize>) -> Element<'a> {
+        count_touch();
         Element::parse(self.kind, &self.bytes[body]).expect("this file has written it")
     }
 
@@ -222,6 +224,7 @@ pub(super) struct LeafEntry<'a> {
 
 impl<'a> LeafEntry<'a> {
     pub(super) fn element(&self, kind: CollectionKind) -> Element<'a> {
+        count_touch();
         Element::parse(kind, self.body).expect("this file has written it")
     }
 
@@ -346,6 +349,7 @@ impl Leaf {
     }
 
     fn splice_body(&mut self, range: Range<usize>, body: Option<[&[u8]; 3]>, flag: u8) {
+        count_touch();
         let len = body.map_or(0, |[head, name, value]| head.len() + name.len() + value.len());
         if len > 0xff && self.view().flags & WIDE == 0 {
             *self = Leaf::with_flags(&self.view().entries().collect::<Vec<_>>(), self.view().flags | WIDE);

@@ -27,6 +27,7 @@ mod draft;
 mod element;
 mod leaf;
 mod mark;
+mod names;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tree;
@@ -37,6 +38,7 @@ use std::ops::Range;
 use crate::integer::parse_i64;
 use leaf::Leaf;
 use mark::TreeLineage;
+use names::MemberNames;
 use tree::{Tree, TreeOrder, TreePlace};
 
 pub use crate::kind::CollectionKind;
@@ -78,7 +80,7 @@ struct LargeCollection {
     /// The elements in the order of their ranks.
     ranked: Tree,
     /// Of a sorted set: the same elements, by name.
-    named: Option<Tree>,
+    named: Option<MemberNames>,
     lineage: TreeLineage,
 }
 
@@ -138,7 +140,7 @@ impl Collection {
                 ranked.remove(Element::plain(name), old)
             }
             CollectionShape::Large(LargeCollection { ranked, named: Some(named), .. }) => {
-                named.remove(Element::plain(name), &mut |element| _ = ranked.remove(element, old))
+                named.remove(ranked, name, old)
             }
         }
     }
@@ -163,10 +165,23 @@ impl Collection {
             CollectionShape::Packed(leaf) => leaf.splice(ranks, None),
             CollectionShape::Large(LargeCollection { ranked, named, .. }) => {
                 if let Some(named) = named {
-                    Elements::of_tree(ranked, ranks.clone()).for_each(|element| _ = named.remove(element, &mut |_| {}));
+                    named.before_cut(ranked, ranks.clone());
                 }
                 ranked.cut(ranks, dropped);
             }
+        }
+    }
+
+    /// Whether it is a sorted set that has names of members which were cut.
+    #[inline]
+    pub(crate) fn has_stale_names(&self) -> bool {
+        matches!(&self.shape, CollectionShape::Large(LargeCollection { named: Some(named), .. }) if named.has_stale())
+    }
+
+    /// Removes at most so many of them. That frees memory, and changes no element.
+    pub(crate) fn remove_stale_names(&mut self, most: usize) {
+        if let CollectionShape::Large(LargeCollection { ranked, named: Some(named), .. }) = &mut self.shape {
+            named.remove_stale(ranked, most);
         }
     }
 
@@ -217,7 +232,7 @@ impl LargeCollection {
             CollectionKind::SortedSet | CollectionKind::Stream => TreeOrder::Sorted,
             CollectionKind::List => TreeOrder::Inserted,
         };
-        let named = (kind == CollectionKind::SortedSet).then(|| Tree::new(kind, TreeOrder::Hashed(seed)));
+        let named = (kind == CollectionKind::SortedSet).then(|| MemberNames::new(seed));
         let mut large = LargeCollection { ranked: Tree::new(kind, order), named, lineage: TreeLineage::new() };
         for (rank, element) in packed.iter().enumerate() {
             match kind {
@@ -229,18 +244,21 @@ impl LargeCollection {
     }
 
     fn put(&mut self, element: Element<'_>, old: &mut dyn FnMut(Element<'_>)) -> PutOutcome {
-        let LargeCollection { ranked, named: Some(named), .. } = self else { return self.ranked.put(element, old) };
-        let outcome = named.put(element, &mut |replaced| _ = ranked.remove(replaced, old));
-        if outcome != PutOutcome::Same {
-            ranked.put(element, old);
+        match &mut self.named {
+            Some(named) => named.put(&mut self.ranked, element, old),
+            None => self.ranked.put(element, old),
         }
-        outcome
     }
 
-    /// The tree in which a name finds its element.
+    /// The tree in which a name finds its element, if that [counts](LargeCollection::counts).
     #[inline]
     fn by_name(&self) -> &Tree {
-        self.named.as_ref().unwrap_or(&self.ranked)
+        self.named.as_ref().map_or(&self.ranked, |named| &named.tree)
+    }
+
+    #[inline]
+    fn counts(&self, found: Element<'_>) -> bool {
+        self.named.as_ref().is_none_or(|named| named.counts(&self.ranked, found))
     }
 
     #[inline]

@@ -154,6 +154,30 @@ fn a_walk_shows_each_element_that_stays_once_while_others_come_and_go() {
 }
 
 #[test]
+fn the_names_of_a_long_cut_are_unseen_and_go_away_in_steps() {
+    let (mut draft, mut dice) = (filled(CollectionKind::SortedSet, 3000), EditDice(5));
+    let cut: Vec<_> = draft.view().range(100..2900).map(|it| (it.name.to_vec(), it.score())).collect();
+    draft.cut(1000..2900);
+    draft.cut(100..1000);
+    let (frozen, mut scanned) = (draft.view().freeze(), 0);
+    assert_eq!(frozen.view().scan(0, usize::MAX, &mut |_| scanned += 1), 0);
+    assert!(scanned == 200 && cut.iter().all(|(name, _)| frozen.view().get(name).is_none()));
+    for (name, score) in cut.iter().step_by(20) {
+        assert!(dice.below(2) == 0 || !draft.remove(name));
+        assert_eq!(draft.put(Element::scored(name, score + dice.below(2) as f64)), PutOutcome::Added);
+    }
+    let (mut set, mut steps) = (draft.into_collection(), 0);
+    while set.has_stale_names() {
+        set.view().invariants();
+        set.remove_stale_names(500);
+        steps += 1;
+    }
+    set.view().invariants();
+    assert_eq!((set.view().len(), frozen.view().len(), steps), (340, 200, 6));
+    assert!(set.view().memory_bytes() < frozen.view().memory_bytes() / 2);
+}
+
+#[test]
 fn only_the_last_page_has_the_true_version() {
     let (whole, meta) = (filled(CollectionKind::List, 5000), Meta { version: Version::MAX, ..Meta::default() });
     let (mut copy, mut version) = (filled(CollectionKind::List, 0), Version::ZERO);

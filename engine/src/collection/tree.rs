@@ -412,9 +412,11 @@ impl Tree {
         }
     }
 
+    /// The element that has the place of this one: its name, and in a tree by score also its score.
     #[inline]
-    pub(super) fn leaf_of(&self, name: &[u8]) -> LeafView<'_> {
-        self.leaf(self.rules.place_of(Element::plain(name))).0
+    pub(super) fn get(&self, element: Element<'_>) -> Option<Element<'_>> {
+        let (leaf, _) = self.leaf(self.rules.place_of(element));
+        leaf.locate(element).ok().map(|at| leaf.at(at))
     }
 
     /// The number of elements for which `is_before` holds. With a `key` it is asked only where sort keys equal that.
@@ -578,7 +580,8 @@ impl DroppedNodes {
     /// Takes a collection. What its clones share stays.
     pub fn add(&mut self, collection: Collection) {
         if let CollectionShape::Large(large) = collection.shape {
-            large.named.into_iter().chain([large.ranked]).for_each(|tree| self.add_branch(tree.root));
+            let names = large.named.into_iter().flat_map(|named| named.into_trees());
+            names.chain([large.ranked]).for_each(|tree| self.add_branch(tree.root));
         }
     }
 

@@ -89,7 +89,9 @@ impl<'a> CollectionView<'a> {
     pub fn memory_bytes(&self) -> usize {
         match self.shape {
             Packed(leaf) => leaf.needed_bytes(),
-            Large(large) => large.ranked.memory_bytes() + large.named.as_ref().map_or(0, Tree::memory_bytes),
+            Large(large) => {
+                large.ranked.memory_bytes() + large.named.as_ref().map_or(0, |named| named.tree.memory_bytes())
+            }
         }
     }
 
@@ -105,11 +107,10 @@ impl<'a> CollectionView<'a> {
     /// The element of a name. Not for a list.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<Element<'a>> {
-        let leaf = match self.shape {
-            Packed(leaf) => leaf,
-            Large(large) => large.by_name().leaf_of(name),
-        };
-        leaf.find(name).ok().map(|at| leaf.at(at))
+        match self.shape {
+            Packed(leaf) => leaf.find(name).ok().map(|at| leaf.at(at)),
+            Large(large) => large.by_name().get(Element::plain(name)).filter(|found| large.counts(*found)),
+        }
     }
 
     /// The element of a rank.
@@ -150,7 +151,7 @@ impl<'a> CollectionView<'a> {
     /// Its present state, if it is a tree.
     pub(crate) fn mark(&self) -> Option<TreeMark> {
         let Large(large) = self.shape else { return None };
-        let shed = large.ranked.shed_bytes() + large.named.as_ref().map_or(0, Tree::shed_bytes);
+        let shed = large.ranked.shed_bytes() + large.named.as_ref().map_or(0, |named| named.tree.shed_bytes());
         Some(TreeMark { lineage: large.lineage, shed, bytes: self.memory_bytes() })
     }
 
@@ -182,7 +183,11 @@ impl<'a> CollectionView<'a> {
     /// `count` elements, or all of a packed collection. The walk misses none that is there throughout, on any replica.
     pub fn scan(&self, from: u64, count: usize, look: &mut dyn FnMut(Element<'a>)) -> u64 {
         match self.shape {
-            Large(large) => large.by_name().scan(from, count.max(1), look),
+            Large(large) => large.by_name().scan(from, count.max(1), &mut |found| {
+                if large.counts(found) {
+                    look(found);
+                }
+            }),
             Packed(leaf) => {
                 leaf.iter().for_each(look);
                 0
@@ -234,8 +239,8 @@ impl<'a> CollectionView<'a> {
     /// If that is broken.
     pub fn invariants(&self) {
         if let Large(large) = self.shape {
-            large.named.iter().chain([&large.ranked]).for_each(Tree::invariants);
-            assert_eq!(large.by_name().len(), self.len(), "both trees have all members");
+            large.ranked.invariants();
+            large.named.iter().for_each(|named| named.invariants(&large.ranked));
         }
         let kind = self.kind();
         assert!(kind == CollectionKind::List || self.iter().all(|it| self.get(it.name) == Some(it)), "a lost name");

@@ -2,11 +2,11 @@
 //!
 //! Not here: the bytes of a payload (`rdb/payload.rs`).
 
-use super::CommandContext;
 use super::failure::{CommandFailure, or_error};
 use super::long::{self, ReplyParts};
 use super::number::parse_i64;
 use super::string::put;
+use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::collection::CollectionKind;
 use crate::rdb::{DumpPayload, RdbError, dump_collection, dump_string};
@@ -80,6 +80,9 @@ pub(super) fn restore(ctx: &mut CommandContext<'_>) {
         let ttl = parse_i64(ctx.args[2]).ok_or(CommandFailure::NOT_AN_INTEGER)?;
         let ttl = u64::try_from(ttl).map_err(|_| CommandFailure::Text("ERR Invalid TTL value, must be >= 0"))?;
         let expires_at = if ttl == 0 || absolute { ttl } else { ttl.saturating_add(ctx.now) };
+        if let Some(result) = ahead::take(ctx) {
+            return long::store_and_reply(ctx, 1, (key, expires_at), result?);
+        }
         let payload = DumpPayload::open(ctx.args[3]).ok_or(BAD_SUM)?;
         if let Some(kind) = payload.kind() {
             return restore_collection(ctx, payload, kind, expires_at);
@@ -113,11 +116,7 @@ fn restore_collection(
     long::compute_and_store_until(ctx, 1, (key, expires_at), async move {
         let draft =
             filled.await.map_err(|error| if let RdbError::TooLong { .. } = error { TOO_LARGE } else { BAD_FORMAT })?;
-        let done: ReplyParts = Box::new(|out| {
-            out.ok();
-            false
-        });
-        Ok((expired.unwrap_or(draft), done))
+        Ok((expired.unwrap_or(draft), long::ok()))
     })
 }
 

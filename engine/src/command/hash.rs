@@ -5,6 +5,7 @@
 use super::CommandContext;
 use super::elements::{self, ElementWriter, RandomPicks, bulk_or_null, integer, write_name};
 use super::failure::{CommandFailure, or_error};
+use super::items::{self, ItemsReply, ItemsWrite};
 use super::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use super::number::{Float, parse_i64};
 use crate::Millis;
@@ -31,26 +32,25 @@ fn write_value(field: Element<'_>, out: &mut dyn Reply) {
 
 /// `HSET key (field value)...`
 pub(super) fn hset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_fields(ctx, "hset").map(|added| ctx.out.integer(added)));
+    or_error(ctx, |ctx| set_fields(ctx, "hset", ItemsReply::Sum));
 }
 
 /// `HMSET key (field value)...`
 pub(super) fn hmset(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| set_fields(ctx, "hmset").map(|_| ctx.out.ok()));
+    or_error(ctx, |ctx| set_fields(ctx, "hmset", ItemsReply::Ok));
 }
 
-/// Returns the number of new fields.
 #[inline]
-fn set_fields(ctx: &mut CommandContext<'_>, command: &str) -> Result<i64, CommandFailure> {
-    let (pairs, []) = ctx.args[2..].as_chunks() else { return Err(elements::wrong_arity(command)) };
-    let mut hash = ctx.store.write_collection(ctx.args[1], Hash, Growth::of(&ctx.args[2..]), ctx.now)?;
-    let mut added = 0;
-    for [name, value] in pairs {
-        let had_expired = has_expired(hash.view(), name, ctx.now);
-        added += i64::from(hash.put(Element::pair(name, value)) == PutOutcome::Added || had_expired);
+fn set_fields(ctx: &mut CommandContext<'_>, command: &str, reply: ItemsReply) -> Result<(), CommandFailure> {
+    let (args, now) = (&ctx.args[2..], ctx.now);
+    if args.len() % 2 == 1 {
+        return Err(elements::wrong_arity(command));
     }
-    hash.touch();
-    Ok(added)
+    ItemsWrite { kind: Hash, args, grows: true }.each(ctx, reply, move |hash, [name, value]| {
+        let had_expired = has_expired(hash.view(), name, now);
+        hash.touch();
+        (hash.put(Element::pair(name, value)) == PutOutcome::Added || had_expired).into()
+    })
 }
 
 /// `HSETNX key field value`
@@ -68,15 +68,12 @@ pub(super) fn hsetnx(ctx: &mut CommandContext<'_>) {
 
 /// `HDEL key field...`
 pub(super) fn hdel(ctx: &mut CommandContext<'_>) {
+    let (write, now) = (ItemsWrite { kind: Hash, args: &ctx.args[2..], grows: false }, ctx.now);
     or_error(ctx, |ctx| {
-        let mut hash = ctx.store.write_collection(ctx.args[1], Hash, Growth::NONE, ctx.now)?;
-        let mut removed = 0;
-        for name in &ctx.args[2..] {
-            let had_expired = has_expired(hash.view(), name, ctx.now);
-            removed += i64::from(hash.remove(name) && !had_expired);
-        }
-        ctx.out.integer(removed);
-        Ok(())
+        write.each(ctx, ItemsReply::Sum, move |hash, [name]| {
+            let had_expired = has_expired(hash.view(), name, now);
+            (hash.remove(name) && !had_expired).into()
+        })
     });
 }
 
@@ -142,13 +139,11 @@ fn read_field(ctx: &mut CommandContext<'_>, tell: impl FnOnce(&mut dyn Reply, Op
 
 /// `HMGET key field...`
 pub(super) fn hmget(ctx: &mut CommandContext<'_>) {
+    let now = ctx.now;
     or_error(ctx, |ctx| {
-        let hash = ctx.store.collection(ctx.args[1], Hash, ctx.now)?;
-        ctx.out.array(ctx.args.len() - 2);
-        for name in &ctx.args[2..] {
-            bulk_or_null(ctx.out, hash.and_then(|hash| live(hash, name, ctx.now)).map(|field| field.value));
-        }
-        Ok(())
+        items::reply_each(ctx, Hash, &ctx.args[2..], move |field, out| {
+            bulk_or_null(out, field.filter(|field| field.lives(now)).map(|field| field.value));
+        })
     });
 }
 
@@ -160,6 +155,23 @@ fn count_expired(view: CollectionView<'_>, now: Millis) -> usize {
         count <= SHORT_WORK
     });
     count
+}
+
+/// Replies from a frozen hash and the number of its fields that have not expired.
+fn reply_with_count(
+    ctx: &mut CommandContext<'_>,
+    frozen: Collection,
+    reply: impl FnOnce(Collection, usize) -> ReplyParts + Send + 'static,
+) -> Result<(), CommandFailure> {
+    let now = ctx.now;
+    long::compute(ctx, frozen.view().len(), async move {
+        let (mut count, mut meter) = (0, WorkMeter::default());
+        for field in frozen.view().iter() {
+            count += usize::from(field.lives(now));
+            meter.tick().await;
+        }
+        Ok(reply(frozen, count))
+    })
 }
 
 /// Replies from a frozen hash, after its expired fields are taken out of that copy.
@@ -188,8 +200,8 @@ pub(super) fn hlen(ctx: &mut CommandContext<'_>) {
             None => ctx.out.integer(0),
             Some((hash, expired @ ..=SHORT_WORK)) => ctx.out.integer((hash.len() - expired) as i64),
             Some((hash, _)) => {
-                let work = (hash.freeze(), hash.len());
-                reply_without_expired(ctx, work, |hash| Ok(long::integer(hash.view().len() as i64)))?;
+                let frozen = hash.freeze();
+                reply_with_count(ctx, frozen, |_, count| long::integer(count as i64))?;
             }
         }
         Ok(())
@@ -221,8 +233,16 @@ fn read_whole(ctx: &mut CommandContext<'_>, header: fn(&mut dyn Reply, usize), e
         match ctx.store.collection(ctx.args[1], Hash, ctx.now)? {
             None => header(ctx.out, 0),
             Some(hash) if hash.earliest_deadline() <= ctx.now => {
-                let work = (hash.freeze(), hash.len());
-                reply_without_expired(ctx, work, move |hash| Ok(elements::whole(hash, header, each)))?;
+                let (frozen, now) = (hash.freeze(), ctx.now);
+                reply_with_count(ctx, frozen, move |hash, count| {
+                    elements::parts_of(
+                        hash.view().len(),
+                        move |out, _| header(out, count),
+                        move |ranks, out| {
+                            hash.view().range(ranks).filter(|it| it.lives(now)).for_each(|it| each(it, out))
+                        },
+                    )
+                })?;
             }
             Some(hash) => {
                 header(ctx.out, hash.len());

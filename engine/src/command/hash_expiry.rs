@@ -4,16 +4,17 @@
 //!
 //! Not here: who removes expired fields (`store/collections/expiry.rs`).
 
-use super::CommandContext;
-use super::elements::{bulk_or_null, integer};
+use super::elements::integer;
 use super::expire::{ExpiryCondition, to_seconds};
 use super::failure::{CommandFailure, or_error};
 use super::hash::live;
+use super::items::{self, CopiedArguments, ItemsReply, ItemsWrite};
+use super::long::{self, WorkMeter};
 use super::string::{Clause, Lifetime};
+use super::{CommandContext, ahead};
 use crate::Millis;
 use crate::collection::CollectionKind::Hash;
 use crate::collection::{CollectionDraft, Element};
-use crate::store::{CollectionWriter, Growth, Store, StoreError};
 
 const WRONG_COUNT: CommandFailure =
     CommandFailure::Text("ERR numfields should be greater than 0 and match the provided number of fields");
@@ -60,12 +61,25 @@ impl FieldFate {
         }))
     }
 
-    /// Opens a hash for it. As for a key, a new deadline is accepted when memory is full, but not when the disk is.
-    fn open<'a>(self, store: &'a mut Store, key: &'a [u8], now: Millis) -> Result<CollectionWriter<'a>, StoreError> {
-        if matches!(self, FieldFate::Until(_)) {
-            store.budget_mut().admit_deadline()?;
+    /// Lets `decide` say for each named field whether it gets this fate, and what its number is. As for a key, a new
+    /// deadline is accepted when memory is full, but not when the disk is.
+    fn meet(
+        self,
+        ctx: &mut CommandContext<'_>,
+        (names, reply): (Words<'_>, ItemsReply),
+        decide: impl Fn(Option<Element<'_>>) -> (bool, i64) + Copy + 'static,
+    ) -> Result<(), CommandFailure> {
+        if matches!(self, FieldFate::Until(_)) && !ahead::is_dry_run(ctx) {
+            ctx.store.budget_mut().admit_deadline()?;
         }
-        store.write_collection(key, Hash, Growth::NONE, now)
+        let now = ctx.now;
+        ItemsWrite { kind: Hash, args: names, grows: false }.each(ctx, reply, move |hash, [name]| {
+            let (applies, number) = decide(live(hash.view(), name, now));
+            if applies {
+                self.apply(hash, name);
+            }
+            number
+        })
     }
 
     fn apply(self, hash: &mut CollectionDraft, name: &[u8]) {
@@ -106,38 +120,22 @@ fn set_deadlines(ctx: &mut CommandContext<'_>, clause: Clause, command: &'static
     let (condition, names) = (ExpiryCondition::parse(options)?, counted(fields, 1, WRONG_COUNT)?);
     let deadline = clause.time_from(0, ctx.args[2], ctx.now, command)?;
     let fate = FieldFate::at(deadline, ctx.now);
-    let mut hash = fate.open(ctx.store, ctx.args[1], ctx.now)?;
-    ctx.out.array(names.len());
-    for name in names {
-        ctx.out.integer(match live(hash.view(), name, ctx.now).map(|field| field.deadline() as i64) {
-            None => NO_FIELD,
-            Some(present) if !condition.allows((present != 0).then_some(present), deadline as i64) => 0,
-            Some(_) => {
-                fate.apply(&mut hash, name);
-                1 + i64::from(fate == FieldFate::Remove)
-            }
-        });
-    }
-    Ok(())
+    fate.meet(ctx, (names, ItemsReply::Numbers), move |field| match field.map(|field| field.deadline() as i64) {
+        None => (false, NO_FIELD),
+        Some(present) if !condition.allows((present != 0).then_some(present), deadline as i64) => (false, 0),
+        Some(_) => (true, 1 + i64::from(fate == FieldFate::Remove)),
+    })
 }
 
 /// `HPERSIST key FIELDS count field...`
 pub(super) fn hpersist(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        let (names, fate) = (counted(&ctx.args[3..], 1, WRONG_COUNT)?, FieldFate::Until(0));
-        let mut hash = fate.open(ctx.store, ctx.args[1], ctx.now)?;
-        ctx.out.array(names.len());
-        for name in names {
-            ctx.out.integer(match live(hash.view(), name, ctx.now).map(|field| field.deadline()) {
-                None => NO_FIELD,
-                Some(0) => NO_DEADLINE,
-                Some(_) => {
-                    fate.apply(&mut hash, name);
-                    1
-                }
-            });
-        }
-        Ok(())
+        let names = counted(&ctx.args[3..], 1, WRONG_COUNT)?;
+        FieldFate::Until(0).meet(ctx, (names, ItemsReply::Numbers), |field| match field.map(|it| it.deadline()) {
+            None => (false, NO_FIELD),
+            Some(0) => (false, NO_DEADLINE),
+            Some(_) => (true, 1),
+        })
     });
 }
 
@@ -163,17 +161,14 @@ pub(super) fn hpexpiretime(ctx: &mut CommandContext<'_>) {
 
 fn tell_deadlines(ctx: &mut CommandContext<'_>, show: fn(i64, i64) -> i64) {
     or_error(ctx, |ctx| {
-        let names = counted(&ctx.args[3..], 1, CommandFailure::SYNTAX)?;
-        let hash = ctx.store.collection(ctx.args[1], Hash, ctx.now)?;
-        ctx.out.array(names.len());
-        for name in names {
-            ctx.out.integer(match hash.and_then(|hash| live(hash, name, ctx.now)).map(|field| field.deadline()) {
+        let (names, now) = (counted(&ctx.args[3..], 1, CommandFailure::SYNTAX)?, ctx.now);
+        items::reply_each(ctx, Hash, names, move |field, out| {
+            out.integer(match field.filter(|field| field.lives(now)).map(|field| field.deadline()) {
                 None => NO_FIELD,
                 Some(0) => NO_DEADLINE,
-                Some(deadline) => show(i64::try_from(deadline).unwrap_or(i64::MAX), ctx.now as i64),
+                Some(deadline) => show(i64::try_from(deadline).unwrap_or(i64::MAX), now as i64),
             });
-        }
-        Ok(())
+        })
     });
 }
 
@@ -203,16 +198,7 @@ pub(super) fn hgetex(ctx: &mut CommandContext<'_>) {
 }
 
 fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFate) -> Result<(), CommandFailure> {
-    let mut hash = fate.open(ctx.store, ctx.args[1], ctx.now)?;
-    ctx.out.array(names.len());
-    for name in names {
-        let value = live(hash.view(), name, ctx.now).map(|field| field.value);
-        bulk_or_null(ctx.out, value);
-        if value.is_some() {
-            fate.apply(&mut hash, name);
-        }
-    }
-    Ok(())
+    fate.meet(ctx, (names, ItemsReply::Values), |field| (field.is_some(), field.is_some().into()))
 }
 
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count (field value)...`: all or
@@ -220,7 +206,6 @@ fn get_and_change(ctx: &mut CommandContext<'_>, names: Words<'_>, fate: FieldFat
 pub(super) fn hsetex(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let (options, fields) = split_at_fields(&ctx.args[2..])?;
-        // Whether the key, and all fields, must be there or must be absent.
         let (mut wants_key, mut wants_fields) = (None, None);
         let (mut options, mut lifetime) = (options.iter(), Lifetime::Unsaid);
         while let Some(option) = options.next() {
@@ -235,17 +220,56 @@ pub(super) fn hsetex(ctx: &mut CommandContext<'_>) {
                 lifetime = lifetime.until(option, &mut options)?;
             }
         }
-        let (fields, now) = (counted(fields, 2, WRONG_COUNT)?, ctx.now);
-        let mut hash = ctx.store.write_collection(ctx.args[1], Hash, Growth::of(fields), now)?;
-        if wants_key == Some(hash.view().is_empty()) {
-            ctx.out.integer(0);
-            return Ok(());
+        let (write, now) = (ItemsWrite { kind: Hash, args: counted(fields, 2, WRONG_COUNT)?, grows: true }, ctx.now);
+        let setting = FieldsSetting { wants_key, wants_fields, fate: FieldFate::of(lifetime, now, "hsetex"), now };
+        let work = |mut hash: CollectionDraft, copy: CopiedArguments| {
+            let setting = setting.clone();
+            async move {
+                let is_done = setting.apply(&mut hash, copy.items()).await?;
+                Ok((hash, long::integer(is_done.into())))
+            }
+        };
+        if let Some(done) = write.ahead(ctx, work) {
+            return done;
         }
-        let (fate, (pairs, _)) = (FieldFate::of(lifetime, now, "hsetex")?, fields.as_chunks());
-        let holds = |wanted| pairs.iter().all(|[name, _]| live(hash.view(), name, now).is_some() == wanted);
-        let is_allowed = wants_fields.is_none_or(holds);
-        for [name, value] in pairs.iter().filter(|_| is_allowed) {
-            let deadline = match fate.unwrap_or(FieldFate::Until(0)) {
+        let mut hash = ctx.store.write_collection(ctx.args[1], Hash, write.growth(), now)?;
+        let is_done = long::without_pause(setting.apply(&mut hash, write.args.as_chunks().0.iter().copied()))?;
+        ctx.out.integer(is_done.into());
+        Ok(())
+    });
+}
+
+/// The options of `HSETEX`.
+#[derive(Clone)]
+struct FieldsSetting {
+    /// Whether the key, and all fields, must be there or must be absent.
+    wants_key: Option<bool>,
+    wants_fields: Option<bool>,
+    /// A wrong time is reported only if the key is as wanted.
+    fate: Result<Option<FieldFate>, CommandFailure>,
+    now: Millis,
+}
+
+impl FieldsSetting {
+    /// Returns whether the conditions hold.
+    async fn apply<'a>(
+        self,
+        hash: &mut CollectionDraft,
+        pairs: impl Iterator<Item = [&'a [u8]; 2]> + Clone,
+    ) -> Result<bool, CommandFailure> {
+        if self.wants_key == Some(hash.view().is_empty()) {
+            return Ok(false);
+        }
+        let (fate, now, mut meter) = (self.fate?.unwrap_or(FieldFate::Until(0)), self.now, WorkMeter::default());
+        for [name, _] in pairs.clone().take_while(|_| self.wants_fields.is_some()) {
+            if self.wants_fields != Some(live(hash.view(), name, now).is_some()) {
+                return Ok(false);
+            }
+            meter.tick().await;
+        }
+        for [name, value] in pairs {
+            meter.tick().await;
+            let deadline = match fate {
                 FieldFate::Keep => live(hash.view(), name, now).map_or(0, |field| field.deadline()),
                 FieldFate::Until(deadline) => deadline,
                 FieldFate::Remove => {
@@ -256,9 +280,8 @@ pub(super) fn hsetex(ctx: &mut CommandContext<'_>) {
             hash.put(Element::pair(name, value).until(deadline));
             hash.touch();
         }
-        ctx.out.integer(is_allowed.into());
-        Ok(())
-    });
+        Ok(true)
+    }
 }
 
 #[cfg(test)]

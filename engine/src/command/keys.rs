@@ -7,7 +7,7 @@
 //! Not here: expiry ([`super::expire`]) and SCAN ([`super::scan`]).
 
 use super::failure::{CommandFailure, or_error};
-use super::{CommandContext, glob, number};
+use super::{CommandContext, ahead, glob, number};
 use crate::Millis;
 use crate::collection::CollectionDraft;
 use crate::database::Database;
@@ -98,7 +98,12 @@ fn move_value(ctx: &mut CommandContext<'_>, replace: bool) -> Result<bool, Comma
     if !replace && ctx.store.exists(to_hash, to, ctx.now) {
         return Ok(false);
     }
-    ctx.store.rename((from_hash, from), (to_hash, to), ctx.now).map_err(CommandFailure::from)
+    let (from, to) = ((from_hash, from), (to_hash, to));
+    Ok(match ahead::logged_copy(ctx, from.1) {
+        _ if ahead::is_dry_run(ctx) => false,
+        None => ctx.store.rename(from, to, ctx.now)?,
+        copy => ctx.store.rename_collection(from, to, copy, ctx.now)?,
+    })
 }
 
 /// `MOVE key db`. The session has replaced the number by the inner key in the other database.
@@ -159,7 +164,10 @@ fn copy_value(ctx: &mut CommandContext<'_>, from: (KeyHash, &[u8]), to: (KeyHash
         let Some(copy) = ctx.store.collection(from.1, kind, ctx.now)?.map(|view| view.freeze()) else {
             return Ok(false);
         };
-        return ctx.store.install(to.1, CollectionDraft::new(copy), source.meta.expires_at, ctx.now).map(|()| true);
+        let copy = ahead::logged_copy(ctx, from.1).unwrap_or_else(|| CollectionDraft::new(copy));
+        let is_real = !ahead::is_dry_run(ctx);
+        is_real.then(|| ctx.store.install(to.1, copy, source.meta.expires_at, ctx.now)).transpose()?;
+        return Ok(is_real);
     }
     ctx.store.foresee(to.0, to.1, source.value_len, ctx.now)?;
     let Some(entry) = ctx.store.peek(from.0, from.1, ctx.now) else { return Ok(false) };

@@ -8,7 +8,8 @@ use std::ops::Range;
 use super::blocking::{keys_before_timeout, timeout_ms};
 use super::elements::{self, NOT_POSITIVE, bulk_or_null, count_from, index_range, integer, signed_count, write_name};
 use super::failure::{CommandFailure, or_error};
-use super::long::{self, ResultRoom, STEP, WorkMeter};
+use super::items::{ItemsReply, ItemsWrite};
+use super::long::{self, ResultRoom, SHORT_WORK, STEP, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::List;
 use crate::collection::{CollectionDraft, CollectionView};
@@ -88,12 +89,43 @@ impl ListEnd {
         list.cut(self.ranks(list.view(), count));
     }
 
-    /// Ends a reply with an array of up to `count` items, and removes them.
-    fn pop_many(self, list: &mut CollectionDraft, count: usize, out: &mut dyn Reply) {
+    /// Removes up to `count` items, and replies with their array, which may follow the key. Returns false, without a
+    /// reply, if there is no such key.
+    fn pop_many(
+        self,
+        ctx: &mut CommandContext<'_>,
+        (key, names_key): (&[u8], bool),
+        count: usize,
+    ) -> Result<bool, CommandFailure> {
+        let header = move |out: &mut dyn Reply, key: &[u8], items| {
+            if names_key {
+                out.array(2);
+                out.bulk(Database::of(key).1);
+            }
+            out.array(items);
+        };
+        if count > SHORT_WORK {
+            let Some(list) = ctx.store.draft_of(key, List, ctx.now)? else { return Ok(false) };
+            let (ranks, name) = (self.ranks(list.view(), count), key.to_vec());
+            let items = ranks.len();
+            long::pop_ranks(
+                ctx,
+                (key, list),
+                (ranks, self == Right),
+                move |out| header(out, &name, items),
+                write_name,
+            )?;
+            return Ok(true);
+        }
+        let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
+        if list.view().is_empty() {
+            return Ok(false);
+        }
         let ranks = self.ranks(list.view(), count);
-        out.array(ranks.len());
-        long::reply_elements(out, list.view(), (ranks, self == Right), write_name);
-        self.cut(list, count);
+        header(ctx.out, key, ranks.len());
+        long::reply_elements(ctx.out, list.view(), (ranks, self == Right), write_name);
+        self.cut(&mut list, count);
+        Ok(true)
     }
 }
 
@@ -123,15 +155,14 @@ pub(super) fn rpushx(ctx: &mut CommandContext<'_>) {
 }
 
 fn push(ctx: &mut CommandContext<'_>, end: ListEnd, creates: bool) {
-    or_error(ctx, |ctx| {
-        let items = &ctx.args[2..];
-        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::of(items), ctx.now)?;
+    let push = move |list: &mut CollectionDraft, [item]: [&[u8]; 1]| {
         if creates || !list.view().is_empty() {
-            items.iter().for_each(|item| end.push(&mut list, item));
+            end.push(list, item);
         }
-        ctx.out.integer(list.view().len() as i64);
-        Ok(())
-    });
+        0
+    };
+    let write = ItemsWrite { kind: List, args: &ctx.args[2..], grows: true };
+    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Length, push));
 }
 
 /// `LPOP key [count]`
@@ -151,11 +182,11 @@ fn pop(ctx: &mut CommandContext<'_>, end: ListEnd, command: &str) {
             [count] => Some(count_from(0, count, NOT_POSITIVE)?),
             _ => return Err(elements::wrong_arity(command)),
         };
-        let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
         match count {
-            Some(_) if list.view().is_empty() => ctx.out.null_array(),
-            Some(count) => end.pop_many(&mut list, count, ctx.out),
+            Some(count) if end.pop_many(ctx, (ctx.args[1], false), count)? => {}
+            Some(_) => ctx.out.null_array(),
             None => {
+                let mut list = ctx.store.write_collection(ctx.args[1], List, Growth::NONE, ctx.now)?;
                 bulk_or_null(ctx.out, end.item(list.view()));
                 end.cut(&mut list, 1);
             }
@@ -184,11 +215,7 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
         _ => return Err(CommandFailure::SYNTAX),
     };
     for key in &ctx.args[keys] {
-        let mut list = ctx.store.write_collection(key, List, Growth::NONE, ctx.now)?;
-        if !list.view().is_empty() {
-            ctx.out.array(2);
-            ctx.out.bulk(Database::of(key).1);
-            end.pop_many(&mut list, count, ctx.out);
+        if end.pop_many(ctx, (key, true), count)? {
             return Ok(());
         }
     }

@@ -15,6 +15,7 @@
 //! Not here: bytes of the protocol, transactions, authentication, and which core owns which shard.
 
 mod absent;
+mod ahead;
 mod bitfield;
 mod bits;
 #[doc(hidden)]
@@ -38,6 +39,7 @@ mod hash;
 mod hash_expiry;
 mod hyperloglog;
 pub mod introspect;
+mod items;
 mod keys;
 mod list;
 mod long;
@@ -51,6 +53,8 @@ pub mod rights;
 pub mod scan;
 mod script;
 mod set;
+#[cfg(test)]
+mod slice_tests;
 mod sort;
 mod sort_patterns;
 mod sorted_set;
@@ -326,6 +330,25 @@ impl Spec {
     #[inline]
     fn has_patterns(&self) -> bool {
         self.layout == KeyLayout::Sort
+    }
+}
+
+#[doc(hidden)]
+impl Spec {
+    /// Whether its reply may show elements of collections, so that the length is not known before.
+    #[inline]
+    pub fn shows_elements(&self) -> bool {
+        self.id.0 >= table::FIRST_OF_TYPES || self.name == "dump" || self.name == "lcs"
+    }
+
+    /// Whether its work with these arguments may go in slices, and so take seconds.
+    pub fn may_be_sliced(&self, args: &[&[u8]]) -> bool {
+        match self.flags.contains(Flags::WRITE) {
+            true => self.may_be_prepared(args),
+            false => {
+                self.shows_elements() && (!self.flags.contains(Flags::FAST) || args.len() > crate::work::SHORT_WORK)
+            }
+        }
     }
 }
 

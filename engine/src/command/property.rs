@@ -9,7 +9,7 @@ use super::flags::bits;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Property(u32);
 
-const NAMES: [&str; 22] = [
+const NAMES: [&str; 24] = [
     "unqueued",
     "deferred",
     "all_shards",
@@ -32,6 +32,8 @@ const NAMES: [&str; 22] = [
     "scans",
     "fills",
     "sliced",
+    "pops",
+    "items",
 ];
 
 impl Property {
@@ -79,6 +81,10 @@ impl Property {
     pub const FILLS: Property = Property::of("fills");
     /// It is a write that may be computed in slices.
     pub const SLICED: Property = Property::of("sliced");
+    /// The same, if its last argument is a high count.
+    pub const POPS: Property = Property::of("pops");
+    /// The same, if it has many arguments.
+    pub const ITEMS: Property = Property::of("items");
 
     pub(super) const fn of(words: &str) -> Property {
         Property(bits(words, &NAMES))

@@ -2,31 +2,26 @@
 
 use super::elements::{self, NOT_POSITIVE, count_from, shuffled, write_name};
 use super::failure::{CommandFailure, or_error};
+use super::items::{self, ItemsReply, ItemsWrite};
 use super::long::{self, ResultRoom, SHORT_WORK, WorkMeter};
 use super::{CommandContext, movable};
 use crate::collection::CollectionKind::Set;
-use crate::collection::{Collection, CollectionDraft, CollectionView, Element, PutOutcome};
+use crate::collection::{Collection, CollectionDraft, Element, PutOutcome};
 use crate::hot::splitmix;
 use crate::store::{Growth, StoreError};
 
 /// `SADD key member...`
 pub(super) fn sadd(ctx: &mut CommandContext<'_>) {
+    let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: true };
     or_error(ctx, |ctx| {
-        let members = &ctx.args[2..];
-        let mut set = ctx.store.write_collection(ctx.args[1], Set, Growth::of(members), ctx.now)?;
-        let added = members.iter().filter(|member| set.put(Element::plain(member)) == PutOutcome::Added).count();
-        ctx.out.integer(added as i64);
-        Ok(())
+        write.each(ctx, ItemsReply::Sum, |set, [member]| (set.put(Element::plain(member)) == PutOutcome::Added).into())
     });
 }
 
 /// `SREM key member...`
 pub(super) fn srem(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut set = ctx.store.write_collection(ctx.args[1], Set, Growth::NONE, ctx.now)?;
-        ctx.out.integer(ctx.args[2..].iter().filter(|member| set.remove(member)).count() as i64);
-        Ok(())
-    });
+    let write = ItemsWrite { kind: Set, args: &ctx.args[2..], grows: false };
+    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Sum, |set, [member]| set.remove(member).into()));
 }
 
 /// `SMOVE source destination member`. It adds first, so that a refusal loses no member.
@@ -50,27 +45,18 @@ pub(super) fn scard(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| elements::reply_len(ctx, Set));
 }
 
-#[inline]
-fn membership(set: Option<CollectionView<'_>>, member: &[u8]) -> i64 {
-    set.is_some_and(|set| set.get(member).is_some()).into()
-}
-
 /// `SISMEMBER key member`
 pub(super) fn sismember(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        ctx.out.integer(membership(ctx.store.collection(ctx.args[1], Set, ctx.now)?, ctx.args[2]));
+        let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
+        ctx.out.integer(set.is_some_and(|set| set.get(ctx.args[2]).is_some()).into());
         Ok(())
     });
 }
 
 /// `SMISMEMBER key member...`
 pub(super) fn smismember(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let set = ctx.store.collection(ctx.args[1], Set, ctx.now)?;
-        ctx.out.array(ctx.args.len() - 2);
-        ctx.args[2..].iter().for_each(|member| ctx.out.integer(membership(set, member)));
-        Ok(())
-    });
+    or_error(ctx, |ctx| items::reply_each(ctx, Set, &ctx.args[2..], |found, out| out.integer(found.is_some().into())));
 }
 
 /// `SMEMBERS key`
@@ -138,10 +124,7 @@ fn pop_many(
     }
     let (key, before, len) = (ctx.args[1], set.view().freeze(), set.view().len());
     if count >= len {
-        ctx.store.delete(ctx.store.locate(key), key, ctx.now)?;
-        ctx.out.set(len);
-        long::reply_elements(ctx.out, before.view(), (0..len, false), write_name);
-        return Ok(());
+        return long::pop_ranks(ctx, (key, set), (0..len, false), move |out| out.set(len), write_name);
     }
     long::compute_and_store(ctx, count, key, async move {
         let mut meter = WorkMeter::default();

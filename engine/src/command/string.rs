@@ -12,12 +12,14 @@
 use super::compare::ValueCondition;
 use super::elements::{bulk_or_null, integer};
 use super::failure::{CommandFailure, or_error};
+use super::long::{self, ReplyParts, WorkMeter};
 use super::number::{Float, parse_i64};
 use super::{CommandContext, CommandRefusal, Spec, lookup};
 use crate::Millis;
+use crate::reply::Reply;
 
 /// Most cells in the table of LCS: the product of the lengths of the values. It limits memory (one bit a cell)
-/// and how long the command blocks its core.
+/// and how long the command takes.
 const MAX_LCS_CELLS: usize = 16 << 20;
 
 /// `GET key`
@@ -453,41 +455,30 @@ pub(super) fn lcs(ctx: &mut CommandContext<'_>) {
                 "ERR String too long for LCS: the lengths' product is limited to 16777216",
             ));
         }
-        // Only the shorter one is copied.
-        let (short, long) = if left_len <= right_len { (left, right) } else { (right, left) };
-        let short = ctx.store.peek(ctx.store.locate(short), short, ctx.now).map_or(Vec::new(), |it| it.value.to_vec());
-        let long = ctx.store.peek(ctx.store.locate(long), long, ctx.now).map_or(&[][..], |entry| entry.value);
-        let (a, b) = if left_len <= right_len { (&short[..], long) } else { (long, &short[..]) };
-        let common = Common::of(a, b);
-        if len {
-            ctx.out.integer(common.len as i64);
-            return Ok(());
-        }
-        if !idx {
-            let bytes: Vec<u8> = common.runs.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]).copied().collect();
-            ctx.out.bulk(&bytes);
-            return Ok(());
-        }
-        let shown = || common.runs.iter().filter(|run| run.len >= min_match_len);
-        ctx.out.map(2);
-        ctx.out.bulk(b"matches");
-        ctx.out.array(shown().count());
-        for run in shown() {
-            ctx.out.array(if with_match_len { 3 } else { 2 });
-            for from in [run.a, run.b] {
-                ctx.out.array(2);
-                ctx.out.integer(from as i64);
-                ctx.out.integer((from + run.len - 1) as i64);
-            }
-            if with_match_len {
-                ctx.out.integer(run.len as i64);
-            }
-        }
-        ctx.out.bulk(b"len");
-        ctx.out.integer(common.len as i64);
-        Ok(())
+        let mut copy = |key: &[u8]| {
+            let entry = ctx.store.peek(ctx.store.locate(key), key, ctx.now).filter(|_| left_len * right_len > 0);
+            entry.map_or(Vec::new(), |entry| entry.value.to_vec())
+        };
+        let (a, b) = (copy(left), copy(right));
+        // The table has a bit for each pair of bytes, so 512 pairs take as much as an element.
+        long::compute(ctx, left_len * right_len / 512, async move {
+            let common = Common::of(&a, &b).await;
+            let reply: ReplyParts = Box::new(move |out| {
+                match (len, idx) {
+                    (true, _) => out.integer(common.len as i64),
+                    (_, true) => common.write_matches(out, min_match_len, with_match_len),
+                    _ => out
+                        .bulk(&common.runs.iter().rev().map(|run| &a[run.a..][..run.len]).collect::<Vec<_>>().concat()),
+                }
+                false
+            });
+            Ok(reply)
+        })
     });
 }
+
+/// Pairs of bytes between two chances to pause.
+const PAIRS_PER_STEP: usize = 16 << 10;
 
 /// `len` equal bytes in both values, at `a` and at `b`.
 struct CommonPart {
@@ -506,7 +497,7 @@ struct Common {
 impl Common {
     /// Notes for all pairs of prefixes which of the two is better shortened, and follows that backwards. If there are
     /// several longest ones, it finds the same one as Redis.
-    fn of(a: &[u8], b: &[u8]) -> Common {
+    async fn of(a: &[u8], b: &[u8]) -> Common {
         // Of the lengths only one row is kept, which runs along the shorter value.
         let is_a_short = a.len() <= b.len();
         let (short, long) = if is_a_short { (a, b) } else { (b, a) };
@@ -522,10 +513,16 @@ impl Common {
                 *len = if x == y { diagonal + 1 } else { above.max(before) };
                 (diagonal, before, at) = (above, *len, at + 1);
             }
+            if at / PAIRS_PER_STEP > (at - short.len()) / PAIRS_PER_STEP {
+                WorkMeter::pause().await;
+            }
         }
         let (mut i, mut j) = (a.len(), b.len());
         let mut runs: Vec<CommonPart> = Vec::new();
         while i > 0 && j > 0 {
+            if (i + j).is_multiple_of(PAIRS_PER_STEP) {
+                WorkMeter::pause().await;
+            }
             if a[i - 1] != b[j - 1] {
                 let at = cell(i - 1, j - 1);
                 if shortens_a[at / 64] >> (at % 64) & 1 == 1 {
@@ -542,6 +539,26 @@ impl Common {
             (i, j) = (i - 1, j - 1);
         }
         Common { len: row.last().map_or(0, |len| *len as usize), runs }
+    }
+
+    fn write_matches(&self, out: &mut dyn Reply, min_match_len: usize, with_match_len: bool) {
+        let shown = || self.runs.iter().filter(|run| run.len >= min_match_len);
+        out.map(2);
+        out.bulk(b"matches");
+        out.array(shown().count());
+        for run in shown() {
+            out.array(if with_match_len { 3 } else { 2 });
+            for from in [run.a, run.b] {
+                out.array(2);
+                out.integer(from as i64);
+                out.integer((from + run.len - 1) as i64);
+            }
+            if with_match_len {
+                out.integer(run.len as i64);
+            }
+        }
+        out.bulk(b"len");
+        out.integer(self.len as i64);
     }
 }
 
@@ -1109,7 +1126,7 @@ mod tests {
         /// reported length.
         #[test]
         fn a_common_subsequence_is_one(a in "[ab]{0,20}", b in "[abc]{0,20}") {
-            let common = Common::of(a.as_bytes(), b.as_bytes());
+            let common = long::without_pause(Common::of(a.as_bytes(), b.as_bytes()));
             let (mut at_a, mut at_b, mut len) = (a.len(), b.len(), 0);
             for run in &common.runs {
                 prop_assert!(run.a + run.len <= at_a && run.b + run.len <= at_b);

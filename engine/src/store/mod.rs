@@ -91,7 +91,7 @@ use collections::CollectionsInWork;
 use entries::{grave_bytes, is_live, lives};
 use expiry::ExpiryState;
 
-pub(crate) use collections::ResultRoom;
+pub(crate) use collections::{ResultRoom, WriteComputation};
 
 pub use backlog::ShardBacklog;
 pub use budget::MemoryBudget;
@@ -654,7 +654,7 @@ impl Store {
         self.check(to.1, 0)?;
         self.settle(now);
         if self.kind_of(from.0, from.1, now).is_some() {
-            return self.rename_collection(from, to, now);
+            return self.rename_collection(from, to, None, now);
         }
         let Some(entry) = self.peek(from.0, from.1, now) else { return Ok(false) };
         let (value, expires_at) = (entry.value.to_vec(), entry.expires_at);

@@ -122,6 +122,11 @@ pub fn encode_command(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 }
 
 impl Reply for Writer<'_> {
+    fn encoded(&mut self, bytes: &[u8]) -> bool {
+        self.out.extend_from_slice(bytes);
+        true
+    }
+
     #[inline]
     fn is_resp3(&self) -> bool {
         self.protocol == Protocol::Resp3

@@ -376,6 +376,9 @@ impl ClusterPart {
     pub(crate) fn pump(&mut self, state: &mut CoreState, clock_due: bool) -> bool {
         let mut work = false;
         let now = if clock_due { self.now() } else { Now::default() };
+        if clock_due {
+            self.requests.direct.on_time(now);
+        }
         if clock_due && now.mono >= self.looked_at + LOOK_MS {
             self.looked_at = now.mono;
             let (requests, mut lent) = self.lend(state);
@@ -449,7 +452,7 @@ impl ClusterPart {
     fn log_has_work(&self, store: &Store) -> bool {
         let has_changes =
             || store.recorder().has_changes() || store.observers().has_awaited_changes(KeyListener::Peers);
-        self.log().is_some_and(|log| log.has_work() || has_changes())
+        self.log().is_some_and(|log| log.has_work() || has_changes() || self.requests.direct.has_long_reads())
     }
 
     /// Whether a turn would find requests or replies that have come since the last one.

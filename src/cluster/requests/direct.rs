@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
+use gridkv_cluster::ids::Now;
 use gridkv_cluster::log::{CacheableRead, LogRequest, RequestError, RequestKind};
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::quorum::Level;
@@ -33,6 +34,7 @@ use gridkv_net::returns;
 use slab::Slab;
 
 use super::encoding::{self, RequestPrefix};
+use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
 use super::plan::{self, CROSS_SLOT, CommandClass, MAX_KEYS};
 use super::replies::{AskedRequest, RequestReplies};
@@ -167,6 +169,7 @@ pub(crate) struct DirectRequests {
     spare_payloads: Vec<Vec<u8>>,
     /// A buffer for replies of the hot-key cache.
     cached_reply: Vec<u8>,
+    pub(super) long_reads: LongReads,
 }
 
 /// Beginning.
@@ -444,10 +447,25 @@ impl DirectRequests {
         let ending =
             RequestEnding { since: *since, accounts: accounts.lend(), budget, replies, here, keyspace, reads: (0, 0) };
         let until = *since + LONGEST_TURN;
-        let mut runner = LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started, until };
+        if !self.long_reads.is_empty() {
+            self.long_reads.write_slice(budget).into_iter().for_each(|shard| log.on_prepared(shard));
+        }
+        let mut runner =
+            LogRunner { requests: self, ending, messages, shelf, map, is_quarantined, started, until, read: None };
         log.turn(*now, store, &mut runner, out);
         let (hits, misses) = runner.ending.reads;
         store.count_reads(hits, misses);
+    }
+
+    /// Whether a turn has a long reply to write.
+    #[inline]
+    pub(crate) fn has_long_reads(&self) -> bool {
+        self.long_reads.has_work()
+    }
+
+    /// Drops the long replies that nobody wants.
+    pub(crate) fn on_time(&mut self, now: Now) {
+        self.long_reads.expire(now.mono);
     }
 
     /// The hash in the frame of a pending request, and its sender.

@@ -13,6 +13,7 @@
 //! | `polls` | that of an order to a whole shard, such as a scan |
 //! | `direct` | its beginning and its end under the replicated log |
 //! | `runner` | how the node that the log chooses checks and runs it |
+//! | `long_reads` | writing a long reply in slices, where it must be whole |
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `plan` | what a command does to the data |
 //! | `memory` | its memory for clients |
@@ -23,6 +24,7 @@
 
 mod direct;
 mod encoding;
+mod long_reads;
 mod memory;
 mod plan;
 mod polls;

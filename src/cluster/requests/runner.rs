@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::log::{DiskShortage, RequestError, RequestKind, RequestRun, RequestRunner};
+use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner};
 use gridkv_cluster::map::Map;
 use gridkv_cluster::outbox::Failure;
 use gridkv_engine::Millis;
@@ -24,6 +24,7 @@ use gridkv_net::request::packed::{Transaction, discarded};
 
 use super::direct::{DirectRequests, RequestEnding};
 use super::encoding::{self, LoggedRequest};
+use super::long_reads::LongRead;
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::{LONG_ANSWER, MAX_MESSAGE, NO_LOG, refusals};
 use crate::data::atomic::questions::AnswerShelf;
@@ -33,6 +34,7 @@ use crate::data::replies::AppendedReply;
 use crate::data::room;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole};
 use crate::data::terms::ReplyTerms;
+use crate::data::whole_reply::{WholeReply, encoder_of};
 use crate::data::{feed, flush, scan};
 use crate::error::PANIC_REPLY;
 use crate::messages::CoreMessages;
@@ -60,6 +62,8 @@ pub(super) struct LogRunner<'a> {
     pub(super) started: Instant,
     /// When the turn should end, counted from then.
     pub(super) until: Duration,
+    /// The read that is running.
+    pub(super) read: Option<ReadName>,
 }
 
 impl RequestRunner for LogRunner<'_> {
@@ -101,14 +105,39 @@ impl RequestRunner for LogRunner<'_> {
         });
     }
 
+    #[inline]
+    fn read(&mut self, run: RequestRun<'_>, name: ReadName, reply: &mut Vec<u8>) -> bool {
+        if let Some(is_whole) = self.requests.long_reads.take(name, reply) {
+            return is_whole;
+        }
+        self.read = Some(name);
+        self.run(run, reply);
+        // A read that has left a rest has taken its name along.
+        self.read.take().is_some()
+    }
+
+    fn has_long_reads(&self) -> bool {
+        !self.requests.long_reads.is_empty()
+    }
+
     fn is_prepared(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
         let (wall, mut is_free) = (encoding::time_of(request, wall), true);
         encoding::with_request(request, |request| {
-            let Ok(LoggedRequest::Keyed(request, _)) = request else { return };
-            if let Request::Command(spec, args, _) = request
-                && spec.may_be_prepared()
+            let work;
+            let request = match request {
+                Ok(LoggedRequest::Keyed(request, _)) => request,
+                // A script that changed such a key would make the computation begin again.
+                Ok(LoggedRequest::Work(bytes)) if store.is_preparing() => {
+                    work = AtomicWork::read(bytes);
+                    let Some(work) = &work else { return };
+                    Request::Exec(&work.packed, work.protocol)
+                }
+                _ => return,
+            };
+            if let Request::Command(spec, args, protocol) = request
+                && spec.may_be_prepared(args)
                 && check(&request, RequestKind::Conditional, shard, store.keyspace()).is_ok()
-                && let Some(is_prepared) = spec.is_prepared(args, store, wall)
+                && let Some(is_prepared) = spec.is_prepared(args, store, wall, protocol.map(encoder_of))
             {
                 is_free = is_prepared;
             } else if store.is_preparing() {
@@ -120,7 +149,7 @@ impl RequestRunner for LogRunner<'_> {
 
     fn may_be_prepared(&mut self, request: &[u8]) -> bool {
         encoding::with_request(request, |request| match request {
-            Ok(LoggedRequest::Keyed(Request::Command(spec, ..), _)) => spec.may_be_prepared(),
+            Ok(LoggedRequest::Keyed(Request::Command(spec, args, _), _)) => spec.may_be_sliced(args),
             _ => false,
         })
     }
@@ -194,17 +223,26 @@ impl LogRunner<'_> {
         let mut answer = AppendedReply::new(protocol, reply);
         let (role, accounts) = (StoreRole::Logged(&past), self.ending.accounts.lend());
         let mut runner = Runner { store: run.store, role, now: run.wall, sender, accounts };
-        // A write's reply goes into its record, and another node's into a message.
+        // A write's reply goes into its record. Only the connection of a client here takes that of a read in parts.
         let own_read = run.token.filter(|&token| is_client && past.is_read && self.requests.takes_rest(token));
-        let mut terms =
-            ReplyTerms::new(is_client.then_some(self.ending.budget), own_read.is_some()).with_promise(need.bytes);
+        let takes_rest = own_read.is_some() || self.read.is_some() && protocol.is_some();
+        let mut terms = ReplyTerms::new(is_client.then_some(self.ending.budget), takes_rest).with_promise(need.bytes);
         runner.run_for_sender(hash, request, &mut terms, &mut answer);
+        let (AppendedReply { status, aux, .. }, reads) = (answer, run.store.take_reads());
+        run.store.count_reads(hits, misses);
+        if let Some(protocol) = protocol.filter(|_| own_read.is_none())
+            && let Some(rest) = terms.rest.take()
+            && let Some(name) = self.read.take()
+        {
+            let reply = WholeReply::new(reply.split_off(start), protocol, rest, is_client);
+            let most_bytes = if run.token.is_some() { usize::MAX } else { MAX_MESSAGE };
+            self.requests.long_reads.begin(LongRead { name, shard: run.shard, reply, reads, most_bytes });
+            return Ok(());
+        }
         if let Some((token, rest)) = own_read.zip(terms.rest) {
             self.requests.keep_rest(token, rest);
         }
-        let AppendedReply { status, aux, .. } = answer;
-        encoding::end_reply(reply, start, status, aux, run.store.take_reads());
-        run.store.count_reads(hits, misses);
+        encoding::end_reply(reply, start, status, aux, reads);
         if is_long {
             // It may end in this turn.
             self.ending.since = self.started.elapsed();

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `call` | who may make an attempt for a call, or end it |
 //! | `lines` | whose turn it is at a key |
+//! | `survey` | what the keys of many shards have, which are asked side by side |
 //! | `callers` | who gets the reply, and when its time is over |
 //! | `reply` | what the reply to an attempt means |
 //!
@@ -20,12 +21,14 @@ pub(crate) mod call;
 pub(crate) mod callers;
 pub(crate) mod lines;
 pub(crate) mod reply;
+pub(crate) mod survey;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{KeyListener, Store};
 use gridkv_net::frame::{Frame, FrameHead, NO_SLOT, ReplyStatus};
 use gridkv_net::mesh::CoreId;
@@ -33,11 +36,13 @@ use gridkv_net::session::PausedCommands;
 use slab::Slab;
 
 use super::gate::GatedQueue;
+use super::whole_reply::WholeReply;
 use super::{CoreState, LOCAL};
 use call::BlockedCall;
 use callers::{BlockedCallers, CallRecipient};
 use lines::{LineTurn, WaitingLines};
 use reply::AttemptReply;
+use survey::KeySurvey;
 
 /// The slot in the frame of an attempt, whose `index` is its place in [`BlockedCalls::attempts`].
 pub(crate) const ATTEMPT_SLOT: u32 = NO_SLOT - 1;
@@ -54,12 +59,16 @@ pub(crate) struct FirstPass {
     pub(crate) next_key: usize,
     /// The entries that earlier streams had.
     pub(crate) found: Vec<AttemptReply>,
+    /// After a survey: the only keys that are worth an attempt, ascending.
+    pub(crate) candidates: Option<Vec<usize>>,
 }
 
 /// Work for a core. A call causes few of these at a time, so the calls bound them.
 pub(crate) enum BlockedWork {
     /// For the owner of the next key.
     Visit(Arc<BlockedCall>, FirstPass),
+    /// For the owner of the key with this number.
+    Survey(Arc<BlockedCall>, Arc<KeySurvey>, usize),
     /// For owners: the call was passed over while it was claimed, and is free now.
     Look(Arc<BlockedCall>),
     /// For owners: it has ended.
@@ -81,6 +90,8 @@ pub(crate) enum AttemptPurpose {
     /// To learn what the `$` of this key stands for.
     Newest(FirstPass, usize),
     First(FirstPass),
+    /// To learn what this key has.
+    Survey(Arc<KeySurvey>, usize),
     Woken(LineTurn),
     Undo(AttemptReply),
 }
@@ -100,6 +111,8 @@ pub(crate) struct BlockedCalls {
     pub(crate) callers: BlockedCallers,
     pub(crate) lines: WaitingLines,
     pub(crate) attempts: Slab<(Arc<BlockedCall>, AttemptPurpose)>,
+    /// Attempts, by their numbers, whose long replies are being written.
+    pub(crate) unwritten: VecDeque<(usize, WholeReply)>,
     pub(crate) work: VecDeque<BlockedWork>,
     /// Work for later, in the order of its times.
     pub(crate) delayed: VecDeque<(Instant, BlockedWork)>,
@@ -116,6 +129,13 @@ impl BlockedCalls {
     pub(crate) fn push(&mut self, work: BlockedWork) {
         self.is_used = true;
         self.work.push_back(work);
+    }
+
+    /// Has later turns write the rest of the reply to the attempt with this number.
+    pub(crate) fn write_later(&mut self, call: &BlockedCall, number: usize, bytes: Vec<u8>, rest: LongReply) {
+        let may_fail = !call.writes() && call.terms.client.is_some();
+        self.is_used = true;
+        self.unwritten.push_back((number, WholeReply::new(bytes, call.terms.protocol, rest, may_fail)));
     }
 
     /// Adds work for any core, which gets it when the log has this core's changes so far.
@@ -137,6 +157,7 @@ impl BlockedCalls {
     pub(crate) fn has_work(&self, store: &Store) -> bool {
         self.is_used
             && (!self.work.is_empty()
+                || !self.unwritten.is_empty()
                 || store.observers().has_awaited_changes(KeyListener::Here)
                 || self.pause.is_none() && self.lines.is_due())
     }
@@ -155,12 +176,19 @@ impl BlockedCalls {
 
 impl CoreState {
     /// Takes the reply to a frame that [`is_attempt`].
-    pub(crate) fn on_attempt_reply(&mut self, frame: &Frame<'_>) {
+    pub(crate) fn on_attempt_reply(&mut self, frame: &Frame<'_>, rest: Option<LongReply>) {
         let bytes = match frame.status() {
             ReplyStatus::Encoded => frame.payload.to_vec(),
             _ => [b"-", frame.payload, b"\r\n"].concat(),
         };
-        self.blocked.push(BlockedWork::Tried(frame.head.index as usize, AttemptReply::new(bytes, self.mesh.budget())));
+        let number = frame.head.index as usize;
+        match rest {
+            None => self.blocked.push(BlockedWork::Tried(number, AttemptReply::new(bytes, self.mesh.budget()))),
+            Some(rest) => {
+                let call = self.blocked.attempts[number].0.clone();
+                self.blocked.write_later(&call, number, bytes, rest);
+            }
+        }
     }
 
     /// The next work that may leave. Call it when the log has got the turn's changes.

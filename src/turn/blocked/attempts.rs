@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
+use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, Spec};
 use gridkv_net::frame::FrameHead;
 use gridkv_net::request::Request;
@@ -18,6 +19,7 @@ use crate::data::LOCAL;
 use crate::data::blocked::call::{BlockedCall, CallTerms};
 use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::{ATTEMPT_SLOT, AttemptPurpose, BlockedWork};
+use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::replies::RespReply;
 use crate::data::terms::ReplyTerms;
 use crate::error::PANIC_REPLY;
@@ -31,7 +33,10 @@ impl BlockedStep<'_> {
     pub(super) fn attempt(&mut self, call: &Arc<BlockedCall>, words: &[impl AsRef<[u8]>], purpose: AttemptPurpose) {
         let args: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let number = self.state.blocked.attempts.vacant_key();
-        match self.begin(call, &args, number).unwrap_or_else(|text| Some(AttemptReply::error(&text))) {
+        // A pop relies on its survey, so an old copy must not answer that.
+        let is_strict = matches!(purpose, AttemptPurpose::Survey(..)) && !call.command.reads_streams();
+        let level = if is_strict { cluster::requests::level_word(Level::All) } else { call.terms.level };
+        match self.begin(call, &args, (number, level)).unwrap_or_else(|text| Some(AttemptReply::error(&text))) {
             Some(reply) => self.on_reply(call.clone(), purpose, reply),
             None => _ = self.state.blocked.attempts.insert((call.clone(), purpose)),
         }
@@ -42,7 +47,7 @@ impl BlockedStep<'_> {
         &mut self,
         call: &Arc<BlockedCall>,
         args: &[&[u8]],
-        number: usize,
+        (number, level): (usize, u32),
     ) -> Result<Option<AttemptReply>, String> {
         // So no node of a leaderless cluster gets a command that it may not know.
         self.state.store.allows_collections().map_err(|error| error.to_string())?;
@@ -54,7 +59,7 @@ impl BlockedStep<'_> {
             return Err(MOVE_APART.to_owned());
         }
         let request = Request::Command(spec, args, Some(call.terms.protocol));
-        let (index, level) = (number as u32, call.terms.level);
+        let index = number as u32;
         let head = FrameHead { conn: LOCAL, hash: hash.0, slot: ATTEMPT_SLOT, index, level, ..FrameHead::default() };
         if topology.owners.owner_of(target) != self.core.id {
             // Only a move that may find an item is worth the other core's time.
@@ -62,7 +67,7 @@ impl BlockedStep<'_> {
                 && !self.state.store.exists(hash, args[1], self.state.now)
             {
                 // This checks the arguments, and names no key of that core.
-                return Ok(Some(self.run_here(call, spec, &[&args[..2], &args[1..2], &args[3..]].concat())));
+                return Ok(self.run_here(call, spec, &[&args[..2], &args[1..2], &args[3..]].concat(), number));
             }
             coordinate_attempt(self.core, call.clone(), number);
         } else if !self.state.solo {
@@ -70,18 +75,38 @@ impl BlockedStep<'_> {
         } else if self.state.waits(hash, &request) {
             self.state.wait_here(head, request);
         } else {
-            return Ok(Some(self.run_here(call, spec, args)));
+            return Ok(self.run_here(call, spec, args, number));
         }
         Ok(None)
     }
 
-    fn run_here(&mut self, call: &BlockedCall, spec: &'static Spec, args: &[&[u8]]) -> AttemptReply {
+    fn run_here(
+        &mut self,
+        call: &BlockedCall,
+        spec: &'static Spec,
+        args: &[&[u8]],
+        number: usize,
+    ) -> Option<AttemptReply> {
         let (began, mut bytes, budget) = (Instant::now(), Vec::new(), self.state.mesh.budget().clone());
-        let terms = &mut ReplyTerms::new(call.terms.client.map(|_| &budget), false);
+        let terms = &mut ReplyTerms::new(call.terms.client.map(|_| &budget), true);
         let reply = &mut RespReply::new(call.terms.protocol, &mut bytes);
         self.state.runner().call(spec, args, terms, reply);
         call.add_work(began.elapsed());
-        AttemptReply::new(bytes, &budget)
+        let Some(rest) = terms.rest.take() else { return Some(AttemptReply::new(bytes, &budget)) };
+        self.state.blocked.write_later(call, number, bytes, rest);
+        None
+    }
+
+    /// Works on the next long reply for a slice. Returns whether there was one.
+    pub(super) fn write_reply(&mut self) -> bool {
+        let (blocked, budget) = (&mut self.state.blocked, self.state.mesh.budget());
+        let Some((number, mut reply)) = blocked.unwritten.pop_front() else { return false };
+        match reply.write_slice(Some(budget), Instant::now() + LONG_WORK_SLICE) {
+            Ok(true) => blocked.unwritten.push_back((number, reply)),
+            Ok(false) => blocked.push(BlockedWork::Tried(number, AttemptReply::new(reply.bytes, budget))),
+            Err(text) => blocked.push(BlockedWork::Tried(number, AttemptReply::error(&text))),
+        }
+        true
     }
 }
 

@@ -1,10 +1,13 @@
 //! The step of a turn that serves blocking commands. No command, transaction or script is under way meanwhile.
 //!
-//! This file routes the work, and does a home's part. `owner` has the course of a call at its keys, and `attempts` the
-//! ways to run a command for it. Not here: the state, and its drawing ([`crate::data::blocked`]).
+//! This file routes the work, and does a home's part. `owner` has the course of a call at its keys, `survey` its first
+//! look at many keys, and `attempts` the ways to run a command for it.
+//!
+//! Not here: the state, and its drawing ([`crate::data::blocked`]).
 
 mod attempts;
 mod owner;
+mod survey;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -42,6 +45,7 @@ impl Core {
             step.on_time(Instant::now());
         }
         step.take_hints();
+        any |= step.write_reply();
         loop {
             // Those who wait come before those who arrive.
             any |= step.serve_lines();
@@ -89,6 +93,7 @@ impl BlockedStep<'_> {
                 }
                 self.visit(call, pass);
             }
+            BlockedWork::Survey(call, survey, key) => self.ask_key(&call, survey, key),
             BlockedWork::Look(call) => (0..call.hashes.len()).for_each(|key| self.state.blocked.lines.look(&call, key)),
             BlockedWork::Leave(call) => self.leave(&call),
             BlockedWork::Done(call, reply) => self.on_done(call, reply),

@@ -16,7 +16,7 @@ use crate::data::blocked::call::{BlockedCall, ClaimRelease};
 use crate::data::blocked::callers::after_ms;
 use crate::data::blocked::lines::LineTurn;
 use crate::data::blocked::reply::AttemptReply;
-use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
+use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, survey};
 
 /// The pause after an attempt that has failed.
 const RETRY_MS: u64 = 200;
@@ -33,7 +33,12 @@ fn is_elsewhere(core: &Core, hash: KeyHash) -> bool {
 impl BlockedStep<'_> {
     /// Goes on with the first pass: tries the next keys that one request can name.
     pub(super) fn visit(&mut self, call: Arc<BlockedCall>, pass: FirstPass) {
-        let (owners, first) = (&self.core.topology.owners, pass.next_key);
+        let (owners, mut first) = (&self.core.topology.owners, pass.next_key);
+        if let Some(keys) = &pass.candidates {
+            first = keys.get(keys.partition_point(|key| *key < first)).map_or(call.hashes.len(), |key| *key);
+        } else if first == 0 && !self.state.solo && survey::is_worth(&call.hashes, owners.keyspace()) {
+            return self.begin_survey(&call);
+        }
         let Some(&hash) = call.hashes.get(first).filter(|_| !call.is_called_off()) else {
             return match AttemptReply::joined(pass.found, self.state.mesh.budget()) {
                 None if call.command.timeout_ms.is_some() => self.release(call),
@@ -57,7 +62,7 @@ impl BlockedStep<'_> {
         self.attempt(&call, &call.command.attempt(keys, true), purpose);
     }
 
-    fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {
+    pub(super) fn join(&mut self, call: &Arc<BlockedCall>, key: usize) {
         if call.command.timeout_ms.is_some() && self.state.blocked.lines.join(call, key) {
             self.state.store.observers_mut().await_key(KeyListener::Here, call.hashes[key]);
             if let Some(part) = &mut *self.core.cluster_part.borrow_mut() {
@@ -111,6 +116,7 @@ impl BlockedStep<'_> {
         let has_failed = reply.error_text().is_some();
         let pass = match purpose {
             AttemptPurpose::Woken(turn) => return self.on_turn_over(call, turn, reply),
+            AttemptPurpose::Survey(survey, key) => return self.on_answer(call, survey, key, reply),
             AttemptPurpose::Undo(taken) => return self.on_undone(call, taken, &reply),
             AttemptPurpose::Newest(pass, key) if !has_failed => {
                 call.command.set_newest(key, reply.strings().next());
@@ -151,7 +157,7 @@ impl BlockedStep<'_> {
         }
     }
 
-    fn finish(&mut self, call: Arc<BlockedCall>, reply: Option<AttemptReply>) {
+    pub(super) fn finish(&mut self, call: Arc<BlockedCall>, reply: Option<AttemptReply>) {
         self.leave(&call);
         match call.terms.client {
             // The output of a connection has its own gate.

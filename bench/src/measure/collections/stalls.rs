@@ -3,6 +3,8 @@
 //! That client sends a `GET` at fixed intervals, also while earlier ones wait. Otherwise a stall of a second would be
 //! one slow request among many, and no percentile would show it. One thread polls both connections, because two
 //! threads on the generator's core would delay each other.
+//!
+//! Not here: all other long commands, and clusters (`measure/long_commands.rs`).
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

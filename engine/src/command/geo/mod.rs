@@ -9,10 +9,10 @@ mod tests;
 
 use super::CommandContext;
 use super::failure::{CommandFailure, or_error};
+use super::items::{ItemsReply, ItemsWrite};
 use super::sorted_set::{MemberOptions, float, is, reply_scores};
 use crate::collection::CollectionKind::SortedSet;
 use crate::reply::Reply;
-use crate::store::Growth;
 use earth::GeoPoint;
 
 pub(super) use search::*;
@@ -46,18 +46,16 @@ pub(super) fn geoadd(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
         let mut args = &ctx.args[2..];
         let options = MemberOptions::take(&mut args, false);
-        let (places, rest) = args.as_chunks();
+        let (places, rest) = args.as_chunks::<3>();
         if places.is_empty() || !rest.is_empty() || options.only_new && options.only_known {
             return Err(CommandFailure::SYNTAX);
         }
-        places.iter().try_for_each(|[x, y, _]| point(x, y).map(drop))?;
-        let mut set = ctx.store.write_collection(ctx.args[1], SortedSet, Growth::of(args), ctx.now)?;
-        let mut counted = 0;
-        for [x, y, name] in places {
-            counted += i64::from(options.put(&mut set, name, point(x, y)?.score()));
-        }
-        ctx.out.integer(counted);
-        Ok(())
+        ItemsWrite { kind: SortedSet, args, grows: true }.each_checked(
+            ctx,
+            ItemsReply::Sum,
+            |[x, y, _]| point(x, y).map(drop),
+            move |set, [x, y, name]| Ok(options.put(set, name, point(x, y)?.score()).into()),
+        )
     });
 }
 

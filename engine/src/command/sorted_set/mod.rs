@@ -8,6 +8,7 @@ mod ranges;
 mod tests;
 
 use super::failure::{CommandFailure, or_error};
+use super::items::{self, ItemsReply, ItemsWrite};
 use super::number::{DoubleText, parse_double};
 use super::{CommandContext, elements};
 use crate::collection::CollectionKind::SortedSet;
@@ -148,35 +149,30 @@ fn add(ctx: &mut CommandContext<'_>, increments: bool) -> Result<(), CommandFail
     } else if options.increments && !others.is_empty() {
         return Err(CommandFailure::Text("ERR INCR option supports a single increment-element pair"));
     }
+    if !increments && !options.increments {
+        let put = move |set: &mut CollectionDraft, [score, name]: [&[u8]; 2]| {
+            Ok(options.put(set, name, float(score)?).into())
+        };
+        let write = ItemsWrite { kind: SortedSet, args, grows: true };
+        return write.each_checked(ctx, ItemsReply::Sum, |[score, _]| float(score).map(drop), put);
+    }
     let score = float(score)?;
-    others.iter().try_for_each(|[score, _]| float(score).map(drop))?;
     let mut set = ctx.store.write_collection(ctx.args[1], SortedSet, Growth::of(args), ctx.now)?;
-    if increments || options.increments {
-        let old = set.view().get(name).map(|old| old.score());
-        let sum = Some(old.map_or(score, |old| old + score)).filter(|sum| options.allow(old, *sum));
-        if sum.is_some_and(f64::is_nan) {
-            return Err(CommandFailure::Text("ERR resulting score is not a number (NaN)"));
-        } else if let Some(sum) = sum {
-            set.put(member(name, sum));
-        }
-        score_or_null(ctx.out, sum);
-        return Ok(());
+    let old = set.view().get(name).map(|old| old.score());
+    let sum = Some(old.map_or(score, |old| old + score)).filter(|sum| options.allow(old, *sum));
+    if sum.is_some_and(f64::is_nan) {
+        return Err(CommandFailure::Text("ERR resulting score is not a number (NaN)"));
+    } else if let Some(sum) = sum {
+        set.put(member(name, sum));
     }
-    let mut counted = i64::from(options.put(&mut set, name, score));
-    for [score, name] in others {
-        counted += i64::from(options.put(&mut set, name, float(score)?));
-    }
-    ctx.out.integer(counted);
+    score_or_null(ctx.out, sum);
     Ok(())
 }
 
 /// `ZREM key member …`
 pub(super) fn zrem(ctx: &mut CommandContext<'_>) {
-    or_error(ctx, |ctx| {
-        let mut set = ctx.store.write_collection(ctx.args[1], SortedSet, Growth::NONE, ctx.now)?;
-        ctx.out.integer(ctx.args[2..].iter().map(|name| i64::from(set.remove(name))).sum());
-        Ok(())
-    });
+    let write = ItemsWrite { kind: SortedSet, args: &ctx.args[2..], grows: false };
+    or_error(ctx, |ctx| write.each(ctx, ItemsReply::Sum, |set, [name]| set.remove(name).into()));
 }
 
 /// `ZCARD key`
@@ -201,12 +197,7 @@ pub(super) fn zmscore(ctx: &mut CommandContext<'_>) {
 /// Replies with what `write` makes of the score of each member behind the key.
 pub(super) fn reply_scores(ctx: &mut CommandContext<'_>, write: fn(&mut dyn Reply, Option<f64>)) {
     or_error(ctx, |ctx| {
-        let set = ctx.store.collection(ctx.args[1], SortedSet, ctx.now)?;
-        ctx.out.array(ctx.args.len() - 2);
-        for name in &ctx.args[2..] {
-            write(ctx.out, set.and_then(|set| set.get(name)).map(|found| found.score()));
-        }
-        Ok(())
+        items::reply_each(ctx, SortedSet, &ctx.args[2..], move |found, out| write(out, found.map(|it| it.score())))
     });
 }
 

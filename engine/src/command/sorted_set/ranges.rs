@@ -6,11 +6,11 @@ use std::ops::Range;
 
 use super::{MemberListing, is};
 use crate::collection::CollectionKind::SortedSet;
-use crate::collection::CollectionView;
+use crate::collection::{CollectionView, Element};
 use crate::command::blocking::{keys_before_timeout, timeout_ms};
-use crate::command::elements::{NOT_POSITIVE, count_from, index_range, integer, parts_of};
+use crate::command::elements::{NOT_POSITIVE, count_from, index_range, integer};
 use crate::command::failure::{CommandFailure, or_error};
-use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
+use crate::command::long::{self, SHORT_WORK, WorkMeter};
 use crate::command::{CommandContext, movable};
 use crate::database::Database;
 use crate::reply::Reply;
@@ -189,43 +189,9 @@ fn remove(ctx: &mut CommandContext<'_>, unit: RangeUnit) -> Result<(), CommandFa
     let (key, range) = (ctx.args[1], MemberRange::parse(unit, ctx.args[2], ctx.args[3])?);
     let mut set = ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?;
     let ranks = range.ranks(set.view());
-    let removed = ranks.len() as i64;
-    if ranks.len() > SHORT_WORK {
-        drop(set);
-        return cut_many(ctx, key, ranks, long::integer(removed));
-    }
+    ctx.out.integer(ranks.len() as i64);
     set.cut(ranks);
-    ctx.out.integer(removed);
     Ok(())
-}
-
-/// Removes ranks in steps, because each member must leave the tree of names; then replies.
-fn cut_many(
-    ctx: &mut CommandContext<'_>,
-    key: &[u8],
-    mut ranks: Range<usize>,
-    reply: ReplyParts,
-) -> Result<(), CommandFailure> {
-    let hash = ctx.store.locate(key);
-    let is_all = ranks.len() == ctx.store.entries_mut().large_len(hash, key);
-    let Some(room) = ctx.store.room_for_edits(key, if is_all { 0 } else { ranks.len() }) else {
-        ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?.cut(ranks.clone());
-        long::reply_parts(ctx.out, ranks.len(), reply);
-        return Ok(());
-    };
-    let mut draft = ctx.store.draft_of(key, SortedSet, ctx.now)?.expect("the key has these ranks");
-    long::compute_and_store(ctx, ranks.len(), key, async move {
-        let (mut meter, _room) = (WorkMeter::default(), room);
-        while ranks.len() > STEP && ranks.len() < draft.view().len() {
-            ranks.end -= STEP;
-            draft.cut(ranks.end..ranks.end + STEP);
-            for _ in 0..STEP {
-                meter.tick().await;
-            }
-        }
-        draft.cut(ranks);
-        Ok((draft, reply))
-    })
 }
 
 /// What ZPOPMIN, ZPOPMAX or ZMPOP asks for.
@@ -233,29 +199,37 @@ fn cut_many(
 struct MemberPop {
     count: usize,
     takes_highest: bool,
-    listing: MemberListing,
+    /// `None` if the protocol decides.
+    listing: Option<MemberListing>,
     names_key: bool,
 }
 
 impl MemberPop {
     /// Pops from a key and replies. Returns false, without a reply, if there is no such key.
     fn run(self, ctx: &mut CommandContext<'_>, key: &[u8]) -> Result<bool, CommandFailure> {
+        let ranks_of = |set: CollectionView<'_>| part_of(0..set.len(), 0..self.count, self.takes_highest);
+        let write = move |member: Element<'_>, out: &mut dyn Reply| self.listing(out).write(member, out);
+        if self.count > SHORT_WORK {
+            let Some(set) = ctx.store.draft_of(key, SortedSet, ctx.now)? else { return Ok(false) };
+            let (ranks, name) = (ranks_of(set.view()), key.to_vec());
+            let members = ranks.len();
+            let header = move |out: &mut dyn Reply| self.header(out, &name, members);
+            return long::pop_ranks(ctx, (key, set), (ranks, self.takes_highest), header, write).map(|()| true);
+        }
         let mut set = ctx.store.write_collection(key, SortedSet, Growth::NONE, ctx.now)?;
         if set.view().is_empty() {
             return Ok(false);
         }
-        let ranks = part_of(0..set.view().len(), 0..self.count, self.takes_highest);
-        if ranks.len() <= SHORT_WORK {
-            self.header(ctx.out, key, ranks.len());
-            self.write(set.view(), 0..self.count, ctx.out);
-            set.cut(ranks);
-            return Ok(true);
-        }
-        let (frozen, name) = (set.view().freeze(), key.to_vec());
-        drop(set);
-        let header = move |out: &mut dyn Reply, len| self.header(out, &name, len);
-        let reply = parts_of(ranks.len(), header, move |part, out| self.write(frozen.view(), part, out));
-        cut_many(ctx, key, ranks, reply).map(|()| true)
+        let ranks = ranks_of(set.view());
+        self.header(ctx.out, key, ranks.len());
+        long::reply_elements(ctx.out, set.view(), (ranks.clone(), self.takes_highest), write);
+        set.cut(ranks);
+        Ok(true)
+    }
+
+    #[inline]
+    fn listing(self, out: &dyn Reply) -> MemberListing {
+        self.listing.unwrap_or_else(|| MemberListing::new(true, out))
     }
 
     fn header(self, out: &mut dyn Reply, key: &[u8], members: usize) {
@@ -263,20 +237,14 @@ impl MemberPop {
             out.array(2);
             out.bulk(Database::of(key).1);
         }
-        self.listing.header(out, members);
-    }
-
-    fn write(self, set: CollectionView<'_>, part: Range<usize>, out: &mut dyn Reply) {
-        let members = set.range(part_of(0..set.len(), part, self.takes_highest));
-        let write = |member| self.listing.write(member, out);
-        if self.takes_highest { members.rev().for_each(write) } else { members.for_each(write) }
+        self.listing(out).header(out, members);
     }
 }
 
 fn pop(ctx: &mut CommandContext<'_>, takes_highest: bool) -> Result<(), CommandFailure> {
     let (count, listing) = match ctx.args[2..] {
-        [] => (1, MemberListing::Flat),
-        [count] => (count_from(0, count, NOT_POSITIVE)?, MemberListing::new(true, ctx.out)),
+        [] => (1, Some(MemberListing::Flat)),
+        [count] => (count_from(0, count, NOT_POSITIVE)?, None),
         _ => return Err(CommandFailure::SYNTAX),
     };
     if !(MemberPop { count, takes_highest, listing, names_key: false }).run(ctx, ctx.args[1])? {
@@ -316,7 +284,7 @@ fn pop_from_first(ctx: &mut CommandContext<'_>, first_key: usize) -> Result<(), 
     if !rest.is_empty() {
         return Err(CommandFailure::SYNTAX);
     }
-    let pop = MemberPop { count, takes_highest, listing: MemberListing::Pairs, names_key: true };
+    let pop = MemberPop { count, takes_highest, listing: Some(MemberListing::Pairs), names_key: true };
     for key in &ctx.args[keys] {
         if pop.run(ctx, key)? {
             return Ok(());

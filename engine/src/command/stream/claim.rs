@@ -1,7 +1,7 @@
 //! What becomes of pending entries: `XACK`, `XCLAIM`, `XAUTOCLAIM`.
 
 use super::replies::{ReplyStream, chain, id_list, once};
-use super::{GroupEdit, find_group, growth_for, is, parse_id, range_start, shown};
+use super::{GroupEdit, find_group, growth_for, is, parse_id, parse_ids, range_start, shown};
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
@@ -9,7 +9,8 @@ use crate::command::failure::{
     CommandFailure::{self, Message, Text},
     or_error,
 };
-use crate::command::long::{ReplyParts, WorkMeter};
+use crate::command::items::{CopiedArguments, ItemsWrite};
+use crate::command::long::{self, ReplyParts, WorkMeter};
 use crate::command::number::parse_i64;
 use crate::store::Growth;
 use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
@@ -20,16 +21,36 @@ const ATTEMPTS: usize = 10;
 /// `XACK key group id [id ...]`
 pub(in crate::command) fn xack(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
-        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        let mut count = 0;
-        if let Some(group) = StreamView(writer.view()).group(ctx.args[2]) {
-            let ids = ctx.args[3..].iter().map(|arg| parse_id(arg));
-            ids.clone().try_for_each(|id| id.map(drop))?;
-            count = ids.flatten().filter(|id| group.acknowledge(&mut writer, *id)).count();
+        let (group, ids) = (ctx.args[2], &ctx.args[3..]);
+        let work = |mut stream: CollectionDraft, copy: CopiedArguments| {
+            let group = group.to_vec();
+            async move {
+                let count = acknowledge(&mut stream, &group, copy.items()).await?;
+                Ok((stream, long::integer(count)))
+            }
+        };
+        if let Some(done) = (ItemsWrite { kind: Stream, args: ids, grows: false }).ahead(ctx, work) {
+            return done;
         }
-        ctx.out.integer(count as i64);
+        let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
+        ctx.out.integer(long::without_pause(acknowledge(&mut writer, group, ids.iter().map(|id| [*id])))?);
         Ok(())
     });
+}
+
+/// Acknowledges entries if all their IDs are well formed. Returns how many were pending.
+async fn acknowledge<'a>(
+    stream: &mut CollectionDraft,
+    group: &[u8],
+    ids: impl Iterator<Item = [&'a [u8]; 1]>,
+) -> Result<i64, CommandFailure> {
+    let Some(group) = StreamView(stream.view()).group(group) else { return Ok(0) };
+    let (mut count, mut meter) = (0, WorkMeter::default());
+    for id in parse_ids(ids).await? {
+        count += i64::from(group.acknowledge(stream, id));
+        meter.tick().await;
+    }
+    Ok(count)
 }
 
 #[derive(Debug, Default)]

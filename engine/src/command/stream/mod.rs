@@ -65,6 +65,15 @@ fn id_or_edge(arg: &[u8], sequence: u64) -> Result<EntryId, CommandFailure> {
     }
 }
 
+async fn parse_ids<'a>(args: impl Iterator<Item = [&'a [u8]; 1]>) -> Result<Vec<EntryId>, CommandFailure> {
+    let (mut ids, mut meter) = (Vec::with_capacity(args.size_hint().0), long::WorkMeter::default());
+    for [arg] in args {
+        ids.push(parse_id(arg)?);
+        meter.tick().await;
+    }
+    Ok(ids)
+}
+
 fn range_start(arg: &[u8]) -> Result<EntryId, CommandFailure> {
     let [b'(', id @ ..] = arg else { return id_or_edge(arg, 0) };
     parse_id(id)?.next().ok_or(Text("ERR invalid start ID for the interval"))

@@ -1,6 +1,6 @@
 //! Reading entries: by range, after an ID, and as a consumer of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use super::{
 };
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
-use crate::command::CommandContext;
 use crate::command::failure::{
     CommandFailure::{self, Message, Text},
     or_error,
 };
-use crate::command::long::{self, ReplyParts, WorkMeter};
+use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::parse_i64;
+use crate::command::{CommandContext, ahead};
 use crate::database::Database;
 use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 
@@ -287,16 +287,27 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
             return Ok(());
         }
         let (reader, count, now) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count), ctx.now);
+        let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
+            let (group, history) = (find_group(Some(stream), [key, name], PLACE)?.1, history_start(id)?);
+            let reader = Arc::clone(&reader);
+            Ok(GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() })
+        };
+        if keys.len() > 1 && ahead::is_dry_run(ctx) {
+            return deliver_ahead(ctx, [keys, ids], delivery_from);
+        } else if let Some(result) = (keys.len() > 1).then(|| ahead::take_all(ctx)).flatten() {
+            let (drafts, parts) = result?;
+            ctx.store.install_all(keys, drafts, now)?;
+            long::reply_parts(ctx.out, SHORT_WORK + 1, parts);
+            return Ok(());
+        }
         let (mut parts, mut streams, mut entries) = (Vec::new(), 0, 0);
         for (key, id) in keys.iter().zip(ids) {
             let hash = ctx.store.locate(key);
             // Making room for an earlier stream may have evicted this one.
             let Some((view, _)) = ctx.store.entries_mut().raw_collection(hash, key) else { continue };
-            let (stream, group) = find_group(Some(StreamView(view)), [key, name], PLACE)?;
-            let (history, reader) = (history_start(id)?, Arc::clone(&reader));
-            let mut delivery = GroupDelivery { group, reader, history, count, skips_pending, now, parts: Vec::new() };
-            let (due, growth) = (delivery.due(stream).len(), growth_for(stream, group, consumer));
-            let is_listed = due > 0 || history.is_some();
+            let (stream, mut delivery) = (StreamView(view), delivery_from(StreamView(view), key, id)?);
+            let (due, growth) = (delivery.due(stream).len(), growth_for(stream, delivery.group, consumer));
+            let is_listed = due > 0 || delivery.history.is_some();
             if is_listed && keys.len() == 1 {
                 delivery.parts = vec![streams_header(1), key_header(key)];
                 return delivery.finish(ctx, key, growth, due);
@@ -314,4 +325,38 @@ pub(in crate::command) fn xreadgroup(ctx: &mut CommandContext<'_>) {
         long::reply_parts(ctx.out, entries, chain(parts));
         Ok(())
     });
+}
+
+/// Ends the dry run of a read of several streams with the deliveries from all, if they are many.
+fn deliver_ahead(
+    ctx: &mut CommandContext<'_>,
+    [keys, ids]: [&[&[u8]]; 2],
+    delivery_from: impl Fn(StreamView<'_>, &[u8], &[u8]) -> Result<GroupDelivery, CommandFailure>,
+) -> Result<(), CommandFailure> {
+    let (mut deliveries, mut rooms, mut entries, mut seen) = (Vec::new(), Vec::new(), 0, BTreeSet::new());
+    for (key, id) in keys.iter().zip(ids) {
+        // A stream that is named again would have to see the first delivery.
+        let Some(draft) = ctx.store.draft_of(key, Stream, ctx.now)?.filter(|_| seen.insert(key)) else { return Ok(()) };
+        let mut delivery = delivery_from(StreamView(draft.view()), key, id)?;
+        let due = delivery.due(StreamView(draft.view())).len();
+        let Some(room) = ctx.store.room_for_edits(key, due / STEP) else { return Ok(()) };
+        delivery.parts.extend((due > 0 || delivery.history.is_some()).then(|| key_header(key)));
+        deliveries.push((delivery, draft));
+        rooms.push(room);
+        entries += due;
+    }
+    if entries <= SHORT_WORK {
+        return Ok(());
+    }
+    ahead::leave_all(ctx, async move {
+        let streams = deliveries.iter().filter(|(delivery, _)| !delivery.parts.is_empty()).count();
+        let (mut drafts, mut parts, _rooms) = (Vec::new(), vec![streams_header(streams)], rooms);
+        for (delivery, mut draft) in deliveries {
+            parts.push(delivery.apply(&mut draft).await);
+            drafts.push(draft);
+            WorkMeter::pause().await;
+        }
+        Ok((drafts, chain(parts)))
+    });
+    Ok(())
 }

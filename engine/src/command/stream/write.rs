@@ -1,6 +1,6 @@
 //! Adding and removing entries: `XADD`, `XTRIM`, `XDEL`, `XSETID`.
 
-use super::{NO_KEY, count_or_all, id_part, is, not_negative, parse_id};
+use super::{NO_KEY, count_or_all, id_part, is, not_negative, parse_id, parse_ids};
 use crate::Millis;
 use crate::collection::{CollectionDraft, CollectionKind::Stream};
 use crate::command::CommandContext;
@@ -8,6 +8,8 @@ use crate::command::failure::{
     CommandFailure::{self, Text},
     or_error,
 };
+use crate::command::items::{CopiedArguments, ItemsWrite};
+use crate::command::long::{self, WorkMeter};
 use crate::store::Growth;
 use crate::stream::{self, BLOCK_ENTRIES, EntryId, StreamHeader, StreamView};
 
@@ -166,20 +168,38 @@ pub(in crate::command) fn xtrim(ctx: &mut CommandContext<'_>) {
 /// `XDEL key id [id ...]`
 pub(in crate::command) fn xdel(ctx: &mut CommandContext<'_>) {
     or_error(ctx, |ctx| {
+        let work = |mut stream: CollectionDraft, copy: CopiedArguments| async move {
+            let count = delete(&mut stream, copy.items()).await?;
+            Ok((stream, long::integer(count)))
+        };
+        if let Some(done) = (ItemsWrite { kind: Stream, args: &ctx.args[2..], grows: false }).ahead(ctx, work) {
+            return done;
+        }
         let mut writer = ctx.store.write_collection(ctx.args[1], Stream, Growth::NONE, ctx.now)?;
-        let ids = if writer.view().is_empty() { &[] } else { &ctx.args[2..] }.iter().map(|arg| parse_id(arg));
-        ids.clone().try_for_each(|id| id.map(drop))?;
-        let (mut header, mut count) = (StreamView(writer.view()).header(), 0);
-        for id in ids.flatten().filter(|id| writer.remove(&id.name())) {
-            header.max_deleted = header.max_deleted.max(id);
-            count += 1;
-        }
-        if count > 0 {
-            StreamHeader { removed: header.removed.wrapping_add(count), ..header }.store(&mut writer);
-        }
-        ctx.out.integer(count as i64);
+        ctx.out.integer(long::without_pause(delete(&mut writer, ctx.args[2..].iter().map(|id| [*id])))?);
         Ok(())
     });
+}
+
+/// Removes entries if all their IDs are well formed. Returns how many there were.
+async fn delete<'a>(
+    stream: &mut CollectionDraft,
+    ids: impl Iterator<Item = [&'a [u8]; 1]>,
+) -> Result<i64, CommandFailure> {
+    if stream.view().is_empty() {
+        return Ok(0);
+    }
+    let (mut header, mut count, mut meter) = (StreamView(stream.view()).header(), 0, WorkMeter::default());
+    for id in parse_ids(ids).await? {
+        if stream.remove(&id.name()) {
+            (header.max_deleted, count) = (header.max_deleted.max(id), count + 1);
+        }
+        meter.tick().await;
+    }
+    if count > 0 {
+        StreamHeader { removed: header.removed.wrapping_add(count), ..header }.store(stream);
+    }
+    Ok(count as i64)
 }
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`

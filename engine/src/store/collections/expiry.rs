@@ -40,6 +40,10 @@ impl Store {
         let Some(view) = self.with_expired_fields(hash, key, now) else {
             return if self.exists(hash, key, now) { Ok(0) } else { self.delete(hash, key, now).map(|_| 0) };
         };
+        // A write that is computed ahead would have to begin again.
+        if self.is_prepared_for(hash) {
+            return Ok(0);
+        }
         let names = view.expired_names(now, REMOVED_AT_ONCE);
         let is_emptied = names.len() == view.len();
         if is_emptied {
@@ -78,7 +82,7 @@ impl Store {
         });
         self.entries.field_deadlines(shard).round = Some((from, passed));
         for (hash, key) in due {
-            let Ok(removed) = self.remove_expired(hash, &key, now) else {
+            let Some(Ok(removed)) = (!self.is_prepared_for(hash)).then(|| self.remove_expired(hash, &key, now)) else {
                 self.entries.field_deadlines(shard).note(now);
                 continue;
             };

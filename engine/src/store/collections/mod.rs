@@ -44,6 +44,7 @@ pub use pieces::{PieceOutcome, PiecePlace};
 
 pub use rehearsal::ChangeRehearsal;
 
+pub(crate) use prepared::WriteComputation;
 pub(crate) use results::ResultRoom;
 pub use writer::CollectionWriter;
 
@@ -116,6 +117,11 @@ impl Growth {
     pub fn of(args: &[&[u8]]) -> Growth {
         let (bytes, longest) = args.iter().fold((0, 0), |(sum, most), arg| (sum + arg.len() + 2, arg.len().max(most)));
         Growth { elements: args.len(), bytes, longest }
+    }
+
+    /// The bytes of the longest argument.
+    pub(crate) fn longest(self) -> usize {
+        self.longest
     }
 }
 
@@ -286,6 +292,31 @@ impl Store {
         installed
     }
 
+    /// Stores [drafts](Store::draft_of) that are not empty under their distinct keys, all or none. Their growth is
+    /// not refused, as that of a group's pending entries never is.
+    ///
+    /// # Errors
+    /// One of the keys has changed, or the disk is full.
+    pub(crate) fn install_all(
+        &mut self,
+        keys: &[&[u8]],
+        drafts: Vec<CollectionDraft>,
+        now: Millis,
+    ) -> Result<(), StoreError> {
+        self.settle(now);
+        let mut expiries = Vec::new();
+        for (key, draft) in keys.iter().zip(&drafts) {
+            self.budget.admit_removal(key)?;
+            let known = self.entries.raw_collection(self.locate(key), key).map(|(_, meta)| meta);
+            expiries
+                .push(known.filter(|meta| meta.version == draft.base()).ok_or_else(|| refusal(CHANGED))?.expires_at);
+        }
+        for ((key, mut draft), expires_at) in keys.iter().zip(drafts).zip(expiries).filter(|it| it.0.1.is_changed()) {
+            self.install_admitted((self.locate(key), key), &mut draft, expires_at, now)?;
+        }
+        Ok(())
+    }
+
     fn admit_and_install(
         &mut self,
         (hash, key): (KeyHash, &[u8]),
@@ -345,15 +376,19 @@ impl Store {
     }
 
     /// [`Store::rename`] for a live collection. A log gets it whole, because a snapshot may miss both names.
-    pub(super) fn rename_collection(
+    /// `copy` is that collection, with its change for the log.
+    pub(crate) fn rename_collection(
         &mut self,
         from: (KeyHash, &[u8]),
         to: (KeyHash, &[u8]),
+        copy: Option<CollectionDraft>,
         now: Millis,
     ) -> Result<bool, StoreError> {
+        self.check(to.1, 0)?;
+        self.settle(now);
         self.bring_collection(from.0, from.1)?;
         let Some((view, meta)) = self.entries.raw_collection(from.0, from.1) else { return Ok(false) };
-        let mut draft = CollectionDraft::new(view.freeze());
+        let mut draft = copy.unwrap_or_else(|| CollectionDraft::new(view.freeze()));
         self.admit_exchange(to.1.len(), from.1.len(), now)?;
         self.install_admitted(to, &mut draft, meta.expires_at, now)?;
         self.delete(from.0, from.1, now).map(|_| true)

@@ -24,8 +24,8 @@ const MOST_PREPARED: usize = 2;
 /// How long a result waits for its request, which may have been given up.
 const KEPT_MS: Millis = 200;
 
-/// The collection to store and the reply, or the text of an error.
-pub(crate) type ComputedWrite = Result<(CollectionDraft, ReplyParts), String>;
+/// The collections to store and the reply, or the text of an error.
+pub(crate) type ComputedWrite = Result<(Vec<CollectionDraft>, ReplyParts), String>;
 pub(crate) type WriteComputation = Pin<Box<dyn Future<Output = ComputedWrite>>>;
 
 struct PreparedWrite {

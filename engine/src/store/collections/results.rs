@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use super::{NO_ROOM_FOR_RESULT, refusal};
+use super::{Growth, NO_ROOM_FOR_RESULT, refusal};
 use crate::hash::KeyHash;
 use crate::store::pool::ResultLimit;
 use crate::store::{Store, StoreError};
@@ -110,6 +110,13 @@ impl Store {
         }
         let whole = self.entries.raw_collection(hash, key).map_or(0, |(view, _)| view.memory_bytes());
         room.hold(whole.min(edits.saturating_mul(COPIED_BY_EDIT))).ok().map(|()| room)
+    }
+
+    /// The same for edits that may add elements.
+    pub(crate) fn room_for_items(&mut self, key: &[u8], edits: usize, growth: Growth) -> Option<ResultRoom> {
+        let mut room = self.room_for_edits(key, edits)?;
+        // The arguments, the elements, and their edits.
+        room.hold(room.bytes + 3 * growth.bytes).ok().map(|()| room)
     }
 }
 

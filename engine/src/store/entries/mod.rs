@@ -328,6 +328,13 @@ impl StoredEntries {
         self.backend.reclaim(entries)
     }
 
+    /// Frees what about so many members still take after a long removal from a sorted set. Returns whether there may be
+    /// more. A write never waits for this, as it may for [`StoredEntries::reclaim`].
+    #[doc(hidden)]
+    pub fn remove_stale_names(&mut self, members: usize) -> bool {
+        self.in_memory_mut().is_some_and(|tables| tables.large.remove_stale_names(members))
+    }
+
     /// Frees idle memory between entries by moving about `entries` of them. Returns whether there is more to do.
     pub fn tidy(&mut self, entries: usize) -> bool {
         self.backend.tidy(entries)

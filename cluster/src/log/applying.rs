@@ -1,0 +1,53 @@
+//! How much of its committed records a copy applies in one turn, whatever its role.
+//!
+//! Edits of collections take far longer than strings of their length. So a long record is *rehearsed* in slices beside
+//! the store, and then applied in one step; and a run of short ones is spread over turns.
+//!
+//! Not here: what applying a record does (`copy`).
+
+use gridkv_engine::store::ChangeRehearsal;
+
+use super::context::ShardContext;
+use super::copy::ShardCopy;
+use super::transfer::piece_bytes;
+
+/// A turn applies at least this part of what waits, so that a copy cannot fall further and further behind.
+const LEAST_PART: usize = 32;
+
+impl ShardCopy {
+    /// Applies committed records up to an index. Returns false if it has left some to further turns.
+    #[inline]
+    pub(super) fn apply_slice(&mut self, cx: &mut ShardContext<'_>, index: u64) -> bool {
+        let (until, page_bytes, mut applied) = (index.min(self.log.commit()), cx.core.limits.page_bytes, 0);
+        while self.applied < until {
+            let next = self.applied + 1;
+            let bytes = self.log.records(self.applied, next).len();
+            let has_had_enough = applied > page_bytes
+                && cx.store.entries().has_large_collections()
+                && applied > self.log.records(self.applied, until).len() / LEAST_PART;
+            if has_had_enough || bytes > page_bytes && !self.apply_long(cx, next) {
+                cx.core.unfinished.push(cx.shard);
+                return false;
+            }
+            self.apply_until(cx, next);
+            applied += bytes;
+        }
+        true
+    }
+
+    /// Rehearses a slice of a long record, and applies the record after the last one. Returns whether it has.
+    #[cold]
+    fn apply_long(&mut self, cx: &mut ShardContext<'_>, index: u64) -> bool {
+        let position = self.log.position(index).expect("what is not applied is in the log");
+        let begun = self.rehearsal.take().filter(|begun| begun.0 == position);
+        let mut rehearsal = begun.map(|begun| begun.1).unwrap_or_default();
+        if !cx.store.rehearse(&mut rehearsal, self.log.record(index).changes, piece_bytes(cx)) {
+            self.rehearsal = Some(Box::new((position, rehearsal)));
+            return false;
+        }
+        cx.store.offer_rehearsal(rehearsal);
+        self.apply_until(cx, index);
+        cx.store.offer_rehearsal(ChangeRehearsal::default());
+        true
+    }
+}

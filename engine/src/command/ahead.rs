@@ -1,0 +1,191 @@
+//! Writes that are computed ahead, in slices: which commands may need that, and how a command takes part.
+//!
+//! ```text
+//!   is_prepared ─▶ dry run: the command leaves its computation ─▶ steps ─▶ the reply is encoded, if it must be whole
+//!   the command runs ─▶ it takes the result, or else does the work at once
+//! ```
+//!
+//! Not here: keeping the computations (`store/collections/prepared.rs`), and holding requests back (the driver).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::failure::CommandFailure;
+use super::number::parse_i64;
+use super::{CommandContext, Property, Spec, resolve};
+use crate::Millis;
+use crate::collection::CollectionDraft;
+use crate::reply::{Discard, Reply, ReplyEncoder, ReplyParts};
+use crate::store::{Store, WriteComputation};
+use crate::work::{MANY_ITEMS, SHORT_WORK, STEP, WorkMeter, advance};
+
+/// What to store, and the reply.
+type ComputedResult<T> = Result<(T, ReplyParts), CommandFailure>;
+
+/// Whether the command only runs to [`leave`] its computation. No write succeeds meanwhile.
+pub(super) fn is_dry_run(ctx: &mut CommandContext<'_>) -> bool {
+    ctx.store.dry_run().is_some()
+}
+
+/// Ends a dry run with the computation of one collection.
+pub(super) fn leave(
+    ctx: &mut CommandContext<'_>,
+    work: impl Future<Output = ComputedResult<CollectionDraft>> + 'static,
+) {
+    leave_all(ctx, async move { work.await.map(|(draft, parts)| (vec![draft], parts)) });
+}
+
+/// The same for any number of them.
+pub(super) fn leave_all(
+    ctx: &mut CommandContext<'_>,
+    work: impl Future<Output = ComputedResult<Vec<CollectionDraft>>> + 'static,
+) {
+    if let Some(left) = ctx.store.dry_run() {
+        *left = Some(Box::pin(async move { work.await.map_err(|failure| failure.to_string()) }));
+    }
+}
+
+/// The result of the computation that this command has [left](leave), if its keys have not changed since.
+pub(super) fn take(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<CollectionDraft>> {
+    Some(take_all(ctx)?.map(|(mut drafts, parts)| (drafts.pop().expect("the command has left one"), parts)))
+}
+
+/// The same after [`leave_all`].
+pub(super) fn take_all(ctx: &mut CommandContext<'_>) -> Option<ComputedResult<Vec<CollectionDraft>>> {
+    let spec = (ctx.store.is_preparing() && !is_dry_run(ctx)).then(|| resolve(ctx.args).ok())?;
+    let spec = spec.filter(|spec| spec.may_be_prepared(ctx.args))?;
+    let name = spec.name_of_write(ctx.args, ctx.store, ctx.now);
+    let encoded = ctx.out.encoded(&[]).then(|| with_protocol(name, Some(ctx.out.is_resp3())));
+    let result =
+        encoded.into_iter().chain([with_protocol(name, None)]).find_map(|name| ctx.store.take_prepared(name))?;
+    Some(result.map_err(CommandFailure::Message))
+}
+
+/// A copy of the collection under a key, whose elements are already written down for logs and replicas. `None` if that
+/// is not needed, or was not prepared. In a dry run the command must end after this call.
+pub(super) fn logged_copy(ctx: &mut CommandContext<'_>, key: &[u8]) -> Option<CollectionDraft> {
+    if !is_dry_run(ctx) {
+        return take(ctx)?.ok().map(|(copy, _)| copy);
+    }
+    let (hash, mut room) = (ctx.store.locate(key), ctx.store.result_room());
+    let bytes = Some(ctx.store.logged_bytes(hash, key)).filter(|bytes| *bytes > 0 && room.hold(*bytes).is_ok())?;
+    let frozen = ctx.store.entries_mut().raw_collection(hash, key)?.0.freeze();
+    leave(ctx, async move {
+        let copy = CollectionDraft::noting_all(frozen, bytes).await;
+        let no_reply: ReplyParts = Box::new(move |_| {
+            let _kept = &room;
+            false
+        });
+        Ok((copy, no_reply))
+    });
+    None
+}
+
+/// The name of a result whose reply is encoded in that protocol, or not at all.
+fn with_protocol(name: u64, is_resp3: Option<bool>) -> u128 {
+    u128::from(name) << 2 | is_resp3.map_or(0, |is_resp3| 2 + u128::from(is_resp3))
+}
+
+/// The same computation, which goes on until its reply is bytes.
+fn encoding(work: WriteComputation, encoder: ReplyEncoder) -> WriteComputation {
+    Box::pin(async move {
+        let (drafts, mut parts) = work.await?;
+        let (mut bytes, mut has_more) = (Vec::new(), true);
+        loop {
+            (encoder.append)(encoder.is_resp3, &mut bytes, &mut |out| has_more = parts(out));
+            if !has_more {
+                break;
+            }
+            WorkMeter::pause().await;
+        }
+        let whole: ReplyParts = Box::new(move |out| {
+            // The parts keep the room of the result.
+            let _kept = &parts;
+            out.encoded(&bytes);
+            false
+        });
+        Ok((drafts, whole))
+    })
+}
+
+#[doc(hidden)]
+impl Spec {
+    /// A longer request may need preparation even in a store without large collections.
+    pub const SHORT_PAYLOAD: usize = 32 << 10;
+
+    /// Whether it is a write that may be computed in slices with these arguments.
+    #[inline]
+    pub fn may_be_prepared(&self, args: &[&[u8]]) -> bool {
+        self.has(Property::SLICED) && !self.is_short(args)
+            || self.has(Property::POPS) && args.len() > 2 && parse_i64(args[args.len() - 1]) > Some(SHORT_WORK as i64)
+            || self.has_many_items(args)
+    }
+
+    #[inline]
+    fn has_many_items(&self, args: &[&[u8]]) -> bool {
+        args.len() > MANY_ITEMS && self.has(Property::ITEMS)
+    }
+
+    fn is_short(&self, args: &[&[u8]]) -> bool {
+        match self.name {
+            "restore" => args[3].len() <= Self::SHORT_PAYLOAD || args[3][0] == crate::rdb::STRING,
+            // Its count is for each stream, and each takes two arguments.
+            "xreadgroup" => args.windows(2).any(|pair| {
+                pair[0].eq_ignore_ascii_case(b"count")
+                    && parse_i64(pair[1])
+                        .is_some_and(|count| (1..=(MANY_ITEMS / (args.len() / 2 - 2)) as i64).contains(&count))
+            }),
+            _ => false,
+        }
+    }
+
+    /// Whether the command can run without a long computation. If not, that has begun or waits for a place, and
+    /// [`Store::take_unblocked`] will name its shard. `None` if it needs no preparation.
+    ///
+    /// With an `encoder` the computation includes the reply, for a caller that cannot write it in parts.
+    pub fn is_prepared(
+        &self,
+        args: &[&[u8]],
+        store: &mut Store,
+        now: Millis,
+        encoder: Option<ReplyEncoder>,
+    ) -> Option<bool> {
+        // The name of a result of SORT would lack the keys of its patterns.
+        let run = self.run.filter(|_| self.may_be_prepared(args) && self.key_pattern(args).is_none())?;
+        if self.name != "restore" && !self.has_many_items(args) {
+            let keyspace = store.entries().has_large_collections().then(|| store.keyspace())?;
+            let length = |at: usize| store.entries_mut().large_len(keyspace.locate(args[at]), args[at]);
+            (self.keys(args).map(length).sum::<usize>() > SHORT_WORK).then_some(())?;
+        }
+        let name = with_protocol(self.name_of_write(args, store, now), encoder.map(|encoder| encoder.is_resp3));
+        let (keys, mut is_ready) = (self.keys(args).map(|at| store.locate(args[at])).collect(), true);
+        let run_dry = |store: &mut Store| {
+            let mut reply_to = |out: &mut dyn Reply| run(&mut CommandContext { store, args, now, out, aux: 0 });
+            match encoder {
+                Some(encoder) => (encoder.append)(encoder.is_resp3, &mut Vec::new(), &mut reply_to),
+                None => reply_to(&mut Discard),
+            }
+            let Some(left) = store.dry_run() else { return };
+            *left = left.take().and_then(|work| {
+                let mut work = encoder.into_iter().fold(work, encoding);
+                advance(work.as_mut(), SHORT_WORK / STEP).is_none().then_some(work)
+            });
+        };
+        // A command that panics does so again when it runs, and gets its error then.
+        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare(name, keys, run_dry)));
+        Some(is_ready)
+    }
+
+    /// A hash of all that the result of a write depends on. Clients do not know its seed.
+    fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u64 {
+        let mut name = xxh3_64_with_seed(self.name.as_bytes(), store.keyspace().seed);
+        args[1..].iter().for_each(|arg| name = xxh3_64_with_seed(arg, name));
+        for at in self.keys(args) {
+            let version = store.version(store.locate(args[at]), args[at], now);
+            let bits = version.map_or(u128::MAX, |it| u128::from(it.hlc.0) << 16 | u128::from(it.node));
+            name = xxh3_64_with_seed(&bits.to_le_bytes(), name);
+        }
+        name
+    }
+}

@@ -1,0 +1,305 @@
+//! The judge of slices: no command of the table holds its core for longer because a collection or a request is larger.
+//!
+//! Each line of [`LINES`] runs as the driver runs it, on a primary and its replica, with collections of two sizes. The
+//! judge counts the elements that each uninterrupted step touches. It also compares the outcome with that of the same
+//! command in one piece. A row of the table needs a line there, or a reason in [`UNCOUNTED`].
+//!
+//! Not here: the driver's own passes over the bytes of requests and values. `gridkv-bench stalls` times those.
+
+use std::io::Write;
+
+use super::table::SPECS;
+use super::testing::Console;
+use super::{CommandContext, Flags, resolve};
+use crate::collection::{Collection, CollectionDraft};
+use crate::reply::{LongReply, Reply, ReplyEncoder};
+use crate::store::{ChangeRehearsal, ShardRole, Store};
+use crate::work::TOUCHES;
+
+const SIZES: [usize; 2] = [2400, 7200];
+
+/// The keys that all lines find. `:k` is a key of their shard, `#` is their size, and `@` stands for that many
+/// numbers; `@@` has each twice, and `@geo` gives each a position.
+const SETUP: &str = "HSET :h @@ last 1; HSETEX :old PX 5 FIELDS # @@; HSET :old last 1; RPUSH :l @; RPUSH :same @same; \
+    SADD :s @; SADD :s2 @ more; ZADD :z @@; ZADD :lex @lex; GEOADD :g @geo; XGROUP CREATE :q new 0 MKSTREAM; \
+    XGROUP CREATE :q old 0; @entries; XREADGROUP GROUP old c STREAMS :q >; COPY :q :q2";
+const KEYS: &str = "h old l same s s2 z lex g q q2 to";
+
+const LINES: [&str; 5] = [
+    "MEMORY USAGE :z; DBSIZE; DEL :z :h; UNLINK :l; EXISTS :s; TOUCH :s; TYPE :s; RENAME :z :to; RENAMENX :q :to; \
+     COPY :h :to; MOVE :l :to; DUMP :z; DUMP :q; DUMP :old; RESTORE :to 0 @dump; DUMPPART :z 100; EXPIRE :z 9; \
+     PEXPIRE :z 0; EXPIREAT :z 9999; PEXPIREAT :z 9999999; TTL :z; PTTL :z; EXPIRETIME :z; PEXPIRETIME :z; PERSIST :z; \
+     OBJECT ENCODING :s; OBJECT REFCOUNT :s; OBJECT IDLETIME :s; OBJECT FREQ :s; SET :z v; SORT :l DESC; \
+     SORT :s ALPHA STORE :to; SORT_RO :z BY nosort; LCS :a :b",
+    "HSET :h @@; HSET :to @@; HMSET :old @@; HSETNX :h 1 1; HGET :h 1; HMGET :h @; HEXISTS :h 1; HSTRLEN :h 1; \
+     HLEN :h; HLEN :old; HDEL :h @; HINCRBY :h 1 1; HINCRBYFLOAT :h 1 1; HGETALL :h; HGETALL :old; HKEYS :old; \
+     HVALS :h; HRANDFIELD :h # WITHVALUES; HRANDFIELD :old; HSCAN :h 0 COUNT #; HEXPIRE :h 9 FIELDS # @; \
+     HPEXPIRE :h 0 FIELDS # @; HEXPIREAT :h 9999 NX FIELDS # @; HPEXPIREAT :old 9999999 FIELDS # @; \
+     HPERSIST :h FIELDS # @; HTTL :h FIELDS # @; HPTTL :old FIELDS # @; HEXPIRETIME :h FIELDS # @; \
+     HPEXPIRETIME :to FIELDS # @; HGETDEL :h FIELDS # @; HGETEX :h EX 9 FIELDS # @; HSETEX :h FXX EX 9 FIELDS # @@",
+    "LPUSH :l @; RPUSH :to @; LPUSHX :to @; RPUSHX :l @; LPOP :l #; RPOP :l 2000; LMPOP 2 :to :l LEFT COUNT #; \
+     LMOVE :l :same LEFT RIGHT; RPOPLPUSH :l :to; LLEN :l; LINDEX :l 1000; LSET :l 1000 v; LRANGE :l 0 -1; \
+     LTRIM :l 5 9; LINSERT :l AFTER # v; LREM :same 0 7; LPOS :same 7 COUNT 0; BLPOP :l 0; BRPOP :l 0; \
+     BLMPOP 0 1 :l RIGHT COUNT #; BLMOVE :l :to LEFT LEFT 0; BRPOPLPUSH :l :to 0; SADD :to @; SREM :s2 @; \
+     SMOVE :s :s2 1; SCARD :s; SISMEMBER :s 1; SMISMEMBER :s @; SMEMBERS :s; SRANDMEMBER :s #; SPOP :s2 #; SPOP :s #; \
+     SSCAN :s 0 COUNT #; SUNION :s :s2; SINTER :s :s2; SDIFF :s2 :s; SUNIONSTORE :to :s :s2; SINTERSTORE :to :s :s2; \
+     SDIFFSTORE :to :s2 :s; SINTERCARD 2 :s :s2",
+    "ZADD :lex @@; ZINCRBY :z 1 1; ZREM :z @; ZCARD :z; ZSCORE :z 1; ZMSCORE :z @; ZRANK :z #; ZREVRANK :z 1; \
+     ZCOUNT :z 1 #; ZLEXCOUNT :lex - +; ZRANGE :z 0 -1; ZREVRANGE :z 0 -1; ZRANGEBYSCORE :z 1 #; \
+     ZREVRANGEBYSCORE :z # 1; ZRANGEBYLEX :lex - +; ZREVRANGEBYLEX :lex + -; ZRANGESTORE :to :z 0 -1; \
+     ZREMRANGEBYRANK :z 5 -5; ZREMRANGEBYSCORE :z 5 #; ZREMRANGEBYLEX :lex (1 +; ZPOPMIN :lex #; ZPOPMAX :z #; \
+     ZMPOP 2 :to :z MIN COUNT #; ZRANDMEMBER :z #; ZSCAN :z 0 COUNT #; ZUNION 2 :z :s; ZUNIONSTORE :to 2 :z :s; \
+     ZINTER 2 :z :s; ZINTERSTORE :to 2 :z :s; ZINTERCARD 2 :z :s; ZDIFF 2 :s2 :z; ZDIFFSTORE :to 2 :z :to; \
+     BZPOPMIN :z 0; BZPOPMAX :z 0; BZMPOP 0 1 :z MAX COUNT #",
+    "GEOADD :to @geo; GEOPOS :g @; GEOHASH :g @; GEODIST :g 1 2; GEOSEARCH :g FROMMEMBER 1 BYRADIUS 999 km ASC; \
+     GEOSEARCHSTORE :to :g FROMMEMBER 1 BYBOX 999 999 km; GEORADIUS :g 0 0 999 km; GEORADIUS :g 0 0 999 km STORE :to; \
+     GEORADIUS_RO :g 0 0 999 km; GEORADIUSBYMEMBER :g 1 999 km; GEORADIUSBYMEMBER_RO :g 1 999 km; \
+     XADD :q MAXLEN 5 * f v; XLEN :q; XRANGE :q - +; XREVRANGE :q + -; XDEL :q @; XTRIM :q MINID #; XSETID :q 99999; \
+     XREAD STREAMS :q :q2 0 0; XREADGROUP GROUP new c STREAMS :q >; XREADGROUP GROUP old c STREAMS :q 0; \
+     XREADGROUP GROUP new c STREAMS :q :q2 > >; XACK :q old @; XPENDING :q old; XPENDING :q old IDLE 99 - + #; \
+     XCLAIM :q old d 0 @; XAUTOCLAIM :q old d 0 - COUNT #; XGROUP CREATE :q third 0; XGROUP SETID :q old 5; \
+     XGROUP DESTROY :q old; XGROUP CREATECONSUMER :q old d; XGROUP DELCONSUMER :q old c; \
+     XINFO STREAM :q FULL COUNT 0; XINFO GROUPS :q; XINFO CONSUMERS :q old",
+];
+
+/// Commands whose work is not on the elements of a collection, or is not sliced; and how `docs/TYPES.md` says so.
+const UNCOUNTED: [(&str, &str); 4] = [
+    ("`KEYS`", "keys"),
+    (
+        "a string is one block",
+        "get setnx setex psetex getset getdel getex mget mset msetnx msetex digest delex delifeq append strlen getrange \
+         setrange substr incr decr incrby decrby increx incrbyfloat setbit getbit bitcount bitpos bitop bitfield \
+         bitfield_ro pfadd pfcount pfmerge pfdebug",
+    ),
+    ("in parts of their own", "applyedits restorepart"),
+    ("walk the keys in steps", "flushall flushdb scan delprefix cluster|countkeysinslot cluster|getkeysinslot"),
+];
+
+/// Takes a reply as lines of text, in parts or as bytes.
+struct ReplyLines<'a> {
+    text: &'a mut Vec<u8>,
+    rest: Option<LongReply>,
+}
+
+impl ReplyLines<'_> {
+    const ENCODER: ReplyEncoder =
+        ReplyEncoder { is_resp3: false, append: |_, text, write| write(&mut ReplyLines { text, rest: None }) };
+
+    fn line(&mut self, kind: char, what: impl std::fmt::Display) {
+        writeln!(self.text, "{kind}{what}").unwrap();
+    }
+}
+
+#[rustfmt::skip]
+impl Reply for ReplyLines<'_> {
+    fn simple(&mut self, text: &str) { self.line('+', text) }
+    fn error(&mut self, text: &str) { self.line('-', text) }
+    fn integer(&mut self, value: i64) { self.line(':', value) }
+    fn bulk(&mut self, value: &[u8]) { self.line('$', value.escape_ascii()) }
+    fn null(&mut self) { self.line('_', "") }
+    fn null_array(&mut self) { self.line('*', -1) }
+    fn array(&mut self, len: usize) { self.line('*', len) }
+    fn map(&mut self, len: usize) { self.line('%', len) }
+    fn set(&mut self, len: usize) { self.line('~', len) }
+    fn double(&mut self, value: f64) { self.line(',', value) }
+    fn boolean(&mut self, value: bool) { self.line('#', value) }
+    fn verbatim(&mut self, text: &str) { self.line('=', text) }
+    fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> { self.rest.replace(rest) }
+    fn encoded(&mut self, bytes: &[u8]) -> bool { self.text.write_all(bytes).is_ok() }
+}
+
+/// The most elements that one step has touched, for each stage of a command.
+#[derive(Debug, Default)]
+struct LongestSteps([usize; 6]);
+
+const STAGES: [&str; 6] = ["its arrival", "its computation", "its run", "its reply", "the replica", "the background"];
+
+impl LongestSteps {
+    fn of<T>(&mut self, stage: usize, step: impl FnOnce() -> T) -> T {
+        let (before, result) = (TOUCHES.get(), step());
+        self.0[stage] = self.0[stage].max(TOUCHES.get() - before);
+        result
+    }
+}
+
+/// The collections of [`SETUP`] at one size.
+struct SetUpKeys {
+    size: usize,
+    /// A store that has them, and the time.
+    console: Console,
+}
+
+fn key(name: &str) -> Vec<u8> {
+    format!("{{t}}{name}").into_bytes()
+}
+
+fn collection_of(store: &mut Store, name: &str) -> Option<Collection> {
+    store.frozen_collection(store.locate(&key(name)), &key(name))
+}
+
+impl SetUpKeys {
+    fn new(size: usize) -> SetUpKeys {
+        let mut keys = SetUpKeys { size, console: Console::new() };
+        let entries = (1..=size).map(|id| format!("XADD :q {id} f v")).collect::<Vec<_>>().join("; ");
+        for line in SETUP.replace("@entries", &entries).split("; ") {
+            let words = keys.words(line);
+            run(&mut keys.console.store, keys.console.now, &words, &mut LongestSteps::default());
+        }
+        keys.console.now += 100;
+        keys
+    }
+
+    fn words(&mut self, line: &str) -> Vec<Vec<u8>> {
+        let mut words = Vec::new();
+        for word in line.split(' ') {
+            let item: fn(usize) -> String = match word {
+                "@" => |n| n.to_string(),
+                "@@" => |n| format!("{n} {n}"),
+                "@same" => |_| "7".into(),
+                "@lex" => |n| format!("0 {n} 0 {n}+"),
+                "@geo" => |n| format!("0.{n} 0.{} {n}", n % 89),
+                _ => {
+                    words.push(match word {
+                        "#" => self.size.to_string().into_bytes(),
+                        "@dump" => self.dump(),
+                        _ => word.strip_prefix(':').map_or(word.into(), key),
+                    });
+                    continue;
+                }
+            };
+            (1..=self.size).map(item).for_each(|item| words.extend(item.split(' ').map(Vec::from)));
+        }
+        words
+    }
+
+    /// A payload that is too long to be restored at once.
+    fn dump(&mut self) -> Vec<u8> {
+        let set = collection_of(&mut self.console.store, "lex").unwrap();
+        crate::work::without_pause(crate::rdb::dump_collection(set.view()))
+    }
+
+    /// A store with the same collections, in the same versions as every other one.
+    fn store(&mut self) -> Store {
+        let mut store = Console::new().store;
+        for name in KEYS.split(' ') {
+            if let Some(collection) = collection_of(&mut self.console.store, name) {
+                store.install(&key(name), CollectionDraft::new(collection), 0, 1).unwrap();
+            }
+        }
+        ["a", "b"].map(key).iter().for_each(|key| _ = store.set(store.locate(key), key, &[key[3]; 600], 0, 1));
+        store
+    }
+
+    /// Runs a line in slices, checks its outcome, and returns how long its steps were.
+    fn steps_of(&mut self, line: &str) -> LongestSteps {
+        let (words, now, mut steps) = (self.words(line), self.console.now, LongestSteps::default());
+        let (args, [mut primary, mut replica, mut plain]) =
+            (words.iter().map(Vec::as_slice).collect::<Vec<_>>(), [(); 3].map(|()| self.store()));
+        let (spec, shard) = (resolve(&args).unwrap(), primary.keyspace().shard(primary.locate(&key(""))));
+        primary.set_role(shard, ShardRole::Open);
+        while steps.of(0, || spec.is_prepared(&args, &mut primary, now, Some(ReplyLines::ENCODER))) == Some(false) {
+            while steps.of(1, || primary.step_prepared(now)) {}
+        }
+        // Replicas and logs take the reply to a write in one piece.
+        let reply = match spec.flags.contains(Flags::WRITE) {
+            true => steps.of(2, || run(&mut primary, now, &words, &mut LongestSteps::default())),
+            false => run(&mut primary, now, &words, &mut steps),
+        };
+        let (changes, mut rehearsal) = (primary.recorder().untaken_changes(shard), ChangeRehearsal::default());
+        while !steps.of(4, || replica.rehearse(&mut rehearsal, changes, 500)) {}
+        replica.offer_rehearsal(rehearsal);
+        steps.of(4, || replica.replay(shard, changes, None).unwrap());
+        while steps.of(5, || replica.entries_mut().remove_stale_names(100)) {}
+
+        assert!(!reply.starts_with(b"-"), "{line}: {}", reply.escape_ascii());
+        if self.size == SIZES[0] {
+            let is_random = line.contains("RAND") || line.starts_with("SPOP");
+            let expected = run(&mut plain, now, &words, &mut LongestSteps::default());
+            assert!(is_random || reply == expected, "{line}: another reply than in one piece");
+            for name in KEYS.split(' ') {
+                let [ours, theirs, expected] =
+                    [&mut primary, &mut replica, &mut plain].map(|it| collection_of(it, name));
+                let [ours, theirs, expected] = [&ours, &theirs, &expected].map(|it| it.as_ref().map(Collection::view));
+                // The others share all their nodes.
+                if line.contains(&format!(":{name}")) {
+                    assert!(ours == theirs && (is_random || ours == expected), "{line}: the key {name} differs");
+                }
+            }
+        }
+        steps
+    }
+}
+
+/// Runs a command, and writes all of its reply.
+fn run(store: &mut Store, now: u64, words: &[Vec<u8>], steps: &mut LongestSteps) -> Vec<u8> {
+    let (args, mut text) = (&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), Vec::new());
+    let (function, mut out) = (resolve(args).unwrap().run.unwrap(), ReplyLines { text: &mut text, rest: None });
+    steps.of(2, || function(&mut CommandContext { store, args, now, out: &mut out, aux: 0 }));
+    if let Some(mut rest) = out.rest.take() {
+        while steps.of(3, || rest.write_next(&mut out)) {}
+    }
+    text
+}
+
+/// The lines of which a step grows with the collections, by half a touch for each element or more. Deeper trees
+/// account for an eighth.
+fn growing(lines: &str) -> Vec<String> {
+    let mut keys = SIZES.map(SetUpKeys::new);
+    let judge = |line: &str| {
+        let [small, large] = keys.each_mut().map(|keys| keys.steps_of(line).0);
+        let stage = (0..STAGES.len()).find(|&stage| large[stage] > small[stage] * 9 / 8 + (SIZES[1] - SIZES[0]) / 2)?;
+        Some(format!("{line}: a step of {} grows from {} to {} elements", STAGES[stage], small[stage], large[stage]))
+    };
+    lines.split("; ").filter_map(judge).collect()
+}
+
+#[test]
+fn commands_on_keys_go_in_slices() {
+    assert_eq!(growing(LINES[0]), [""; 0]);
+}
+
+#[test]
+fn commands_on_hashes_go_in_slices() {
+    assert_eq!(growing(LINES[1]), [""; 0]);
+}
+
+#[test]
+fn commands_on_lists_and_sets_go_in_slices() {
+    assert_eq!(growing(LINES[2]), [""; 0]);
+}
+
+#[test]
+fn commands_on_sorted_sets_go_in_slices() {
+    assert_eq!(growing(LINES[3]), [""; 0]);
+}
+
+#[test]
+fn commands_on_positions_and_streams_go_in_slices() {
+    assert_eq!(growing(LINES[4]), [""; 0]);
+}
+
+/// The keys of a pattern are not known before, so nobody can keep them from changing between two slices.
+#[test]
+fn the_judge_sees_that_sort_with_a_pattern_holds_its_core() {
+    assert_eq!(growing("SORT_RO :l BY {t}*; SORT_RO :l GET {t}*").len(), 2);
+}
+
+#[test]
+fn every_command_is_judged_or_has_its_reason_in_the_manual() {
+    let is_run_by = |line: &str, name: &str| line.to_lowercase().starts_with(&format!("{} ", name.replace('|', " ")));
+    let has_line =
+        |name: &str| LINES.iter().flat_map(|all| all.split("; ")).any(|it| is_run_by(&format!("{it} "), name));
+    let mut known = Vec::new();
+    let manual = include_str!("../../../docs/TYPES.md").split_whitespace().collect::<Vec<_>>().join(" ");
+    for (reason, names) in UNCOUNTED {
+        assert!(manual.contains(reason), "docs/TYPES.md does not say: {reason}");
+        known.extend(names.split(' '));
+    }
+    let has_to_do_with_keys = |spec: &&super::Spec| spec.run.is_some() || spec.complexity.contains("N keys");
+    let unknown = SPECS
+        .iter()
+        .filter(has_to_do_with_keys)
+        .map(|spec| spec.name)
+        .filter(|name| !has_line(name) && !known.contains(name));
+    assert_eq!(unknown.collect::<Vec<_>>(), [""; 0], "add a line to `LINES` for each");
+}

@@ -1,0 +1,42 @@
+//! The first look of a call at keys in many shards of a cluster. Pure.
+//!
+//! One attempt after the other would take a round trip for each shard, whatever the timeout is. So the keys are asked
+//! side by side, in [`LANES`]. Streams get their first attempts that way. A pop must take from the first key that has
+//! something, so it only asks which keys exist, and then tries those in their order.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use gridkv_engine::hash::{KeyHash, Keyspace};
+
+use super::reply::AttemptReply;
+
+/// So many keys of a call are asked at once. The n-th lane asks every such key from the n-th on.
+pub(crate) const LANES: usize = 128;
+/// Up to so many attempts are made in turn.
+const FEW_ATTEMPTS: usize = 16;
+
+/// Whether keys change their shard so often that a survey is faster.
+pub(crate) fn is_worth(hashes: &[KeyHash], keyspace: Keyspace) -> bool {
+    hashes.chunk_by(|a, b| keyspace.shard(*a) == keyspace.shard(*b)).nth(FEW_ATTEMPTS).is_some()
+}
+
+/// The lanes that have not ended, and the replies that say something, by the numbers of their keys.
+pub(crate) struct KeySurvey(Mutex<(usize, BTreeMap<usize, AttemptReply>)>);
+
+impl KeySurvey {
+    pub(crate) fn of(keys: usize) -> KeySurvey {
+        KeySurvey(Mutex::new((keys.min(LANES), BTreeMap::new())))
+    }
+
+    pub(crate) fn note(&self, key: usize, reply: AttemptReply) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.insert(key, reply);
+    }
+
+    /// Ends a lane. The last one gets the replies.
+    pub(crate) fn end_lane(&self) -> Option<BTreeMap<usize, AttemptReply>> {
+        let (lanes, replies) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *lanes -= 1;
+        (*lanes == 0).then(|| std::mem::take(replies))
+    }
+}

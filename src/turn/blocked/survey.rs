@@ -1,0 +1,72 @@
+//! Carries out the [survey](crate::data::blocked::survey) of a call's keys, and begins its first pass with the result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::BlockedStep;
+use crate::data::blocked::call::BlockedCall;
+use crate::data::blocked::reply::AttemptReply;
+use crate::data::blocked::survey::{KeySurvey, LANES};
+use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
+
+const ABSENT: &[u8] = b":0\r\n";
+
+impl BlockedStep<'_> {
+    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>) {
+        let survey = Arc::new(KeySurvey::of(call.hashes.len()));
+        (0..call.hashes.len().min(LANES)).for_each(|key| self.go_to(call.clone(), survey.clone(), key));
+    }
+
+    /// Takes a lane to a key, or ends it.
+    fn go_to(&mut self, call: Arc<BlockedCall>, survey: Arc<KeySurvey>, key: usize) {
+        if let Some(&hash) = call.hashes.get(key).filter(|_| !call.is_called_off()) {
+            self.send(self.core.topology.owners.owner_of(hash), BlockedWork::Survey(call, survey, key));
+        } else if let Some(replies) = survey.end_lane() {
+            self.end_survey(call, replies);
+        }
+    }
+
+    pub(super) fn ask_key(&mut self, call: &Arc<BlockedCall>, survey: Arc<KeySurvey>, key: usize) {
+        self.join(call, key);
+        let purpose = AttemptPurpose::Survey(survey, key);
+        match call.command.question_for_newest(key) {
+            Some(words) => self.attempt(call, &words, purpose),
+            None if call.command.reads_streams() => {
+                self.attempt(call, &call.command.attempt(key..key + 1, true), purpose)
+            }
+            None => self.attempt(call, &[b"exists", &*call.command.keys()[key]], purpose),
+        }
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        call: Arc<BlockedCall>,
+        survey: Arc<KeySurvey>,
+        key: usize,
+        reply: AttemptReply,
+    ) {
+        if reply.error_text().is_none() && call.command.question_for_newest(key).is_some() {
+            // The call stands in the line already, so any later entry wakes it.
+            call.command.set_newest(key, reply.strings().next());
+        } else if !reply.is_null() && reply.bytes != ABSENT {
+            survey.note(key, reply);
+        }
+        self.go_to(call, survey, key + LANES);
+    }
+
+    fn end_survey(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {
+        let mut pass = FirstPass::default();
+        if call.command.reads_streams() {
+            let (errors, found): (Vec<_>, _) = replies.into_values().partition(|reply| reply.error_text().is_some());
+            // What a group has delivered must reach the consumer. Its next call meets the error.
+            if let Some(error) = errors.into_iter().next().filter(|_| !call.writes() || found.is_empty()) {
+                return self.finish(call, Some(error));
+            }
+            (pass.found, pass.candidates) = (found, Some(Vec::new()));
+        } else {
+            // One attempt at least checks the other arguments.
+            pass.candidates = Some(replies.into_keys().chain([call.hashes.len() - 1]).collect());
+        }
+        self.state.blocked.push(BlockedWork::Visit(call, pass));
+    }
+}
