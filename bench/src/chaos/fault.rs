@@ -161,7 +161,7 @@ impl ChaosFault {
             ChaosFault::Pause => [6000, 15_000],
             ChaosFault::Partition | ChaosFault::Load | ChaosFault::Squeeze => [30_000, 30_000],
             ChaosFault::FullDisk | ChaosFault::FullMemory => [4000, 10_000],
-            ChaosFault::Busy => [2000, 3500],
+            ChaosFault::Busy => [2000, 3000],
             ChaosFault::OldMajority => [0, 0],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IndexedRandom;
 
-use super::{REPLY, pipeline, prepare};
+use super::{pipeline, prepare};
 use crate::chaos::WHOLE;
 use crate::chaos::probes::key_in;
 use crate::chaos::scene::Scene;
@@ -49,7 +49,7 @@ impl LongWork {
             }
         };
         let last_reply = || -> io::Result<(ReplyOutline, Vec<String>)> {
-            let mut link = PipelinedLink::connect(addr, REPLY)?;
+            let mut link = PipelinedLink::connect(addr, WHOLE)?;
             link.send(&requests)?;
             (1..replies).try_for_each(|_| link.receive(|_| {}).map(drop))?;
             link.call(&[])
@@ -61,13 +61,14 @@ impl LongWork {
         }
     }
 
-    /// How many units take about that long. On a busy machine they take less CPU time than that.
-    fn units_for(self, addr: SocketAddr, tag: &str, length: Duration) -> Result<u64, RunFailure> {
-        let mut units = 1;
+    /// How many units take about that much CPU time of the node `at`, which runs them.
+    fn units_for(self, nodes: &NodeProcesses, at: usize, tag: &str, length: Duration) -> Result<u64, RunFailure> {
+        let (addr, mut units) = (nodes.clients()[at], 1);
         loop {
-            let time = || {
-                let began = Instant::now();
-                self.run(addr, tag, units).map(|_| began.elapsed()).map_err(|reply| RunFailure::Refused { addr, reply })
+            let time = || -> Result<Duration, RunFailure> {
+                let before = nodes.cpu_time(at)?;
+                self.run(addr, tag, units).map_err(|reply| RunFailure::Refused { addr, reply })?;
+                Ok(nodes.cpu_time(at)? - before)
             };
             let took = time()?.min(time()?);
             if took >= SAMPLE {
@@ -96,7 +97,7 @@ pub(in crate::chaos) fn run(scene: &mut Scene<'_>, hit: usize, nth: usize, lengt
     let addr = nodes.clients()[through];
     let members: String = (0..MEMBERS).map(|member| format!(" m{}", member * 7919 % MEMBERS)).collect();
     prepare(nodes, through, &[format!("SADD {{{tag}}}set{members}")])?;
-    let units = work.units_for(addr, &tag, length)?;
+    let units = work.units_for(nodes, hit, &tag, length)?;
     prepare(nodes, through, &[format!("SET {{{tag}}}runs 0")])?;
 
     let (failovers, began) = (nodes.failovers_from(&live)?, Instant::now());

@@ -14,6 +14,7 @@ use crate::chaos::{WHOLE, mismatches};
 use crate::figures::failure::RunFailure;
 use crate::figures::{interrupt, units};
 use crate::servers::pin::{self, BusyLoops};
+use crate::servers::pipeline::ReplyOutline;
 
 const LEVEL: f64 = 0.95;
 /// Above this, a key goes. The other clients' data keeps growing.
@@ -33,6 +34,8 @@ struct Squeeze {
     rounds: usize,
     /// Failovers from nodes while they were restarted.
     excused: usize,
+    /// Members that the big commands have removed.
+    removed: i64,
     /// The sum of the memory levels after each round.
     levels: f64,
 }
@@ -56,8 +59,9 @@ pub(in crate::chaos) fn run(scene: &mut Scene<'_>, length: Duration) -> Result<(
     let seen = format!("{} failovers, and {excused} from nodes that were restarted", failovers - excused);
     findings.check("no false failover", failovers == excused, seen);
     let level = squeeze.levels / squeeze.rounds as f64;
-    let seen = format!("{:.1} % of the limit on average, in {} rounds of big commands", level * 100.0, squeeze.rounds);
-    findings.check("memory was tight", level >= LEVEL - 0.02, seen);
+    let Squeeze { rounds, removed, .. } = squeeze;
+    let seen = format!("{:.1} % of the limit on average; {rounds} rounds removed {removed} members", level * 100.0);
+    findings.check("the pressure was real", level >= LEVEL - 0.02 && removed > 0, seen);
     findings.check("the feed is read", feed.is_current, format!("{} batches, {} errors", feed.batches, feed.errors));
     let differ = mismatches::compared(nodes)?;
     findings.check("equal under pressure", differ == 0, format!("{differ} shards differ at the end"));
@@ -102,6 +106,9 @@ impl Squeeze {
         for line in lines {
             let reply = pipeline(scene.nodes, through, std::slice::from_ref(&line));
             let error = errors(&reply).find(|text| !text.starts_with("OOM"));
+            if let [ReplyOutline::Number(removed)] = reply[..] {
+                self.removed += removed;
+            }
             let seen = format!("{line:.40} at node {through}: {reply:?}");
             scene.findings.check("big commands answered", error.is_none(), seen);
         }
