@@ -60,6 +60,10 @@ impl Surveys {
 
     /// Adds these members to the next round, and returns its number.
     pub(super) fn begin(&mut self, life: &OwnLife, members: &BTreeSet<NodeNo>) -> u64 {
+        if self.open.is_empty() {
+            // An answer to a former process at this address must not pass for one to this process.
+            self.round = self.round.max(life.about().boot);
+        }
         let round = self.round + 1;
         if self.open.back().is_none_or(|last| last.round != round) {
             self.open.push_back(OpenSurvey { round, ends_at: None, result: HealthSurvey::default() });

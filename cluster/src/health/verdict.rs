@@ -36,7 +36,7 @@ pub enum ClusterState {
     WrongClock,
     /// Some shard is not served.
     Blocked,
-    /// All shards are served, but a copy is missing or behind, or a member has a fault.
+    /// All shards are served, but a copy is missing or behind, or a member is away or has a fault.
     Degraded,
     /// The memory or the disk of some member is full.
     Full,
@@ -162,7 +162,8 @@ impl HealthVerdict {
     pub fn of(facts: ClusterFacts<'_>, survey: &HealthSurvey) -> HealthVerdict {
         let ShardReach { map, alive } = facts.reach;
         // This node's own cores may be slow to report, but it is there.
-        let answering = alive.iter().copied().filter(|no| *no == facts.me || !survey.silent.contains(no)).collect();
+        let answering: BTreeSet<NodeNo> =
+            alive.iter().copied().filter(|no| *no == facts.me || !survey.silent.contains(no)).collect();
         let reach = ShardReach { map, alive: &answering };
         let behind = copies_behind(reach, survey);
         let stalled: BTreeSet<u16> = survey.reports.values().flat_map(|report| &report.stalled).copied().collect();
@@ -175,6 +176,7 @@ impl HealthVerdict {
             () if facts.is_isolated => ClusterState::Isolated,
             () if facts.is_quarantined => ClusterState::WrongClock,
             () if shards.blocked > 0 => ClusterState::Blocked,
+            () if map.present().any(|member| !answering.contains(&member.no)) => ClusterState::Degraded,
             () if map.placements.iter().any(|placement| reach.serving(placement) < copies) => ClusterState::Degraded,
             // A replica that is full falls behind. The cause says more than the effect.
             () if has(MemberTrouble::is_full) => ClusterState::Full,

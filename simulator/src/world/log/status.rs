@@ -4,8 +4,9 @@
 //!
 //! | the world has | the verdict must |
 //! |---|---|
-//! | a member with a copy that is down, paused, or cut off from the asked node | not be `ok`, and forbid restarts |
+//! | a member that is down, paused, or cut off from the asked node | not be `ok`, and forbid restarts |
 //! | a member whose disk is full, or a complete copy that has lacked a record for seconds | the same |
+//! | a member whose memory is at its limit | not be `ok` |
 //! | a primary that has not served for a second | call its shard blocked, if that node has answered |
 //! | been healed, and come to rest | be `ok` at every node |
 
@@ -19,10 +20,11 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyState, LogShards};
 use gridkv_cluster::map::Map;
 use gridkv_engine::hash::ShardId;
+use gridkv_engine::store::Store;
 
 use super::LogEvent;
 use crate::history::Rule;
-use crate::node::Core;
+use crate::node::{Core, Node};
 use crate::world::{MS, What, World};
 
 /// The time between two questions.
@@ -39,6 +41,8 @@ enum WorldFlaw {
     Cut(NodeNo, u64),
     /// The life's disk is full.
     DiskFull(NodeNo),
+    /// A core of the life is at its memory limit.
+    MemoryFull(NodeNo),
     /// The life's copy of the shard lacks an old record of its primary.
     Behind(NodeNo, ShardId),
     /// The life is the shard's primary in that term, and does not serve.
@@ -79,6 +83,14 @@ pub(super) struct StatusWatch {
     complaints: BTreeMap<usize, Option<String>>,
 }
 
+/// The room that a node lacks.
+fn lacks_of(node: &Node) -> Vec<WorldFlaw> {
+    let has = |test: fn(&Store) -> bool| node.cores.iter().any(|core| test(&core.store));
+    let disk = has(|store| store.budget().is_disk_full()).then_some(WorldFlaw::DiskFull(node.no));
+    let memory = has(|store| store.own_limit().is_some_and(|limit| store.needed_bytes() >= limit));
+    disk.into_iter().chain(memory.then_some(WorldFlaw::MemoryFull(node.no))).collect()
+}
+
 impl World {
     /// Asks the next node; after the healing, all.
     pub(in crate::world) fn ask_status(&mut self) {
@@ -116,6 +128,11 @@ impl World {
         let now = self.nodes[node].now(self.time);
         let of = |core: &mut Core| core.shards.health(now, &mut core.store, false);
         let report = self.nodes[node].cores.iter_mut().map(of).fold(HealthReport::default(), HealthReport::merged);
+        // A node may have had room for a moment.
+        let (life, lacks) = (self.nodes[node].no, lacks_of(&self.nodes[node]));
+        for flaw in [WorldFlaw::DiskFull(life), WorldFlaw::MemoryFull(life)].iter().filter(|it| !lacks.contains(it)) {
+            self.log.status.open.values_mut().for_each(|question| _ = question.flaws.remove(flaw));
+        }
         if let Some(plane) = &mut self.nodes[node].plane {
             plane.control.on_health(report, &mut plane.out);
         }
@@ -133,6 +150,7 @@ impl World {
             WorldFlaw::Unserved(primary, shard, _) if survey.reports.contains_key(&primary) => {
                 !verdict.conditions[shard.index()].is_blocked()
             }
+            WorldFlaw::MemoryFull(_) => is_ok,
             _ => is_ok || verdict.allows_restart(),
         };
         if let Some(flaw) = self.flaws(node, &question.map).intersection(&question.flaws).find(is_hidden) {
@@ -186,12 +204,7 @@ impl World {
             // Two branches of the map give one number to different lives, so the world cannot tell whom a map means.
             return flaws;
         }
-        // A set with a copy too many, or a member without copies, can spare a node.
-        let is_needed = |no| {
-            let copies = usize::from(map.quorums.n).min(map.present().count());
-            map.placements.iter().any(|p| p.replicas.len() <= copies && p.replicas.iter().any(|r| r.node == no))
-        };
-        for life in map.present().map(|member| member.no).filter(|&no| is_needed(no)) {
+        for life in map.present().map(|member| member.no) {
             let Some(node) = self.node_of(life) else {
                 // A new life may be admitted before its node has heard of that.
                 flaws.extend(self.lives.contains_key(&life).then_some(WorldFlaw::Away(life, u64::MAX)));
@@ -204,9 +217,7 @@ impl World {
             if node != asked && !(network.is_open(asked, node) && network.is_open(node, asked)) {
                 flaws.insert(WorldFlaw::Cut(life, network.stats.mended));
             }
-            if state.cores.iter().any(|core| core.store.budget().is_disk_full()) {
-                flaws.insert(WorldFlaw::DiskFull(life));
-            }
+            flaws.extend(lacks_of(state));
         }
         self.log.status.samples.keys().for_each(|&shard| self.add_flaws_of_shard(map, shard, &mut flaws));
         flaws
@@ -226,9 +237,14 @@ impl World {
         let has_run =
             |old: &&PrimarySample| self.node_of(old.life).is_some_and(|at| self.nodes[at].stood_until < old.at);
         let Some(old) = older_than(LAG_US).filter(|old| old.copy.is_serving).filter(has_run) else { return };
-        for replica in placement.replicas.iter().filter(|replica| !replica.filling && now.copy.is_serving) {
-            if self.log_of(replica.node, shard).is_some_and(|log| log.copy(shard).last.index < old.copy.last.index) {
-                flaws.insert(WorldFlaw::Behind(replica.node, shard));
+        // A replica with a newer map may have dropped its copy for good reason.
+        let lacks = |log: &LogShards| {
+            log.view().map.placement(shard).epoch == now.epoch && log.copy(shard).last.index < old.copy.last.index
+        };
+        let is_complete = |no: &NodeNo| placement.replicas.iter().any(|it| it.node == *no && !it.filling);
+        for life in map.present().map(|member| member.no).filter(is_complete) {
+            if now.copy.is_serving && self.log_of(life, shard).is_some_and(lacks) {
+                flaws.insert(WorldFlaw::Behind(life, shard));
             }
         }
     }
