@@ -23,6 +23,9 @@ use crate::servers::pipeline::{PipelinedLink, ReplyOutline};
 const SAMPLE: Duration = Duration::from_millis(60);
 /// Members of the set that a transaction sorts again and again.
 const MEMBERS: usize = 10_000;
+/// A transaction may work on 8 million elements. Members with a long common prefix make these take their time.
+const MOST_SORTS: u64 = 750;
+const MEMBER_BYTES: usize = 1500;
 const SCRIPT: &str = "local runs, sum = redis.call('INCR', KEYS[1]), 0 \
                       for step = 1, ARGV[1] * 50000 do sum = sum + step % 7 end return runs";
 
@@ -95,9 +98,10 @@ pub(in crate::chaos) fn run(scene: &mut Scene<'_>, hit: usize, nth: usize, lengt
     let (live, tag) = (nodes.live(), tag_at(nodes, hit)?);
     let through = *live.choose(&mut scene.random).expect("nodes run");
     let addr = nodes.clients()[through];
-    let members: String = (0..MEMBERS).map(|member| format!(" m{}", member * 7919 % MEMBERS)).collect();
+    let members: String = (0..MEMBERS).map(|member| format!(" {:m>MEMBER_BYTES$}", member * 7919 % MEMBERS)).collect();
     prepare(nodes, through, &[format!("SADD {{{tag}}}set{members}")])?;
-    let units = work.units_for(nodes, hit, &tag, length)?;
+    let most = if work == LongWork::Transaction { MOST_SORTS } else { u64::MAX };
+    let units = work.units_for(nodes, hit, &tag, length)?.min(most);
     prepare(nodes, through, &[format!("SET {{{tag}}}runs 0")])?;
 
     let (failovers, began) = (nodes.failovers_from(&live)?, Instant::now());
