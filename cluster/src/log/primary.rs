@@ -301,11 +301,12 @@ impl Primary {
         }
     }
 
-    /// Whether too few replicas confirm records for a commit.
+    /// Whether too few replicas confirm records for a commit. One that has refused all records of this term still seems
+    /// whole, so only its disk tells.
     #[cold]
-    fn is_stuck(&self, cx: &ShardContext<'_>) -> bool {
+    fn is_stuck(&self, cx: &ShardContext<'_>, room: DiskRoom) -> bool {
         let confirms = self.followers.reached(|it| (it.is_whole && cx.core.links[it.link].is_alive).into());
-        confirms == 0 && !cx.core.planted.has(Bug::ReadsWaitForRoom)
+        (confirms == 0 || room == DiskRoom::Nothing) && !cx.core.planted.has(Bug::ReadsWaitForRoom)
     }
 
     #[inline]
@@ -319,7 +320,8 @@ impl Primary {
     ) -> bool {
         let is_hasty = cx.core.planted.has(Bug::ServesBeforeFirstCommit) && copy.log.commit() < self.term_start;
         let room = cx.shortage(0).map_or(DiskRoom::Plenty, |shortage| shortage.room);
-        let passes = room != DiskRoom::Plenty && self.is_stuck(cx) && stuck::may_pass(cx, copy, runner, request.bytes);
+        let passes =
+            room != DiskRoom::Plenty && self.is_stuck(cx, room) && stuck::may_pass(cx, copy, runner, request.bytes);
         if !self.is_serving(copy) && !is_hasty && !passes {
             return false;
         }
