@@ -7,9 +7,9 @@
 
 use super::CommandContext;
 use super::ahead;
-use super::elements::{bulk_or_null, parts_of};
+use super::elements::bulk_or_null;
 use super::failure::CommandFailure;
-use super::long::{self, ReplyParts, WorkMeter};
+use super::long::{self, ELEMENT_BYTES, ReplyParts, STEP, STEP_BYTES, WorkMeter};
 use crate::collection::{CollectionDraft, CollectionKind, Element};
 use crate::reply::Reply;
 use crate::store::Growth;
@@ -57,13 +57,30 @@ pub(super) fn reply_each(
         return Ok(());
     }
     let (frozen, copy) = (view.map(|view| view.freeze()), CopiedArguments::of(names));
-    let parts = parts_of(
-        names.len(),
-        |out, len| out.array(len),
-        move |step, out| step.for_each(|nth| write(frozen.as_ref().and_then(|it| it.view().get(copy.at(nth))), out)),
-    );
-    long::reply_parts(ctx.out, names.len(), parts);
+    let weight = names.len() + copy.bytes.len() / ELEMENT_BYTES;
+    let parts = array_parts(names.len(), move |nth, out| {
+        let found = frozen.as_ref().and_then(|frozen| frozen.view().get(copy.at(nth)));
+        write(found, out);
+        found.map_or(0, |element| element.value.len())
+    });
+    long::reply_parts(ctx.out, weight, parts);
     Ok(())
+}
+
+/// An array whose items `write` makes. It returns their bytes: all names may mean the same large value.
+fn array_parts(len: usize, mut write: impl FnMut(usize, &mut dyn Reply) -> usize + Send + 'static) -> ReplyParts {
+    let mut done = 0;
+    Box::new(move |out| {
+        if done == 0 {
+            out.array(len);
+        }
+        let (end, mut bytes) = (len.min(done + STEP), 0);
+        while done < end && bytes < STEP_BYTES {
+            bytes += write(done, out);
+            done += 1;
+        }
+        done < len
+    })
 }
 
 /// How the numbers that the edits of all items return become the reply.
@@ -157,7 +174,11 @@ impl ItemsWrite<'_> {
         let key = Some(ctx.args[1]).filter(|_| self.args.len() > MANY_ITEMS)?;
         if !ahead::is_dry_run(ctx) {
             let result = ahead::take(ctx)?;
-            return Some(result.and_then(|result| long::store_and_reply(ctx, self.args.len(), (key, 0), result)));
+            return Some(result.and_then(|result| {
+                // The log gets all items, even if the collection does not grow.
+                ctx.store.admit_growth(ctx.store.locate(key), key, self.growth(), ctx.now)?;
+                long::store_and_reply(ctx, self.args.len(), (key, 0), result)
+            }));
         }
         // Whatever is wrong with the command, the real run reports it.
         let growth = self.growth();
@@ -192,17 +213,101 @@ async fn edit_all<const N: usize>(
         ItemsReply::Ok => long::ok(),
         ItemsReply::Sum => long::integer(sum),
         ItemsReply::Length => long::integer(draft.view().len() as i64),
-        ItemsReply::Numbers | ItemsReply::Values => parts_of(
-            numbers.len(),
-            |out, len| out.array(len),
-            move |step, out| {
-                step.for_each(|nth| match &before {
-                    None => out.integer(numbers[nth].into()),
-                    Some(_) if numbers[nth] == 0 => out.null(),
-                    Some(hash) => bulk_or_null(out, hash.view().get(copy.at(nth * N)).map(|field| field.value)),
-                });
-            },
-        ),
+        ItemsReply::Numbers | ItemsReply::Values => array_parts(numbers.len(), move |nth, out| {
+            let Some(hash) = &before else {
+                out.integer(numbers[nth].into());
+                return 0;
+            };
+            let value = hash.view().get(copy.at(nth * N)).filter(|_| numbers[nth] != 0).map(|field| field.value);
+            bulk_or_null(out, value);
+            value.map_or(0, <[u8]>::len)
+        }),
     };
     Ok((draft, parts))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::backend::Registry;
+    use crate::command::{CommandContext, resolve};
+    use crate::reply::{Discard, LongReply, Reply};
+    use crate::store::{Store, StoreConfig};
+    use crate::work::MANY_ITEMS;
+
+    /// Counts the bytes of values and errors, and keeps the rest of a reply.
+    #[derive(Default)]
+    struct ReplySize {
+        bytes: usize,
+        is_error: bool,
+        rest: Option<LongReply>,
+    }
+
+    impl Reply for ReplySize {
+        fn simple(&mut self, _: &str) {}
+        fn error(&mut self, _: &str) {
+            self.is_error = true;
+        }
+        fn integer(&mut self, _: i64) {}
+        fn bulk(&mut self, value: &[u8]) {
+            self.bytes += value.len();
+        }
+        fn null(&mut self) {}
+        fn null_array(&mut self) {}
+        fn array(&mut self, _: usize) {}
+        fn map(&mut self, _: usize) {}
+        fn set(&mut self, _: usize) {}
+        fn double(&mut self, _: f64) {}
+        fn boolean(&mut self, _: bool) {}
+        fn verbatim(&mut self, _: &str) {}
+        fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
+            self.rest = Some(rest);
+            None
+        }
+    }
+
+    fn store() -> Store {
+        let config = StoreConfig::default();
+        let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
+        Store::new(config, backend)
+    }
+
+    fn run(store: &mut Store, args: &[&[u8]], out: &mut dyn Reply) {
+        let spec = resolve(args).unwrap();
+        while spec.is_prepared(args, store, 1, None) == Some(false) {
+            while store.step_prepared(1) {}
+        }
+        spec.run.unwrap()(&mut CommandContext { store, args, now: 1, out, aux: 0 });
+    }
+
+    #[test]
+    fn a_step_of_a_reply_has_one_large_value_at_most() {
+        let (store, out) = (&mut store(), &mut ReplySize::default());
+        run(store, &[b"HSET", b"h", b"f", &[7; 100_000]], &mut Discard);
+        run(store, &[&[&b"HMGET"[..], b"h"], &vec![&b"f"[..]; 2 * MANY_ITEMS][..]].concat(), out);
+        assert!(out.rest.take().unwrap().write_next(out));
+        assert_eq!(out.bytes, 200_000);
+    }
+
+    #[test]
+    fn the_reply_of_a_long_pop_knows_the_memory_that_it_keeps() {
+        let (store, out) = (&mut store(), &mut ReplySize::default());
+        run(store, &[&[&b"RPUSH"[..], b"l"], &vec![&[7; 1000][..]; 2000][..]].concat(), &mut Discard);
+        run(store, &[b"LPOP", b"l", b"2000"], out);
+        assert!(out.rest.as_ref().unwrap().held_bytes() >= 2_000_000);
+    }
+
+    #[test]
+    fn a_full_disk_refuses_many_items_that_only_replace_others() {
+        let (store, out) = (&mut store(), &mut ReplySize::default());
+        let names = Vec::from_iter((0..2 * MANY_ITEMS).map(usize::to_le_bytes));
+        let write = |store: &mut Store, value: &[u8], out: &mut dyn Reply| {
+            let items = names.iter().flat_map(|name| [&name[..], value]);
+            run(store, &Vec::from_iter([&b"HSET"[..], b"h"].into_iter().chain(items)), out);
+        };
+        write(store, b"a long value", &mut Discard);
+        store.budget_mut().set_disk_full(true);
+        store.budget_mut().set_room_for_removals(1 << 20);
+        write(store, b"short", out);
+        assert!(out.is_error);
+    }
 }

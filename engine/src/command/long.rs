@@ -20,9 +20,9 @@ use crate::work::advance;
 pub(super) use crate::work::{SHORT_WORK, STEP, WorkMeter, without_pause};
 
 /// Bytes of a reply between two chances to pause.
-const STEP_BYTES: usize = 64 << 10;
+pub(super) const STEP_BYTES: usize = 64 << 10;
 /// What an element of a result takes, about.
-const ELEMENT_BYTES: usize = 64;
+pub(super) const ELEMENT_BYTES: usize = 64;
 pub(super) const TOO_MUCH_WORK: CommandFailure = CommandFailure::Text(TOO_MANY_STEPS);
 
 /// A reply that is one number.
@@ -87,12 +87,13 @@ pub(super) fn pop_ranks(
         header.take().into_iter().for_each(|header| header(out));
         elements(out)
     });
-    let popped = ranks.len();
+    // Until the reply is written, it may be all that holds the collection.
+    let (popped, weight) = (ranks.len(), ranks.len().max(draft.view().memory_bytes() / ELEMENT_BYTES));
     match draft.view().len() {
         len if len == popped => draft = ctx.store.new_draft(key, draft.view().kind()),
         _ => draft.cut(ranks),
     }
-    compute_and_store(ctx, popped, key, async move { Ok((draft, parts)) })
+    compute_and_store(ctx, weight, key, async move { Ok((draft, parts)) })
 }
 
 /// Writes some of the elements that are left. Returns whether there are more.
