@@ -16,6 +16,7 @@ use gridkv_engine::Millis;
 use super::api::ReplicaLag;
 use super::backlog::{LogCursor, RecordLog};
 use super::context::{RETRY_MS, ShardContext};
+use super::copy::ShardCopy;
 use super::landmarks::RecordFate;
 use super::links::LinkIndex;
 use super::record::RecordKind;
@@ -175,7 +176,8 @@ impl LogFollower {
 
     /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
     #[inline]
-    fn send(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, asks: bool) {
+    fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
+        let log = &copy.log;
         if !cx.core.links[self.link].is_alive {
             return;
         }
@@ -203,8 +205,9 @@ impl LogFollower {
             (next, self.told_commit) = (end, commit);
         }
         self.next = Some(next);
-        let disputes = self.disputes();
-        if let Some(page) = self.page.take_if(|_| !disputes && cx.core.links.has_room(self.link)) {
+        // A page claims to show the commit. The store of a new primary may still be applying long records.
+        let may_answer = !self.disputes() && copy.applied >= log.commit();
+        if let Some(page) = self.page.take_if(|_| may_answer && cx.core.links.has_room(self.link)) {
             let shows = if cx.core.planted.has(Bug::PageShowsTail) { log.last().index } else { log.commit() };
             cx.store.commit(cx.shard, shows);
             self.page = (!page.answer(cx, self.link, log.commit(), &mut self.transfer)).then_some(page);
@@ -294,8 +297,8 @@ impl Followers {
 
     /// With `asks`, replicas also answer when they only learn of a commit.
     #[inline]
-    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, log: &RecordLog, term_start: u64, asks: bool) {
-        self.all.iter_mut().for_each(|follower| follower.send(cx, log, term_start, asks));
+    pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
+        self.all.iter_mut().for_each(|follower| follower.send(cx, copy, term_start, asks));
     }
 
     /// The last index that no replica in reach still needs.

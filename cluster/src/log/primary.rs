@@ -152,7 +152,7 @@ impl Primary {
     /// Sends the followers what they lack.
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy) {
-        self.followers.send(cx, &copy.log, self.term_start, self.waiters.needs_applied());
+        self.followers.send(cx, copy, self.term_start, self.waiters.needs_applied());
     }
 
     /// Returns whether the shard needs a turn.

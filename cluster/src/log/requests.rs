@@ -520,8 +520,14 @@ impl OwnRequest {
             let failure = Failure::NoQuorum { shard: cx.shard.0, have: route.reachable, need };
             return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
         }
-        if cx.core.disks.is_any_short && self.attempts == 0 && self.refuse_for_disk(cx, runner, need) {
-            return self.progress = RequestProgress::Ended(Ok(()));
+        if cx.core.disks.is_any_short && self.attempts == 0 {
+            // A barrier is a record, too. The last room is for `FLUSHALL`.
+            if self.is_barrier() && cx.shortage(need).is_some_and(|shortage| shortage.room >= DiskRoom::Clearing) {
+                let failure = Failure::TimedOut { shard: cx.shard.0 };
+                return self.progress = RequestProgress::Ended(Err(RequestError::Failed(failure)));
+            } else if self.refuse_for_disk(cx, runner, need) {
+                return self.progress = RequestProgress::Ended(Ok(()));
+            }
         }
         let after = if is_read { seen.index } else { pass.last_write };
         self.is_early |= self.kind == RequestKind::Blind && need < majority(cx.placement().replicas.len());

@@ -187,6 +187,7 @@ impl WaitingReplies {
     /// Keeps all replies for so much longer.
     pub(super) fn postpone(&mut self, ms: Millis) {
         self.committing.iter_mut().for_each(|(_, reply)| reply.expires_at += ms);
+        self.passing.iter_mut().for_each(|(_, reply)| reply.expires_at += ms);
         self.others.iter_mut().for_each(|(_, reply)| reply.expires_at += ms);
     }
 
