@@ -198,7 +198,8 @@ impl HealthVerdict {
 
     /// Whether all copies are there and current, so that any one member can be spared for a restart.
     pub fn allows_restart(&self) -> bool {
-        !matches!(self.state, ClusterState::Joining | ClusterState::Isolated | ClusterState::WrongClock)
+        // A member that is away may have no copy, and yet a vote.
+        matches!(self.state, ClusterState::Ok | ClusterState::TooFewNodes | ClusterState::Full)
             && self.shards.normal == self.shards.total
             && !self.troubles.iter().any(|(trouble, _)| trouble.forbids_restart())
             && !self.is_settling
