@@ -140,7 +140,8 @@ fn what_one_node_writes_the_others_read() {
         let mut client = client(&nodes[1]);
         says(&mut client, &[("SET k v", "+OK"), ("WAIT 1 0", ":1"), ("WAIT 2 0", ":2")]);
         says(&mut client, &[("CLIENT CONSISTENCY all", "+OK"), ("WAIT 2 0", ":2")]);
-        says(&mut client, &[("CLIENT CONSISTENCY one", "+OK"), ("WAIT 0 0", ":0")]);
+        says(&mut client, &[("CLIENT CONSISTENCY one", "+OK"), ("WAIT 0 0", ":2")]);
+        says(&mut client, &[("SET k w", "+OK"), ("WAIT 0 0", ":0")]);
         for node in nodes {
             node.close().await.unwrap();
         }

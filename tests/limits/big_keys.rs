@@ -92,7 +92,7 @@ fn a_reply_that_must_be_whole_is_refused_beyond_the_memory_for_clients() {
     let mut client = node.connect();
     for key in TAGS {
         client.call(&["HSET", key, "f", &"v".repeat(1 << 20)]);
-        let refusal = ask(&mut client, &format!("HMGET {key}{}", " f".repeat(5000)));
+        let refusal = ask(&mut client, &format!("HMGET {key}{}", " f".repeat(4000)));
         assert!(refusal.is_error() && text(&refusal).contains("maxmemory_clients"));
         assert_eq!(ask(&mut client, &format!("HMGET {key} f f")).elements().len(), 2);
     }

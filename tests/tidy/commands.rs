@@ -22,7 +22,7 @@ const FOR_COMMANDS: [(&str, &str); 6] = [
     ),
     (
         "room for a write or a result",
-        "foresee foresee_all logged_bytes result_room room_for_edits room_for_items budget.admit_deadline \
+        "admit_growth foresee foresee_all logged_bytes result_room room_for_edits room_for_items budget.admit_deadline \
          budget.check_write budget.grant_rest budget.longest_value entries.free_dropped_trees",
     ),
     (
