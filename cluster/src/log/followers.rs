@@ -13,7 +13,7 @@
 
 use gridkv_engine::Millis;
 
-use super::api::ReplicaLag;
+use super::api::{DiskRoom, ReplicaLag};
 use super::backlog::{LogCursor, RecordLog};
 use super::context::{RETRY_MS, ShardContext};
 use super::copy::ShardCopy;
@@ -112,7 +112,9 @@ impl LogFollower {
     #[inline]
     pub(super) fn commits_alone(&self, cx: &ShardContext<'_>) -> bool {
         let link = &cx.core.links[self.link];
-        self.is_pair && self.is_whole && self.next.is_some() && link.is_alive && !link.is_stalled
+        // With a full disk it may refuse them, and its own requests would wait for a commit that it never sees.
+        let takes_records = link.is_alive && !link.is_stalled && link.disk.room == DiskRoom::Plenty;
+        self.is_pair && self.is_whole && self.next.is_some() && takes_records
     }
 
     /// `echo_round` is the last round that the replica had heard of.

@@ -59,7 +59,7 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        self.runner.may_take_long(request)
+        RefreshQuestion::read(request).is_none() && self.runner.may_take_long(request)
     }
 
     #[inline]

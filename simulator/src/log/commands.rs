@@ -256,7 +256,8 @@ impl RequestRunner for CommandRunner<'_> {
     }
 
     fn may_take_long(&mut self, request: &[u8]) -> bool {
-        self.op_of(request).1.command == LogCommand::Transaction
+        let is_of_client = !request.is_empty() && Ballast::read(request).is_none();
+        is_of_client && self.op_of(request).1.command == LogCommand::Transaction
     }
 
     fn refuse_as_too_large(&mut self, reply: &mut Vec<u8>) {

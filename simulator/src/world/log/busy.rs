@@ -25,6 +25,8 @@ use crate::world::{MS, What, World};
 
 /// How long a failover may take.
 const FAILOVER: u64 = 1000 * MS;
+/// How long a notice holds, with the ticks at both of its ends.
+const NOTICE_HOLDS: u64 = 6 * NOTICE_MS * MS;
 /// The map of a calm world has not changed for so long before the first work. The planner waits for less.
 const SETTLED: u64 = 11_000 * MS;
 /// The last work of a calm world begins so long before the healing, at the latest.
@@ -55,8 +57,8 @@ struct LongWork {
 #[derive(Debug, Default)]
 pub(super) struct BusyWorld {
     work: BTreeMap<usize, LongWork>,
-    /// When any work began and ended.
-    times: Vec<(u64, u64)>,
+    /// By node: from when until when it has had a notice.
+    noticed: BTreeMap<usize, Vec<(u64, u64)>>,
     /// While nothing may go wrong: the term of each shard, and the first request that is judged.
     calm: Option<(Vec<u64>, usize)>,
     /// The node that is stuck, when it was last excused, and the shards whose primary it was.
@@ -74,11 +76,10 @@ impl World {
         self.push(after, What::Log(LogEvent::Busy(event)));
     }
 
-    /// The time since then that a request may have waited for busy cores, beyond its deadline.
-    pub(super) fn excused_since(&self, call: u64) -> u64 {
-        // The last notice holds for a while, and may be slow on its way.
-        let held = |&(began, end): &(u64, u64)| (end + 1000 * MS).min(self.time).saturating_sub(began.max(call));
-        self.log.busy.times.iter().map(held).sum()
+    /// The time since then that a request of a node may have waited for busy cores, beyond its deadline.
+    pub(super) fn excused_since(&self, node: usize, call: u64) -> u64 {
+        let times = self.log.busy.noticed.get(&node).into_iter().flatten();
+        times.map(|&(began, end)| end.min(self.time).saturating_sub(began.max(call))).sum()
     }
 
     pub(super) fn on_busy_event(&mut self, event: BusyEvent) {
@@ -143,7 +144,6 @@ impl World {
         let (boot, watch) = (state.boot, StallWatch::with(self.planted));
         let work = LongWork { began: self.time, seen_until: self.time + seen, shows_progress, watch };
         self.log.busy.work.insert(node, work);
-        self.log.busy.times.push((self.time, work.seen_until));
         *self.stats.faults.entry("busy").or_default() += 1;
         self.trace.note(self.time, node, None, || format!("is busy for {} ms", length / MS));
         self.push_busy(LATE_MS * MS, BusyEvent::Look { node, boot, began: self.time });
@@ -176,6 +176,12 @@ impl World {
 
     /// Passes the notices that a control plane has got to the cores of its node.
     pub(in crate::world) fn pass_notices(&mut self, node: usize, notices: &[BusyNotice]) {
+        if notices.is_empty() {
+            return;
+        }
+        let times = self.log.busy.noticed.entry(node).or_default();
+        let began = times.pop_if(|(_, end)| *end >= self.time).map_or(self.time, |(began, _)| began);
+        times.push((began, self.time + NOTICE_HOLDS));
         for log in self.nodes[node].cores.iter_mut().filter_map(|core| core.shards.log_mut()) {
             notices.iter().for_each(|notice| log.on_busy(notice));
         }

@@ -244,7 +244,7 @@ impl World {
         self.trace.hash(&[4, self.time, number as u64, how as u64]);
         let text = || error.map_or(format!("end {number}: {told:?}"), |error| format!("end {number}: {error:?}"));
         self.trace.note(self.time, node, Some(op.shard), text);
-        let allowed = (self.options.timeout_ms + 250) * MS + self.excused_since(op.call);
+        let allowed = (self.options.timeout_ms + 250) * MS + self.excused_since(node, op.call);
         if self.time - op.call > allowed && self.nodes[node].stood_until <= op.call {
             return self.violate(Rule::Liveness, format!("past its deadline: {op}"));
         }
