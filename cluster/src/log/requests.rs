@@ -76,10 +76,8 @@ struct OwnRequest {
     is_extended: bool,
     /// The term in which its primary was stuck, with this request under way.
     stuck_in: Option<NonZeroU64>,
-    /// The term in which it last left.
-    term: u64,
     /// Whether its work may go in slices, once the runner was asked.
-    may_be_long: Option<bool>,
+    may_be_sliced: Option<bool>,
     /// Its reply has come, and holds when the copy has committed this index. Only a new term takes that back.
     holds_at: Option<NonZeroU64>,
     /// The round in which it last left, and when it is sent again.
@@ -171,8 +169,7 @@ impl OwnRequests {
             deadline,
             is_extended: false,
             stuck_in: None,
-            term: 0,
-            may_be_long: None,
+            may_be_sliced: None,
             holds_at: None,
             round: 0,
             retry_at: 0,
@@ -194,12 +191,12 @@ impl OwnRequests {
         self.queue.iter_mut().for_each(|request| request.deadline += ms);
     }
 
-    /// The primary's core is stuck, perhaps in one of the requests that it has got.
-    pub(super) fn on_stuck_primary(&mut self, planted: Planted) {
+    /// The core of this term's primary is stuck, perhaps in one of the requests that it has got.
+    pub(super) fn on_stuck_primary(&mut self, term: u64, planted: Planted) {
         let is_there =
             |request: &&mut OwnRequest| [RequestProgress::Sent, RequestProgress::Running].contains(&request.progress);
         for request in self.queue.iter_mut().filter(is_there).filter(|_| !planted.has(Bug::StuckWorkRunsAgain)) {
-            request.stuck_in = NonZeroU64::new(request.term);
+            request.stuck_in = NonZeroU64::new(term);
         }
     }
 
@@ -457,14 +454,14 @@ impl OwnRequest {
             && route.reachable.min(heard.count()) >= majority(replicas.len())
             && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
             && matches!(self.kind, RequestKind::Conditional | RequestKind::Read)
-            && (pass.is_preparing || self.may_be_long(runner));
+            && (pass.is_preparing || self.may_be_sliced(runner));
         // Nothing waits behind a read.
         pass.is_preparing |= may_wait && self.kind != RequestKind::Read;
         pass.is_preparing || may_wait
     }
 
-    fn may_be_long(&mut self, runner: &mut impl RequestRunner) -> bool {
-        *self.may_be_long.get_or_insert_with(|| runner.may_be_prepared(&self.bytes))
+    fn may_be_sliced(&mut self, runner: &mut impl RequestRunner) -> bool {
+        *self.may_be_sliced.get_or_insert_with(|| runner.may_be_prepared(&self.bytes))
     }
 
     /// Runs a read on this core's copy, unless it must wait for the disk or for the end of its reply.
@@ -579,7 +576,7 @@ impl OwnRequest {
         // A long request takes a while to be copied to the replicas, too.
         let pause = (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis;
         (self.progress, self.attempts) = (progress, self.attempts.saturating_add(1));
-        (self.term, self.round, self.retry_at) = (cx.term, cx.core.links.round(), cx.now.mono + pause);
+        (self.round, self.retry_at) = (cx.core.links.round(), cx.now.mono + pause);
     }
 }
 

@@ -18,7 +18,7 @@ impl LogShards {
                 shard.postpone(ms);
             }
             if stall == CoreStall::Stuck && shard.as_primary().is_some() {
-                shard.requests.on_stuck_primary(self.core.planted);
+                shard.requests.on_stuck_primary(shard.term, self.core.planted);
             }
         }
     }
@@ -33,7 +33,7 @@ impl LogShards {
             }
             for shard in &mut self.shards {
                 if shard.link_to_primary().is_some_and(|link| is_meant(&self.core.links[link])) {
-                    shard.requests.on_stuck_primary(self.core.planted);
+                    shard.requests.on_stuck_primary(shard.term, self.core.planted);
                 }
             }
         }
