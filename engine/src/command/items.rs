@@ -228,9 +228,9 @@ async fn edit_all<const N: usize>(
 
 #[cfg(test)]
 mod tests {
-    use crate::backend::Registry;
     use crate::command::{CommandContext, resolve};
     use crate::reply::{Discard, LongReply, Reply};
+    use crate::store::testing::store;
     use crate::store::{Store, StoreConfig};
     use crate::work::MANY_ITEMS;
 
@@ -265,12 +265,6 @@ mod tests {
         }
     }
 
-    fn store() -> Store {
-        let config = StoreConfig::default();
-        let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
-        Store::new(config, backend)
-    }
-
     fn run(store: &mut Store, args: &[&[u8]], out: &mut dyn Reply) {
         let spec = resolve(args).unwrap();
         while spec.is_prepared(args, store, 1, None) == Some(false) {
@@ -281,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_step_of_a_reply_has_one_large_value_at_most() {
-        let (store, out) = (&mut store(), &mut ReplySize::default());
+        let (store, out) = (&mut store(StoreConfig::default()), &mut ReplySize::default());
         run(store, &[b"HSET", b"h", b"f", &[7; 100_000]], &mut Discard);
         run(store, &[&[&b"HMGET"[..], b"h"], &vec![&b"f"[..]; 2 * MANY_ITEMS][..]].concat(), out);
         assert!(out.rest.take().unwrap().write_next(out));
@@ -290,7 +284,7 @@ mod tests {
 
     #[test]
     fn the_reply_of_a_long_pop_knows_the_memory_that_it_keeps() {
-        let (store, out) = (&mut store(), &mut ReplySize::default());
+        let (store, out) = (&mut store(StoreConfig::default()), &mut ReplySize::default());
         run(store, &[&[&b"RPUSH"[..], b"l"], &vec![&[7; 1000][..]; 2000][..]].concat(), &mut Discard);
         run(store, &[b"LPOP", b"l", b"2000"], out);
         assert!(out.rest.as_ref().unwrap().held_bytes() >= 2_000_000);
@@ -298,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_refuses_many_items_that_only_replace_others() {
-        let (store, out) = (&mut store(), &mut ReplySize::default());
+        let (store, out) = (&mut store(StoreConfig::default()), &mut ReplySize::default());
         let names = Vec::from_iter((0..2 * MANY_ITEMS).map(usize::to_le_bytes));
         let write = |store: &mut Store, value: &[u8], out: &mut dyn Reply| {
             let items = names.iter().flat_map(|name| [&name[..], value]);

@@ -69,7 +69,7 @@ mod restore;
 mod roles;
 mod stamps;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 mod tiers;
 mod tombstones;
 mod types;

@@ -10,7 +10,7 @@ use crate::hlc::{Hlc, Version};
 use crate::record::Entry;
 use proptest::prelude::*;
 
-pub(super) fn store(config: StoreConfig) -> Store {
+pub(crate) fn store(config: StoreConfig) -> Store {
     let backend = Registry::default().make("memory-sharded", &config.backend()).unwrap();
     Store::new(config, backend)
 }
